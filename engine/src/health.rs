@@ -3,14 +3,16 @@
 //! ## Design notes
 //! - [`HealthState::judge`] turns the result of a check into a health status, without I/O. One
 //!   background task per container with a health check executes the command.
-//! - The health status is kept in memory only. After a restart of the daemon it begins with
-//!   `starting`, as in dockerd.
+//! - The results are kept in memory only. The status is also in the container's record, so that a
+//!   container stays healthy while the daemon restarts: proxies such as Traefik send no requests to a
+//!   container that is `starting`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +32,8 @@ const START_INTERVAL: Duration = Duration::from_secs(5);
 const RETRIES: i64 = 3;
 
 /// Health status of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
     /// The container has no health check, or has not been started yet.
     #[default]
@@ -219,6 +222,29 @@ pub(crate) fn word(container: &Container) -> &'static str {
 
 /// Begins the health checks of a container that was started at `started_at`.
 pub(crate) fn begin(inner: &Arc<Inner>, container: &Arc<Container>, started_at: Timestamp) {
+    container.record().health = HealthStatus::None;
+    check_from(inner, container, started_at, HealthStatus::Starting);
+}
+
+/// Continues the health checks of a container that kept running while the daemon restarted.
+pub(crate) fn resume(inner: &Arc<Inner>, container: &Arc<Container>) {
+    let (started_at, last) = {
+        let record = container.record();
+        (record.state.started_at, record.health)
+    };
+    let status = match last {
+        HealthStatus::None => HealthStatus::Starting,
+        known => known,
+    };
+    check_from(inner, container, started_at, status);
+}
+
+fn check_from(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    started_at: Timestamp,
+    status: HealthStatus,
+) {
     let check = Check::of(&container.record().config);
     let token = CancellationToken::new();
     {
@@ -228,7 +254,7 @@ pub(crate) fn begin(inner: &Arc<Inner>, container: &Arc<Container>, started_at: 
         }
         *state = HealthState::default();
         if check.is_some() {
-            state.status = HealthStatus::Starting;
+            state.status = status;
             state.task = Some(token.clone());
         }
     }
@@ -272,16 +298,19 @@ async fn check_periodically(
         }
 
         let result = probe(inner, container, check).await;
-        let (changed, word) = {
+        let (changed, status) = {
             let mut state = state(container);
             if state.task.is_none() {
                 return;
             }
             let changed = state.judge(check, result, started_at);
-            (changed, state.status.as_str())
+            (changed, state.status)
         };
         if changed {
+            container.record().health = status;
+            container.store().await;
             container.notify_health();
+            let word = status.as_str();
             crate::container::tell(inner, container, &format!("health_status: {word}"), &[]);
         }
     }

@@ -279,6 +279,7 @@ mod tests {
             options,
             endpoints,
             name_ports: None,
+            waiting_ports: Vec::new(),
         })
         .unwrap();
         for half in [

@@ -166,11 +166,13 @@ impl Core {
         let requests = {
             let state = lock(&self.state);
             let mut requests = misplaced_ports(&state, &links);
+            count += requests.len();
+            // These links do not count as repairs: the kernel removes the links of a container some time
+            // after its end.
             requests.extend(self.garbage(&state, &links));
             requests
         };
 
-        count += requests.len();
         let refusals = lock(&self.route)
             .batch(&requests)
             .into_iter()

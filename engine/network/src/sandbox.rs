@@ -6,6 +6,7 @@
 
 mod cluster;
 mod endpoint;
+mod publish;
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -25,7 +26,9 @@ use super::error::{Collected, NetworkError, Result};
 use super::overlay::device::vanished;
 use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
-use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
+use super::types::{
+    EndpointInfo, EndpointOptions, PortPublish, Sandbox, SandboxOptions, SandboxUser,
+};
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
 pub(super) const OVERLAY_PREFIX: &str = "overlay-";
@@ -112,6 +115,7 @@ impl Core {
             options,
             endpoints: Vec::new(),
             name_ports: None,
+            waiting_ports: Vec::new(),
         };
 
         self.disk.save_sandbox(&record)?;
@@ -141,15 +145,25 @@ impl Core {
         match self.finish_attach(id) {
             Ok(()) => Ok(info),
             Err(error) => {
-                let _ = self.detach_endpoint(id, &info.endpoint_id);
+                // The caller asks for its own ports again. Ports that were published before return to
+                // the previous endpoint.
+                let _ = if info.ports.is_empty() {
+                    self.detach(id, &info.network_id).map(drop)
+                } else {
+                    self.detach_endpoint(id, &info.endpoint_id)
+                };
                 Err(error)
             }
         }
     }
 
-    /// Updates DNS, rules and the record of a sandbox after it was connected to networks.
+    /// Updates published ports, DNS, rules and the record of a sandbox after its networks changed.
     fn finish_attach(&self, id: &str) -> Result<()> {
+        let moved = self.place_ports(id)?;
         self.sync_sandbox(id)?;
+        if let Some(moved) = moved {
+            self.announce_ports(&moved)?;
+        }
         self.save_sandbox(id)
     }
 
@@ -373,7 +387,8 @@ impl Core {
 
         self.detach_endpoint(id, &info.endpoint_id)?;
         let (idle, lacks_way) = {
-            let state = lock(&self.state);
+            let mut state = lock(&self.state);
+            state.keep_waiting(id, info.ports.iter().map(PortPublish::from).collect());
             (state.idle_gateway(id), state.lacks_way_out(id))
         };
 
@@ -384,6 +399,9 @@ impl Core {
         if lacks_way {
             self.ensure_gateway_network()?;
             self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default())?;
+        }
+
+        if lacks_way || !info.ports.is_empty() {
             self.finish_attach(id)?;
         }
 

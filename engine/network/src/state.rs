@@ -18,7 +18,9 @@ use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
 use super::ports::PortTable;
 use super::rules::sandbox::SandboxRules;
-use super::types::{ClusterNetwork, ClusterNetworkState, EndpointInfo, SandboxOptions};
+use super::types::{
+    ClusterNetwork, ClusterNetworkState, EndpointInfo, PortPublish, SandboxOptions,
+};
 
 /// Locks a mutex, even if another thread panicked while it held the lock. The data can still be
 /// used, because each change is small and the periodic comparison repairs incomplete changes.
@@ -65,6 +67,9 @@ pub(super) struct SandboxRecord {
     pub endpoints: Vec<Endpoint>,
     /// UDP port and TCP port of the sandbox's DNS server; `None` until the server first starts.
     pub name_ports: Option<(u16, u16)>,
+    /// Ports to publish as soon as the sandbox has a default route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_ports: Vec<PortPublish>,
 }
 
 /// Netlink sockets in the namespace of a sandbox, and the rules that were applied through them.

@@ -175,6 +175,16 @@ impl PortPublish {
     }
 }
 
+impl From<&PublishedPort> for PortPublish {
+    /// Asks for the same host port again.
+    fn from(port: &PublishedPort) -> Self {
+        Self {
+            host_ip: Some(port.host_ip),
+            ..Self::new(port.host_port, port.container_port, port.protocol)
+        }
+    }
+}
+
 /// Host port that is published for a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublishedPort {

@@ -66,6 +66,7 @@ pub(super) fn record(
         internal: Default::default(),
         files: Vec::new(),
         state: State::default(),
+        health: Default::default(),
     })
 }
 

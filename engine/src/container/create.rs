@@ -232,6 +232,7 @@ fn plan(
         internal,
         files: Vec::new(),
         state: State::default(),
+        health: Default::default(),
     };
 
     Ok((record, warnings))

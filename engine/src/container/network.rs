@@ -351,7 +351,19 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
     }
 
     store(container, &got);
+    store_ports(inner, container);
     Ok(())
+}
+
+/// Stores the ports that the container's networks publish now in its record. A change of networks can
+/// move, publish or withdraw them.
+fn store_ports(inner: &Inner, container: &Container) {
+    let endpoints = inner.networks.endpoints(&container.id);
+    let mut record = container.record();
+    record.ports = ports::published_map(
+        &record.config,
+        endpoints.iter().flat_map(|endpoint| &endpoint.ports),
+    );
 }
 
 pub(crate) async fn attach_one(
@@ -405,15 +417,10 @@ fn host_endpoint(inner: &Arc<Inner>, container: &Arc<Container>) {
     }
 }
 
-/// Stores the assigned addresses and ports in the container's record. As in Docker, the gateway
-/// bridge of tasks is not shown.
+/// Stores the assigned addresses in the container's record. As in Docker, the gateway bridge of tasks
+/// is not shown.
 fn store(container: &Arc<Container>, got: &[EndpointInfo]) {
     let mut record = container.record();
-    record.ports = ports::published_map(
-        &record.config,
-        got.iter().flat_map(|endpoint| &endpoint.ports),
-    );
-
     for endpoint in got {
         // A container on cluster networks is also connected to the gateway bridge. Do not show this
         // bridge unless the container has requested it.
@@ -568,6 +575,7 @@ pub(crate) async fn connect(
                 if let Some(settings) = container.record().networks.get_mut(&found.name) {
                     fill(settings, &endpoint);
                 }
+                store_ports(inner, container);
                 super::files::rewrite_hosts(inner, container);
                 tell(inner, "connect", &found.id, &found.name, &container.id);
             }
@@ -650,6 +658,7 @@ pub(crate) async fn disconnect(
     }
 
     if running {
+        store_ports(inner, container);
         super::files::rewrite_hosts(inner, container);
     }
     container.store().await;

@@ -19,6 +19,7 @@ use shoal_proto::id::NetworkId;
 use shoal_proto::time::Timestamp;
 
 use super::lifecycle::{State, Wishes};
+use crate::health::HealthStatus;
 use shoal_image::Digest;
 use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint};
 
@@ -68,6 +69,9 @@ pub struct Record {
     pub files: Vec<PlacedFile>,
     /// State of the container and its process.
     pub state: State,
+    /// Result of the health checks since the last start; `None` until they have one.
+    #[serde(default)]
+    pub health: HealthStatus,
 }
 
 /// The last address of a standalone container on a cluster network.
@@ -302,6 +306,7 @@ pub(crate) mod tests {
             internal: InternalOptions::default(),
             files: Vec::new(),
             state: State::default(),
+            health: Default::default(),
         }
     }
 

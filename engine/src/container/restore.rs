@@ -326,8 +326,7 @@ async fn adopt_running(
     claim_volumes(inner, container);
 
     end::watch(inner, container, shim);
-    let started_at = container.record().state.started_at;
-    health::begin(inner, container, started_at);
+    health::resume(inner, container);
     crate::oom::watch(inner, container);
 
     // Correct the recorded phase if the previous daemon died between pausing or thawing the

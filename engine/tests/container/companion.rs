@@ -213,6 +213,65 @@ pub(crate) async fn published_ports_have_sockets(host: Host) -> Host {
     host.reopen().await
 }
 
+/// As in dockerd, the network of the default route publishes a container's ports, also if the container
+/// is on an internal network, or changes its networks while it runs.
+pub(crate) async fn published_ports_follow_the_default_route(host: Host) -> Host {
+    output("ip", "link set lo up");
+    network(&host).await;
+    let networks = host.engine.networks();
+    for (name, internal) in [("back", true), ("first", false)] {
+        let network = NetworkCreate {
+            name: name.to_owned(),
+            internal,
+            ..NetworkCreate::default()
+        };
+        networks.create(network).await.unwrap();
+    }
+
+    let options = HostConfig {
+        network_mode: "back".to_owned(),
+        ..publish(&[("80/tcp", "8093")])
+    };
+    let command = ["httpd", "-f", "-p", "80", "-h", "/srv"];
+    let id = host.create("web", &command, options).await;
+    networks.connect("lan", "web", None).await.unwrap();
+    host.engine.containers().start(&id).await.unwrap();
+    let bindings = async || {
+        let ports = host.inspect(&id).await.network_settings.ports;
+        let bindings = ports.get("80/tcp").and_then(Option::as_ref);
+        bindings.map_or(0, Vec::len)
+    };
+    let addresses = ["127.0.0.1:8093", "[::1]:8093"];
+    let answers = async || {
+        for address in addresses {
+            host.until(address, async || page(address).contains("from the image"))
+                .await;
+        }
+    };
+    answers().await;
+    assert_eq!(bindings().await, 2);
+
+    // "first" precedes "lan", so it becomes the default route.
+    networks.connect("first", "web", None).await.unwrap();
+    networks.disconnect("lan", "web", false).await.unwrap();
+    answers().await;
+    assert_eq!(bindings().await, 2);
+
+    networks.disconnect("first", "web", false).await.unwrap();
+    assert_eq!(bindings().await, 0, "only an internal network is left");
+    let free = TcpListener::bind("0.0.0.0:8093").expect("the port is free");
+    let refused = networks.connect("lan", "web", None).await.unwrap_err();
+    assert!(
+        refused.message.contains("address already in use"),
+        "{refused}"
+    );
+    drop(free);
+    networks.connect("lan", "web", None).await.unwrap();
+    answers().await;
+    assert_eq!(bindings().await, 2);
+    host
+}
+
 /// A companion that was killed is replaced by one that serves the same names and ports.
 pub(crate) async fn a_killed_companion_comes_back(host: Host) -> Host {
     network(&host).await;

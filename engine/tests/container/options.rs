@@ -49,6 +49,21 @@ pub(crate) async fn terminals_have_their_size_from_the_start(host: Host) -> Host
     host
 }
 
+/// A working directory that the image lacks is created also if the root is read-only.
+pub(crate) async fn working_directories_are_made_in_read_only_roots(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let options = host_config(|host| host.readonly_rootfs = true);
+    let mut wanted = request(&["sh", "-c", "pwd; touch a"], options);
+    wanted.config.working_dir = "/srv/new/place".to_owned();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+    host.until_status(&id, "exited").await;
+    let output = host.output(&id).await;
+    assert!(output.starts_with("/srv/new/place\n"), "{output}");
+    assert!(output.contains("Read-only file system"), "{output}");
+    host
+}
+
 fn ipc(mode: &str) -> HostConfig {
     host_config(|host| mode.clone_into(&mut host.ipc_mode))
 }

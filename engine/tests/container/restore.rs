@@ -2,14 +2,14 @@
 
 use shoal_engine::Engine;
 use shoal_engine::container::{LogOptions, StopOptions, WaitCondition};
-use shoal_engine::model::{ExecCreate, ExecStart, HostConfig, RestartPolicy};
+use shoal_engine::model::{ExecCreate, ExecStart, HealthConfig, HostConfig, RestartPolicy};
 use shoal_engine::shim::config::ExitRecord;
 use shoal_proto::error::ErrorKind;
 
 use futures::StreamExt;
 
 use super::checks::read_all;
-use super::harness::{Host, patience};
+use super::harness::{Host, patience, request};
 
 pub(crate) async fn running_containers_survive(host: Host) -> Host {
     let script = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.02; done";
@@ -85,6 +85,30 @@ pub(crate) async fn running_containers_survive(host: Host) -> Host {
         assert_eq!(line.as_ref().unwrap().data, format!("{number}\n"));
     }
     containers.unpause(&paused).await.unwrap();
+    host
+}
+
+/// A restart of the daemon does not change the health status: proxies send no requests to a container
+/// that is `starting`.
+pub(crate) async fn healthy_containers_stay_healthy(host: Host) -> Host {
+    let hour = 3_600_000_000_000;
+    let mut wanted = request(&["sleep", "1000"], HostConfig::default());
+    wanted.config.healthcheck = Some(HealthConfig {
+        test: Some(vec!["CMD".to_owned(), "true".to_owned()]),
+        interval: hour,
+        start_period: hour,
+        start_interval: 1_000_000,
+        ..HealthConfig::default()
+    });
+    let containers = host.engine.containers();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+    let health = async |host: &Host| host.inspect(&id).await.state.health.unwrap().status;
+    host.until("healthy", async || health(&host).await == "healthy")
+        .await;
+
+    let host = host.reopen().await;
+    assert_eq!(health(&host).await, "healthy");
     host
 }
 

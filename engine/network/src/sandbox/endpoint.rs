@@ -48,6 +48,7 @@ pub(super) fn add_plain_endpoint(
         options: SandboxOptions::default(),
         endpoints: Vec::new(),
         name_ports: None,
+        waiting_ports: Vec::new(),
     };
 
     let record = state.records.entry(id.to_owned()).or_insert_with(fresh);
@@ -181,19 +182,11 @@ pub(super) fn add_endpoint(
         Vec::new()
     };
 
-    let requests: Vec<_> = options
-        .ports
-        .iter()
-        .filter(|_| !network.internal)
-        .map(|request| PortPublish {
-            host_ip: request
-                .host_ip
-                .or(Some(bridge.binding.into()).filter(|_| !bridge.binding.is_unspecified())),
-            ..request.clone()
-        })
-        .collect();
-
-    let ports = state.ports.reserve(&requests)?;
+    let ports = if network.internal {
+        Vec::new()
+    } else {
+        state.ports.reserve(&bound(&options.ports, bridge))?
+    };
     let endpoint = Endpoint {
         target: Target::Local(network.id.clone()),
         info: EndpointInfo {
@@ -214,7 +207,20 @@ pub(super) fn add_endpoint(
     };
 
     store_endpoint(state, id, endpoint.clone());
+    if network.internal && !options.ports.is_empty() {
+        state.keep_waiting(id, options.ports.clone());
+    }
     Ok(endpoint)
+}
+
+/// Adds the network's default host address to requests that name none.
+pub(super) fn bound(requests: &[PortPublish], bridge: &Bridge) -> Vec<PortPublish> {
+    let default = Some(bridge.binding.into()).filter(|_| !bridge.binding.is_unspecified());
+    let bind = |request: &PortPublish| PortPublish {
+        host_ip: request.host_ip.or(default),
+        ..request.clone()
+    };
+    requests.iter().map(bind).collect()
 }
 
 pub(super) fn store_endpoint(state: &mut State, id: &str, endpoint: Endpoint) {

@@ -128,6 +128,15 @@ impl Root {
 
         let root = spec.root().as_ref();
         if root.and_then(oci_spec::runtime::Root::readonly) == Some(true) {
+            // A missing working directory cannot be created later.
+            if let Some(process) = spec.process() {
+                self.directory
+                    .make_place(process.cwd(), 0o755)
+                    .map_err(|error| {
+                        let what = format!("create the working directory {:?}", process.cwd());
+                        cannot(&what, &error)
+                    })?;
+            }
             set_attributes(&self.mount, options::READ_ONLY)
                 .map_err(|error| cannot("make the root read-only", &error))?;
         }

@@ -11,7 +11,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
-use super::{Mode, endpoint, fill, mode, tell};
+use super::{Mode, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
@@ -173,6 +173,7 @@ pub(super) async fn connect(
         match join(inner, container, network, Vec::new()).await {
             Ok(got) => {
                 store_endpoints(container, &got);
+                store_ports(inner, container);
                 files::rewrite_hosts(inner, container);
                 for endpoint in &got {
                     tell(
@@ -276,6 +277,7 @@ pub(super) async fn disconnect(
             .map(|endpoint| endpoint.network.to_string())
             .unwrap_or_default();
         tell(inner, "disconnect", &id, &name, &container.id);
+        store_ports(inner, container);
         files::rewrite_hosts(inner, container);
     }
 
