@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::wire::{AllowsImageRequest, AllowsImageResponse, FindImageRequest};
+use shoal_proto::wire::{
+    AllowsImageRequest, AllowsImageResponse, FindImageRequest, RegistryLoginRequest,
+};
 use tonic::{Code, Status};
 
 use crate::agent::AgentHandle;
@@ -13,6 +15,8 @@ use crate::agent::AgentHandle;
 pub struct ImageSender {
     pub node: NodeId,
     pub addr: IpAddr,
+    /// Whether to load layers from this node and from the others with this mark at the same time.
+    pub at_once: bool,
 }
 
 impl AgentHandle {
@@ -39,9 +43,30 @@ impl AgentHandle {
             Some(ImageSender {
                 node: sender.node_id.parse().ok()?,
                 addr: sender.addr.parse().ok()?,
+                at_once: sender.at_once,
             })
         });
         senders.collect()
+    }
+
+    /// Returns new credentials for the image of a task, as the header `X-Registry-Auth`. Returns `None` if no
+    /// manager answers in time or knows any.
+    pub async fn registry_login(&self, image: &str) -> Option<String> {
+        let request = RegistryLoginRequest {
+            image: image.to_owned(),
+        };
+        let answer = self.ask_manager(|mut manager| {
+            let request = request.clone();
+            async move { manager.registry_login(request).await }
+        });
+        match answer.await {
+            Ok(answer) => answer.credentials,
+            Err(status) => {
+                let reason = status.message();
+                tracing::debug!(image, reason, "no manager has renewed the credentials");
+                None
+            }
+        }
     }
 
     /// Returns whether another node may load an image from this one. `images` are the references by

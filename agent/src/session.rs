@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use shoal_kit::ca_client::{CaError, NODE_REMOVED};
 use shoal_kit::reason;
+use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::packed;
 use shoal_proto::wire;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
@@ -55,6 +57,8 @@ pub(crate) enum SessionError {
     Closed,
     #[error("cannot decode a message of the manager")]
     Malformed(#[from] codec::DecodeError),
+    #[error("cannot read the assignments of the manager")]
+    Unpacking(#[from] packed::UnpackError),
     #[error(transparent)]
     Behind(Unusable),
 }
@@ -112,6 +116,7 @@ pub(crate) async fn run<E: Executor>(
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     let hello = wire::Hello {
         description: codec::encode(&description).into(),
+        reads_packed: true,
     };
     send(&sender, ToManager::Hello(hello)).await?;
     let greeting = tokio::time::timeout(
@@ -159,7 +164,10 @@ pub(crate) async fn run<E: Executor>(
                         context.info.send_replace(SessionInfo::from_state(state));
                     }
                     Some(FromManager::Assignments(bytes)) => {
-                        apply(context.worker, &sender, &bytes).await?;
+                        apply(context.worker, &sender, codec::decode(&bytes)?).await?;
+                    }
+                    Some(FromManager::Packed(packed)) => {
+                        apply(context.worker, &sender, packed::unpack(&packed)?).await?;
                     }
                     Some(FromManager::StatusesAccepted(number)) => outbox.accepted(number),
                     Some(FromManager::SubscribeLogs(subscription)) => {
@@ -167,11 +175,9 @@ pub(crate) async fn run<E: Executor>(
                     }
                     Some(FromManager::UnsubscribeLogs(id)) => subscriptions.stop(&id),
                     Some(FromManager::Image(question)) => {
-                        let answer = wire::ImageAnswer {
-                            question: question.id,
-                            present: context.executor.offer_image(&question.image),
-                        };
-                        send(&sender, ToManager::Image(answer)).await?;
+                        let present = context.executor.offer_image(&question.image);
+                        let question = question.id;
+                        send(&sender, ToManager::Image(wire::ImageAnswer { question, present })).await?;
                     }
                     None => {}
                 }
@@ -186,9 +192,9 @@ pub(crate) async fn run<E: Executor>(
 async fn apply<E: Executor>(
     worker: &mut Worker<E>,
     sender: &mpsc::Sender<wire::AgentMessage>,
-    set: &[u8],
+    set: AssignmentSet,
 ) -> Result<(), SessionError> {
-    match worker.apply(codec::decode(set)?) {
+    match worker.apply(set) {
         Ok(()) => Ok(()),
         Err(behind @ Unusable::Behind { .. }) => Err(SessionError::Behind(behind)),
         Err(error) => {

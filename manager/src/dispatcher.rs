@@ -60,6 +60,8 @@ pub(crate) struct SessionHandle {
     pub(crate) outbound: Outbound,
     /// The reason for closing the session. It is set only once.
     pub(crate) closing: watch::Sender<Option<Status>>,
+    /// Whether the agent reads packed assignments.
+    pub(crate) reads_packed: bool,
     /// The latest description that the node sent.
     pub(crate) description: Arc<NodeDescription>,
     /// Remote address of the connection.

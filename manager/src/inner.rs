@@ -27,6 +27,7 @@ use crate::ca::AuthorityCache;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
 use crate::dispatcher::{Dispatcher, standing};
+use crate::logins::FindLogin;
 use crate::peers::{Lane, Peers};
 use crate::raft::log_store::{OpenDatabase, open_file};
 use crate::raft::node::RaftNode;
@@ -57,6 +58,8 @@ pub struct ManagerOptions {
     pub key_encryption: KeyEncryption,
     /// Opens the database file of the log.
     pub open_database: OpenDatabase,
+    /// Knows new credentials for private images.
+    pub logins: Option<Arc<dyn FindLogin>>,
 }
 
 impl std::fmt::Debug for ManagerOptions {
@@ -91,6 +94,7 @@ impl ManagerOptions {
             timing: Timing::default(),
             key_encryption,
             open_database: open_file(),
+            logins: None,
         }
     }
 
@@ -184,7 +188,10 @@ impl Inner {
     }
 
     pub(crate) fn heartbeat_period(&self) -> Duration {
-        self.store()
+        self.raft
+            .cell()
+            .load()
+            .store
             .cluster()
             .map_or(Duration::from_secs(1), |cluster| {
                 cluster.spec.heartbeat_period

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
+use shoal_kit::blocking;
 use shoal_manager_core::change::Change;
 use shoal_manager_core::plan::Plan;
 use shoal_manager_core::reconcile::Planner;
@@ -149,7 +150,7 @@ impl Inner {
             planned_at = now;
             let store = self.store();
             let mut ids = self.entropy();
-            let planned = tokio::task::spawn_blocking(move || {
+            let planned = blocking::run(move || {
                 let began = Instant::now();
                 let plan = planner.plan(&store, now, &mut ids);
                 (planner, plan, began.elapsed())
@@ -191,7 +192,7 @@ impl Inner {
     async fn correct_times(&self, now: Timestamp, term: u64) -> Result<(), PassError> {
         for _ in 0..CORRECTIONS {
             let store = self.store();
-            let planned = tokio::task::spawn_blocking(move || corrections(&store, now)).await;
+            let planned = blocking::run(move || corrections(&store, now)).await;
             let changes = planned.map_err(|error| PassError::Planner(error.to_string()))?;
             if changes.is_empty() {
                 return Ok(());
@@ -316,10 +317,8 @@ impl Inner {
                 }
             }
 
-            tokio::time::sleep(
-                (period / 4).clamp(Duration::from_millis(20), Duration::from_secs(1)),
-            )
-            .await;
+            let pause = (period / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
+            tokio::time::sleep_until(self.raft.pace.next(pause)).await;
         }
     }
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
+use shoal_kit::blocking;
 use shoal_kit::reason::describe;
 use shoal_kit::tls::{self, DialOptions, Listener, ListenerOptions};
 use shoal_manager_core::change::Change;
 use shoal_manager_core::control::{initial_networks, refuse_autolock};
+use shoal_manager_core::store::newer::LEVEL;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::object::{Cluster, ManagerMember, Node, RootCa};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, NodeSpec};
@@ -31,7 +33,7 @@ use crate::peer_service::PeerService;
 use crate::peers::{MESSAGE_LIMIT, Peers, client_over};
 use crate::raft::node::{RaftNode, RaftOptions};
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
-use crate::revive::fence;
+use crate::revive::{dropped, fence};
 use crate::seal::{KEY_FILE, KeyEncryption, Keyring};
 
 /// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
@@ -192,7 +194,7 @@ impl Manager {
             node_id: options.identity.node_id(),
             cluster_id: options.identity.cluster_id(),
         };
-        let prepared = tokio::task::spawn_blocking(move || {
+        let prepared = blocking::run(move || {
             use std::os::unix::fs::DirBuilderExt;
             std::fs::DirBuilder::new()
                 .recursive(true)
@@ -323,6 +325,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     tasks.spawn(Arc::clone(inner).run_own_certificate());
     tasks.spawn(sweep::run(Arc::clone(inner)));
     tasks.spawn(fence::run(Arc::clone(inner)));
+    tasks.spawn(dropped::run(Arc::clone(inner)));
     tasks.spawn(serve(Arc::clone(inner), listener));
     tasks
 }
@@ -338,9 +341,9 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .max_encoding_message_size(MESSAGE_LIMIT);
     let ca = CaServer::new(CaService(inner)).max_decoding_message_size(64 << 10);
     let server = tonic::transport::Server::builder()
-        // Sessions with agents are monitored by heartbeats. These keep-alives cover all other
-        // connections.
-        .http2_keepalive_interval(Some(tls::KEEPALIVE_INTERVAL * 5))
+        // Sessions with agents are monitored by heartbeats, and the kernel notices dead hosts. These
+        // keep-alives end connections of programs that hang.
+        .http2_keepalive_interval(Some(tls::KEEPALIVE_INTERVAL * 60))
         .http2_keepalive_timeout(Some(tls::KEEPALIVE_TIMEOUT * 5))
         .initial_stream_window_size(tls::STREAM_WINDOW)
         .initial_connection_window_size(tls::CONNECTION_WINDOW)
@@ -474,6 +477,7 @@ impl Inner {
             spec: spec.cluster,
             pools: spec.pools,
             root_ca: spec.root,
+            level: LEVEL,
             ..Cluster::default()
         };
         let node = Node {

@@ -229,7 +229,7 @@ impl Inner {
                 }
             };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep_until(self.raft.pace.next(pause)) => {}
                 _ = views.changed(), if steps.is_empty() => {}
                 _ = advertised.changed(), if steps.is_empty() => {}
                 _ = node_changed(&mut states, &self), if steps.is_empty() => {}

@@ -10,6 +10,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use shoal_kit::blocking;
 use shoal_proto::codec;
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
@@ -462,51 +463,29 @@ async fn next_piece(stream: &mut Streaming<RaftMessage>) -> Result<RaftMessage, 
     }
 }
 
-/// Stores a received snapshot. A blocking thread writes its pieces to disk; an empty piece marks
-/// the end.
+/// Stores a received snapshot. An empty piece marks the end.
 async fn receive(
     stream: &mut Streaming<RaftMessage>,
-    incoming: Incoming,
+    mut incoming: Incoming,
 ) -> Result<SnapshotFile, Status> {
-    let (pieces, mut queue) = mpsc::channel::<prost::bytes::Bytes>(4);
-    let writing = tokio::task::spawn_blocking(move || {
-        let mut incoming = incoming;
-        let mut complete = false;
-        while let Some(piece) = queue.blocking_recv() {
-            if piece.is_empty() {
-                complete = true;
-                break;
-            }
-
-            incoming.push(&piece)?;
+    let crashed = |error: tokio::task::JoinError| Status::internal(error.to_string());
+    loop {
+        let piece = next_piece(stream).await?.body;
+        if piece.is_empty() {
+            break;
         }
 
-        if complete {
-            incoming.finish().map(Some)
-        } else {
-            Ok(None)
-        }
-    });
-    let broken = loop {
-        match next_piece(stream).await {
-            Err(status) => break Some(status),
-            Ok(piece) => {
-                let last = piece.body.is_empty();
-                if pieces.send(piece.body).await.is_err() || last {
-                    break None;
-                }
-            }
-        }
-    };
-    drop(pieces);
-    let written = writing
-        .await
-        .map_err(|error| Status::internal(error.to_string()))?;
-    match (broken, written.map_err(|error| disk(&error))?) {
-        (Some(status), _) => Err(status),
-        (None, Some(file)) => Ok(file),
-        (None, None) => Err(Status::invalid_argument("the snapshot is incomplete")),
+        let writing = blocking::run(move || incoming.push(&piece).map(|()| incoming));
+        incoming = writing
+            .await
+            .map_err(crashed)?
+            .map_err(|error| disk(&error))?;
     }
+
+    blocking::run(move || incoming.finish())
+        .await
+        .map_err(crashed)?
+        .map_err(|error| disk(&error))
 }
 
 impl Inner {

@@ -199,6 +199,7 @@ impl Peers {
                     connect_timeout: self.connect_timeout,
                     keepalive_interval: Duration::from_secs(2),
                     keepalive_timeout: Duration::from_secs(2),
+                    keepalive_while_idle: false,
                 };
                 let channel = tls::lazy_channel(&self.identity, &addr.to_string(), options)?;
                 channels.1.insert(key, channel.clone());

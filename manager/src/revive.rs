@@ -15,6 +15,7 @@
 //!
 //! The other managers may come back. [`fence`] tells them that they are no members any more.
 
+pub(crate) mod dropped;
 pub(crate) mod fence;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +126,7 @@ async fn replace_group(
     replaces: Option<NodeId>,
 ) -> Result<(), Failure> {
     let options = options.clone();
-    let writing = tokio::task::spawn_blocking(move || write_group(&options, state, replaces));
+    let writing = shoal_kit::blocking::run(move || write_group(&options, state, replaces));
     writing.await.map_err(|error| internal(&error))?
 }
 
@@ -139,7 +140,7 @@ async fn read_state(options: &ManagerOptions) -> Result<State, Failure> {
     let mut attempts = 0;
     let (mut log, mut state) = loop {
         let source = options.clone();
-        let opening = tokio::task::spawn_blocking(move || open(&source));
+        let opening = shoal_kit::blocking::run(move || open(&source));
         match opening.await.map_err(|error| internal(&error))? {
             Ok(opened) => break opened,
             Err(failure) if attempts == OPENINGS => return Err(failure),

@@ -6,6 +6,10 @@
 //!   questions: the first one loads the image from a node that has it, or else from the registry.
 //!   Each other node loads it from an earlier one, while the image still arrives there. Each node
 //!   sends the image to at most two others.
+//! - A node loads the layers from two earlier nodes at the same time: from its parent in the tree, and from
+//!   the other child of its grandparent. So a slow or failed node delays the others less.
+//! - All nodes load the layers in the same order. If each began with the rarest one, nodes would wait for
+//!   layers that their sender has not begun to load, and the image could not stream through the tree.
 //! - A node always loads from earlier ones, so no two nodes can wait for each other. If a sender
 //!   fails, the node continues with the next one in its list, and at last with the registry.
 //! - A sender asks its manager whether the other node may have the image ([`Inner::allows_image`]).
@@ -81,21 +85,31 @@ impl Tree {
     }
 }
 
-/// Returns the nodes to ask for an image, in this order. `earlier` are the nodes that asked for it
-/// before, and `holders` have all of it.
-fn senders(earlier: &[NodeId], holders: &[NodeId]) -> Vec<NodeId> {
+/// Returns the nodes to ask for an image, in this order, and the number of them that send layers at the same
+/// time. `earlier` are the nodes that asked for it before, and `holders` have all of it.
+fn senders(earlier: &[NodeId], holders: &[NodeId]) -> (Vec<NodeId>, usize) {
     let mut chosen = Vec::new();
     let mut position = earlier.len();
+    let mut at_once = if earlier.is_empty() { SENDERS } else { 1 };
     // The node at position n has the children 2n + 1 and 2n + 2.
     while position > 0 && chosen.len() + 1 < SENDERS {
         position = (position - 1) / 2;
         chosen.push(earlier[position]);
+        if chosen.len() == 1 && position > 0 {
+            let sibling = if position % 2 == 1 {
+                position + 1
+            } else {
+                position - 1
+            };
+            chosen.push(earlier[sibling]);
+            at_once = 2;
+        }
     }
     let others = holders.iter().filter(|holder| !chosen.contains(holder));
     let others: Vec<_> = others.copied().collect();
     chosen.extend(others);
     chosen.truncate(SENDERS);
-    chosen
+    (chosen, at_once)
 }
 
 impl Inner {
@@ -135,13 +149,15 @@ impl Inner {
         let earlier = tree.earlier(node);
         let mut holders = self.holders(&tree, image).await;
         holders.retain(|id| *id != node);
-        let senders = senders(&earlier, &holders);
-        let senders = senders.into_iter().filter_map(|id| {
+        let (senders, at_once) = senders(&earlier, &holders);
+        let senders = senders.into_iter().enumerate();
+        let senders = senders.filter_map(|(position, id)| {
             let node = store.node(id)?;
             let addr = node.status.addr?;
             (node.status.state == NodeState::Ready).then(|| ImageSender {
                 node_id: id.to_string(),
                 addr: addr.to_string(),
+                at_once: position < at_once,
             })
         });
         Ok(FindImageResponse {
@@ -215,21 +231,28 @@ mod tests {
     fn each_node_sends_an_image_to_at_most_two_others() {
         let all = nodes(50);
         let (holder, askers) = all.split_first().unwrap();
-        let mut children = HashMap::new();
+        // Halves of the image that each node sends.
+        let mut halves = HashMap::new();
         for position in 0..askers.len() {
-            let chosen = senders(&askers[..position], &[*holder]);
+            let (chosen, at_once) = senders(&askers[..position], &[*holder]);
             assert!(chosen.len() <= SENDERS && !chosen.contains(&askers[position]));
-            *children.entry(chosen[0]).or_insert(0) += 1;
+            let at_once = at_once.min(chosen.len());
+            for sender in &chosen[..at_once] {
+                *halves.entry(*sender).or_insert(0) += 2 / at_once;
+            }
         }
-        assert_eq!(children[holder], 1, "the source sends the image once");
-        assert!(children.values().all(|count| *count <= 2));
+        assert_eq!(halves[holder], 2, "the source sends the image once");
+        assert!(halves.values().all(|count| *count <= 4), "{halves:?}");
     }
 
     #[test]
     fn without_a_holder_only_the_first_node_asks_the_registry() {
         let askers = nodes(3);
-        assert!(senders(&[], &[]).is_empty());
-        assert_eq!(senders(&askers[..1], &[]), [askers[0]]);
-        assert_eq!(senders(&askers, &[]), [askers[1], askers[0]]);
+        assert!(senders(&[], &[]).0.is_empty());
+        assert_eq!(senders(&askers[..1], &[]), (vec![askers[0]], 1));
+        assert_eq!(
+            senders(&askers, &[]),
+            (vec![askers[1], askers[2], askers[0]], 2)
+        );
     }
 }

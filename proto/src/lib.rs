@@ -11,6 +11,7 @@ pub mod error;
 pub mod go_template;
 pub mod id;
 pub mod object;
+pub mod packed;
 pub mod platform;
 pub mod spec;
 pub mod task_state;

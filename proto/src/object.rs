@@ -52,6 +52,18 @@ pub struct Cluster {
     /// The last recovery of the cluster; `None` if there was none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// Level of the cluster: the newest set of formats and rules that all managers support. 0 in clusters
+    /// of release 485eb5d; see `shoal_manager_core::store::newer`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub level: u32,
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde requires this type"
+)]
+const fn is_zero(level: &u32) -> bool {
+    *level == 0
 }
 
 /// A new start of the cluster with a single manager, from the data of that manager or from a backup.

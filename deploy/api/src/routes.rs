@@ -117,6 +117,7 @@ fn image_routes() -> Vec<Route> {
         route!(POST "/auth" => images::login),
         route!(DELETE "/images/{name...}" => images::remove),
         route!(GET "/distribution/{name...}/json" => images::distribution),
+        route!(POST "/distribution/{name...}/platforms" => images::push_list),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! The context in which every command runs: the client of the daemon, the user's credentials and
 //! the clock.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -14,6 +14,8 @@ use super::host::HostFlags;
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) logins: Logins,
+    /// Folder with the client's configuration.
+    pub(crate) folder: PathBuf,
 }
 
 impl Context {
@@ -23,6 +25,7 @@ impl Context {
         Ok(Self {
             client: Client::new(host.endpoint(folder)?),
             logins: Logins::new(folder),
+            folder: folder.to_owned(),
         })
     }
 

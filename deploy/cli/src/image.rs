@@ -3,7 +3,7 @@
 mod list;
 pub(crate) mod name;
 mod platform;
-mod progress;
+pub(crate) mod progress;
 pub(crate) mod pull;
 mod push;
 mod search;
@@ -26,7 +26,7 @@ use super::look::Look as _;
 use super::output;
 
 pub(crate) use list::{ListArgs, image_rows};
-use platform::PlatformOption;
+use platform::{PlatformOption, PlatformsOption};
 pub(crate) use pull::PullArgs;
 pub(crate) use push::{PushArgs, push_built};
 pub(crate) use search::SearchArgs;
@@ -155,7 +155,7 @@ pub(crate) struct RmArgs {
     #[arg(long)]
     no_prune: bool,
     #[command(flatten)]
-    platform: PlatformOption,
+    platforms: PlatformsOption,
     /// Image names or IDs
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
@@ -163,15 +163,17 @@ pub(crate) struct RmArgs {
 
 impl RmArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let platform = self.platform.document(&context.client, 50).await?;
+        let platforms = self.platforms.documents(&context.client, 50).await?;
         let mut failures = Failures::default();
         for name in &self.images {
-            let request = context
+            let mut request = context
                 .client
                 .delete(format!("/images/{}", path(name)))
                 .query_if("force", self.force)
-                .query_if("noprune", self.no_prune)
-                .query_some("platforms", platform.as_ref());
+                .query_if("noprune", self.no_prune);
+            for platform in &platforms {
+                request = request.query("platforms", platform);
+            }
             let Some(answer) = failures.keep(request.json().await) else {
                 continue;
             };

@@ -1,19 +1,51 @@
-//! The `manifest` command, which shows images of registries without pulling them.
+//! The `manifest` command: shows images of registries without pulling them, and creates lists of images
+//! for several platforms.
 
+mod lists;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::client::status_of;
 use super::context::Context;
 use super::credentials::AUTH_HEADER;
-use super::exit::fail;
+use super::exit::{Failures, fail};
 use super::image::name::Name;
 use super::image::path;
-use super::look::Look as _;
+use super::image::progress::{self, To};
+use super::look::{self, Look as _};
 use super::output;
-use super::refused::{self, RefusedArgs};
+use lists::{Lists, document};
 
-/// Show images of registries
+/// Systems and architectures that images can have, as Go names them.
+const SYSTEMS: [&str; 14] = [
+    "aix",
+    "android",
+    "darwin",
+    "dragonfly",
+    "freebsd",
+    "illumos",
+    "ios",
+    "linux",
+    "netbsd",
+    "openbsd",
+    "plan9",
+    "solaris",
+    "wasip1",
+    "windows",
+];
+const ARCHITECTURES: [&str; 14] = [
+    "386", "amd64", "arm", "arm64", "loong64", "mips", "mips64", "mips64le", "mipsle", "ppc64",
+    "ppc64le", "riscv64", "s390x", "wasm",
+];
+
+/// Show images of registries, and create lists of images for several platforms
 #[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal manifest create reg.example/app:1 reg.example/app:1-amd64 reg.example/app:1-arm64
+  shoal manifest push --purge reg.example/app:1")]
 pub(crate) struct ManifestArgs {
     #[command(subcommand)]
     command: ManifestCommand,
@@ -21,19 +53,60 @@ pub(crate) struct ManifestArgs {
 
 #[derive(Debug, Subcommand)]
 enum ManifestCommand {
+    Annotate(AnnotateArgs),
+    Create(CreateArgs),
     Inspect(InspectArgs),
-    /// Change an entry of a manifest list (not available yet)
-    #[command(hide = true)]
-    Annotate(RefusedArgs),
-    /// Create a manifest list (not available yet)
-    #[command(hide = true)]
-    Create(RefusedArgs),
-    /// Push a manifest list (not available yet)
-    #[command(hide = true)]
-    Push(RefusedArgs),
-    /// Delete a manifest list (not available yet)
-    #[command(hide = true)]
-    Rm(RefusedArgs),
+    Push(PushArgs),
+    Rm(RmArgs),
+}
+
+/// Add additional information to a local image manifest
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal manifest annotate --arch arm64 --variant v8 reg.example/app:1 reg.example/app:1-arm64")]
+struct AnnotateArgs {
+    /// Set architecture
+    #[arg(long)]
+    arch: Option<String>,
+    /// Set operating system
+    #[arg(long)]
+    os: Option<String>,
+    /// Set operating system feature
+    #[arg(long, value_delimiter = ',', value_name = "FEATURE")]
+    os_features: Vec<String>,
+    /// Set operating system version
+    #[arg(long, value_name = "VERSION")]
+    os_version: Option<String>,
+    /// Set architecture variant
+    #[arg(long)]
+    variant: Option<String>,
+    /// Name of the manifest list
+    #[arg(value_name = "MANIFEST_LIST")]
+    list: String,
+    /// Name of the image
+    #[arg(value_name = "MANIFEST")]
+    image: String,
+}
+
+/// Create a local manifest list for annotating and pushing to a registry
+#[derive(Debug, Args)]
+#[command(after_help = "The images must be in the registry that gets the list.
+
+Example:
+  shoal manifest create reg.example/app:1 reg.example/app:1-amd64 reg.example/app:1-arm64")]
+struct CreateArgs {
+    /// Amend an existing manifest list
+    #[arg(short, long)]
+    amend: bool,
+    /// Allow communication with an insecure registry (no effect: the daemon's options decide)
+    #[arg(long, hide = true)]
+    insecure: bool,
+    /// Name of the manifest list
+    #[arg(value_name = "MANIFEST_LIST")]
+    list: String,
+    /// Names of the images
+    #[arg(required = true, value_name = "MANIFEST")]
+    images: Vec<String>,
 }
 
 /// Display an image manifest, or manifest list
@@ -51,19 +124,46 @@ struct InspectArgs {
     /// Output additional info including layers and platform
     #[arg(short, long)]
     verbose: bool,
-    /// Name of the image
-    #[arg(value_name = "NAME[:TAG|@DIGEST]")]
-    image: String,
+    /// Name of the image, after the name of the local manifest list that contains it
+    #[arg(required = true, num_args = 1..=2, value_name = "[MANIFEST_LIST] MANIFEST")]
+    names: Vec<String>,
+}
+
+/// Push a manifest list to a repository
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal manifest push --purge reg.example/app:1")]
+struct PushArgs {
+    /// Allow push to an insecure registry (no effect: the daemon's options decide)
+    #[arg(long, hide = true)]
+    insecure: bool,
+    /// Remove the local manifest list after push
+    #[arg(short, long)]
+    purge: bool,
+    /// Name of the manifest list
+    #[arg(value_name = "MANIFEST_LIST")]
+    list: String,
+}
+
+/// Delete one or more manifest lists from local storage
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  shoal manifest rm reg.example/app:1")]
+struct RmArgs {
+    /// Names of the manifest lists
+    #[arg(required = true, value_name = "MANIFEST_LIST")]
+    lists: Vec<String>,
 }
 
 impl ManifestArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let lists = Lists::new(&context.folder);
         match self.command {
-            ManifestCommand::Inspect(args) => args.run(context).await,
-            ManifestCommand::Annotate(args)
-            | ManifestCommand::Create(args)
-            | ManifestCommand::Push(args)
-            | ManifestCommand::Rm(args) => args.run(refused::MANIFEST),
+            ManifestCommand::Annotate(args) => args.run(&lists),
+            ManifestCommand::Create(args) => args.run(context, &lists).await,
+            ManifestCommand::Inspect(args) => args.run(context, &lists).await,
+            ManifestCommand::Push(args) => args.run(context, &lists).await,
+            ManifestCommand::Rm(args) => args.run(&lists),
         }
     }
 }
@@ -72,6 +172,10 @@ impl ManifestArgs {
 struct Found {
     descriptor: Value,
     manifest: Value,
+    /// The manifest, byte by byte.
+    text: String,
+    /// Platform of a single image; null if it has none.
+    platform: Value,
 }
 
 /// Asks the registry for the manifest or the index of an image.
@@ -92,12 +196,166 @@ async fn find(context: &Context, name: Name<'_>) -> anyhow::Result<Found> {
     Ok(Found {
         descriptor: found.at("Descriptor").clone(),
         manifest: serde_json::from_str(manifest)?,
+        text: manifest.to_owned(),
+        platform: found
+            .items("Platforms")
+            .first()
+            .cloned()
+            .unwrap_or_default(),
     })
 }
 
+impl AnnotateArgs {
+    fn run(self, lists: &Lists) -> anyhow::Result<()> {
+        let list = Name::parse(&self.list).or_latest();
+        let image = Name::parse(&self.image).or_latest();
+        let mut entry = lists.image(&list, &image)?;
+        self.change(&mut entry)?;
+        lists.set(&list, &image, &entry)
+    }
+
+    /// Changes the platform of an image in a list.
+    fn change(&self, entry: &mut Value) -> anyhow::Result<()> {
+        for (name, value) in [
+            ("architecture", self.arch.as_deref()),
+            ("os", self.os.as_deref()),
+            ("variant", self.variant.as_deref()),
+        ] {
+            look::set_some(entry, &format!("Descriptor.platform.{name}"), value);
+        }
+        // The names of these fields contain dots.
+        let platform = look::object_at(entry, "Descriptor.platform");
+        if let Some(version) = &self.os_version {
+            platform.insert("os.version".to_owned(), version.as_str().into());
+        }
+        if !self.os_features.is_empty() {
+            platform.insert("os.features".to_owned(), self.os_features.clone().into());
+        }
+        let platform = entry.at("Descriptor.platform");
+        let (system, architecture) = (platform.text("os"), platform.text("architecture"));
+        if SYSTEMS.contains(&system) && ARCHITECTURES.contains(&architecture) {
+            return Ok(());
+        }
+        let text = "manifest entry for image has unsupported os/arch combination";
+        Err(fail(1, format!("{text}: {system}/{architecture}")))
+    }
+}
+
+impl CreateArgs {
+    async fn run(self, context: &Context, lists: &Lists) -> anyhow::Result<()> {
+        let list = Name::parse(&self.list).or_latest();
+        let is_known = lists.has(&list);
+        if is_known && !self.amend {
+            let text = "refusing to amend an existing manifest list with no --amend flag";
+            return Err(fail(1, text));
+        }
+
+        // A failure for one image must not leave a list with the others.
+        let mut entries = Vec::new();
+        for image in &self.images {
+            let name = Name::parse(image).or_latest();
+            // An image that is in the list already keeps its annotations.
+            if !is_known || lists.image(&list, &name).is_err() {
+                let found = find(context, name).await?;
+                if !found.manifest.at("manifests").is_null() {
+                    return Err(fail(1, format!("{} is a manifest list", name.familiar())));
+                }
+                entries.push((name, entry(name.full(), found)));
+            }
+        }
+        for (name, entry) in &entries {
+            lists.set(&list, name, entry)?;
+        }
+        output::line(format!("Created manifest list {}", list.full()))
+    }
+}
+
+/// Returns the entry of an image in a local manifest list.
+fn entry(name: String, found: Found) -> Value {
+    let raw = STANDARD.encode(&found.text);
+    let mut descriptor = found.descriptor;
+    if !found.platform.is_null() {
+        look::set(&mut descriptor, "platform", found.platform);
+    }
+    let mut entry = describe(name, descriptor, found.manifest);
+    look::set(&mut entry, "Raw", raw);
+    entry
+}
+
+impl PushArgs {
+    async fn run(self, context: &Context, lists: &Lists) -> anyhow::Result<()> {
+        let list = Name::parse(&self.list).or_latest();
+        let images = lists.images(&list)?;
+        let login = context.logins.for_image(list.repository).await;
+        let request = context
+            .client
+            .post(format!(
+                "/distribution/{}/platforms",
+                path(&list.familiar())
+            ))
+            .header(AUTH_HEADER, login.header())
+            .body(Value::Array(images));
+        let response = request
+            .send()
+            .await
+            .map_err(|error| match status_of(&error) {
+                Some(404) => fail(
+                    1,
+                    "this daemon cannot push manifest lists: use a newer Shoal",
+                ),
+                _ => error,
+            })?;
+        let pushed = progress::follow(response, To::Stdout).await;
+        pushed.map_err(|error| login.explain(error))?;
+        if self.purge {
+            lists.remove(&list)?;
+        }
+        Ok(())
+    }
+}
+
+impl RmArgs {
+    fn run(self, lists: &Lists) -> anyhow::Result<()> {
+        let mut failures = Failures::default();
+        for list in &self.lists {
+            failures.keep(lists.remove(&Name::parse(list).or_latest()));
+        }
+        failures.finish()
+    }
+}
+
 impl InspectArgs {
-    async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let name = Name::parse(&self.image).or_latest();
+    async fn run(self, context: &Context, lists: &Lists) -> anyhow::Result<()> {
+        let names: Vec<_> = self
+            .names
+            .iter()
+            .map(|name| Name::parse(name).or_latest())
+            .collect();
+        match names.as_slice() {
+            [list, image] => self.show_local(&lists.image(list, image)?),
+            [list] if lists.has(list) => {
+                let images = lists.images(list)?;
+                let shown = if self.verbose {
+                    Value::Array(images)
+                } else {
+                    document(&images)
+                };
+                output::line(output::indented(&shown)?)
+            }
+            [name, ..] => self.show_remote(context, *name).await,
+            [] => Ok(()),
+        }
+    }
+
+    /// Shows an image of a local manifest list.
+    fn show_local(&self, entry: &Value) -> anyhow::Result<()> {
+        let manifests = ["OCIManifest", "SchemaV2Manifest"].map(|kind| entry.at(kind));
+        let manifest = manifests.into_iter().find(|manifest| !manifest.is_null());
+        let shown = manifest.filter(|_| !self.verbose).unwrap_or(entry);
+        output::line(output::indented(shown)?)
+    }
+
+    async fn show_remote(&self, context: &Context, name: Name<'_>) -> anyhow::Result<()> {
         let found = find(context, name).await?;
         if !self.verbose {
             return output::line(output::indented(&found.manifest)?);
@@ -128,4 +386,46 @@ fn describe(name: String, descriptor: Value, manifest: Value) -> Value {
         _ => "SchemaV2Manifest",
     };
     json!({ "Ref": name, "Descriptor": descriptor, kind: manifest })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn annotate(words: &str) -> AnnotateArgs {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            args: AnnotateArgs,
+        }
+        let words = format!("annotate {words} list image");
+        <Line as clap::Parser>::parse_from(words.split_whitespace()).args
+    }
+
+    #[test]
+    fn annotations_change_only_what_they_name() {
+        let descriptor = json!({"mediaType": "application/vnd.oci.image.manifest.v1+json"});
+        let found = Found {
+            descriptor,
+            manifest: json!({"schemaVersion": 2}),
+            text: "{}".to_owned(),
+            platform: json!({"os": "linux", "architecture": "amd64"}),
+        };
+        let mut entry = entry("reg.test/app:1".to_owned(), found);
+        assert_eq!(entry.text("Raw"), "e30=");
+        assert_eq!(entry.number("OCIManifest.schemaVersion"), 2);
+        annotate("--variant v2 --os-features a,b --os-version 10")
+            .change(&mut entry)
+            .unwrap();
+        let expected = json!({
+            "os": "linux",
+            "architecture": "amd64",
+            "variant": "v2",
+            "os.version": "10",
+            "os.features": ["a", "b"],
+        });
+        assert_eq!(*entry.at("Descriptor.platform"), expected);
+        let error = annotate("--arch arm46").change(&mut entry).unwrap_err();
+        assert!(error.to_string().ends_with(": linux/arm46"), "{error}");
+    }
 }

@@ -20,8 +20,6 @@ impl RefusedArgs {
     }
 }
 
-pub(crate) const MANIFEST: &str =
-    "manifest lists cannot be changed yet: 'shoal manifest inspect' shows an image of a registry";
 pub(crate) const STACK: &str =
     "stacks are not available yet: create the services with 'shoal service create'";
 pub(crate) const CLUSTER_VOLUME: &str = "cluster volumes are not supported";

@@ -173,6 +173,8 @@ impl Executor for EngineExecutor {
         let info = self.shared.engine.info().await;
         let options = self.shared.engine.options();
         let credentials = self.shared.identity.current();
+        let issuer = credentials.material.issuer();
+        let issuer = issuer.map_err(|error| Failure::internal(&error))?;
         let plugins = ["bridge", "host", "none", "overlay"]
             .map(|driver| ("Network".to_owned(), driver.to_owned()));
         let logs = ["journald", "json-file", "local", "none", "syslog"]
@@ -200,8 +202,9 @@ impl Executor for EngineExecutor {
                 .collect(),
             data_path_addr: Some(self.data_path_addr()),
             trust_root_pem: credentials.material.trust_pem.clone(),
+            issuer_subject: issuer.subject,
+            issuer_public_key: issuer.public_key,
             exchanges_images: true,
-            ..NodeDescription::default()
         })
     }
 

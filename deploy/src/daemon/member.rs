@@ -32,6 +32,7 @@ use super::exchange;
 use super::executor::EngineExecutor;
 use super::node_file::NodeFile;
 use super::places::Attachments;
+use super::pulls::HelperLogins;
 
 #[derive(Debug, Clone)]
 pub(crate) struct MemberOptions {
@@ -101,12 +102,15 @@ impl Member {
     pub(crate) async fn joined(
         options: MemberOptions,
         identity: Arc<NodeIdentity>,
-        file: NodeFile,
+        mut file: NodeFile,
     ) -> Result<Self, Failure> {
         let manager = match identity.role() {
             NodeRole::Manager => {
                 let manager_options = manager_options(&options, Arc::clone(&identity), &file);
-                Some(Manager::join(manager_options, file.managers.clone()).await?)
+                let manager = Manager::join(manager_options, file.managers.clone()).await?;
+                // The agent also finds the cluster if the manager that admitted the node goes away.
+                file.managers.push(file.advertise_addr.to_string());
+                Some(manager)
             }
             NodeRole::Worker => None,
         };
@@ -580,6 +584,7 @@ pub(crate) fn manager_options(
         data_path_addr: Some(file.data_path_addr),
         clock: Arc::clone(&options.clock),
         entropy: options.entropy.clone(),
+        logins: Some(Arc::new(HelperLogins(options.engine.registry().clone()))),
         ..ManagerOptions::new(
             options.data_dir.clone(),
             identity,

@@ -11,9 +11,10 @@ use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::{AnyReference, Reference};
-use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest};
+use shoal_engine::registry::{Credentials, FindPeers, Peer, PullRequest, Registry};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::node_client_config;
+use shoal_manager::FindLogin;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::timeout;
@@ -119,13 +120,8 @@ impl Pulls {
         }
         // Other nodes may ask this node as soon as it has asked a manager.
         let search = registry.search_for_task(&image);
-        // The credentials of the service may have expired, and a helper always has new ones.
-        let credentials = if registry.has_helper(&image) {
-            Credentials::default()
-        } else {
-            Credentials::from_header(auth.header())
-        };
-        let peers = self.peers(&image).await;
+        let (credentials, peers) =
+            tokio::join!(self.credentials(&image, &auth), self.peers(&image));
         let from_peers = if peers.is_empty() {
             None
         } else {
@@ -157,6 +153,19 @@ impl Pulls {
             search.finish();
         }
         Ok(())
+    }
+
+    /// Returns the credentials for the image of a service. Those that the service has may have expired, and a
+    /// helper on this node or on a manager has new ones.
+    async fn credentials(&self, image: &str, auth: &RegistryAuth) -> Credentials {
+        if self.engine.registry().has_helper(image) || auth.is_empty() {
+            return Credentials::default();
+        }
+        let renewed = match self.agent.get() {
+            Some(agent) => agent.registry_login(image).await,
+            None => None,
+        };
+        Credentials::from_header(renewed.as_deref().unwrap_or(auth.header()))
     }
 
     /// Loads an image from other nodes. If the image has no digest, the registry says which version is
@@ -206,6 +215,7 @@ impl Pulls {
             Ok(tls) => Some(Peer {
                 address: SocketAddr::new(sender.addr, IMAGE_PORT),
                 tls: Arc::new(tls),
+                at_once: sender.at_once,
             }),
             Err(error) => {
                 tracing::warn!(error = chain(&error), "cannot ask other nodes for an image");
@@ -234,6 +244,15 @@ impl Pulls {
             }
         }
         Ok(())
+    }
+}
+
+/// The logins that a manager on this node gives to other nodes for their tasks.
+pub(crate) struct HelperLogins(pub(crate) Registry);
+
+impl FindLogin for HelperLogins {
+    fn find_login<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {
+        self.0.helper_login(image).boxed()
     }
 }
 

@@ -43,6 +43,7 @@ impl Statement {
             attestation: Attestation {
                 predicate_type: predicate_type.to_owned(),
                 predicate: text.map_err(|error| Failure::internal(&error))?,
+                layers: None,
             },
             file_name,
             is_inline_only: false,
@@ -83,6 +84,7 @@ pub(crate) async fn attest(
         return Ok(());
     };
     let ended = services.options.clock.now();
+    let outputs = services.solver.outputs(services, &build.job);
     for target in &mut result.targets {
         if let Some(definition) = definitions.get(&target.id) {
             let made = provenance::Made {
@@ -92,7 +94,9 @@ pub(crate) async fn attest(
                 definition,
                 ended,
             };
-            target.statements.push(made.statement(&options)?);
+            let mut statement = made.statement(&options)?;
+            statement.attestation.layers = made.layers(&options, &target.tree, &outputs);
+            target.statements.push(statement);
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use prost::Message;
 use serde_json::{Value, json};
 use shoal_buildkit::control::{CacheOptions, StatusResponse};
@@ -42,11 +42,13 @@ pub struct ClassicRequest {
     pub is_quiet: bool,
 }
 
-/// Starts a build. The stream ends with the image or with an error, and dropping it ends the build.
+/// Starts a build. Returns as soon as there is something to tell. The stream ends with the image or with an error, and
+/// dropping it ends the build.
 ///
 /// # Errors
-/// Fails if a build with the same id is running.
-pub fn build(
+/// Fails if a build with the same id is running, or if the build fails before it has looked for an image, for example
+/// because the Dockerfile is invalid. Clients that read BuildKit's messages get such errors in the stream.
+pub async fn build(
     services: &Arc<Services>,
     mut request: ClassicRequest,
 ) -> Result<impl Stream<Item = Value> + Send + use<>, BuildError> {
@@ -86,6 +88,7 @@ pub fn build(
         is_quiet: request.is_quiet,
         known: BTreeSet::new(),
         shown: Vec::new(),
+        has_begun: request.wants_trace,
     };
     let client = sender.clone();
     let work = async move {
@@ -93,12 +96,18 @@ pub fn build(
         let mut messages = Box::pin(running.job.progress.subscribe());
         while let Some(message) = messages.next().await {
             for line in teller.progress(&message) {
-                let _ = sender.send(line).await;
+                let _ = sender.send(Ok(line)).await;
             }
         }
-        let result = running.finish().await;
-        for line in teller.end(result) {
-            let _ = sender.send(line).await;
+        match running.finish().await {
+            Err(error) if !teller.has_begun => {
+                let _ = sender.send(Err(error)).await;
+            }
+            result => {
+                for line in teller.end(result) {
+                    let _ = sender.send(Ok(line)).await;
+                }
+            }
         }
     };
     tokio::spawn(async move {
@@ -107,7 +116,11 @@ pub fn build(
             () = client.closed() => {}
         }
     });
-    Ok(ReceiverStream::new(receiver))
+    let mut messages = ReceiverStream::new(receiver);
+    let first = messages.next().await.transpose()?;
+    // An error can only come first.
+    let others = messages.filter_map(|message| std::future::ready(message.ok()));
+    Ok(stream::iter(first).chain(others))
 }
 
 fn text(text: &str) -> Value {
@@ -122,7 +135,12 @@ struct Teller {
     known: BTreeSet<String>,
     /// Digests of the steps whose titles the client has.
     shown: Vec<String>,
+    /// Whether the build has looked for an image or begun a step. Errors before that are answers to the request.
+    has_begun: bool,
 }
+
+/// Beginning of the names of steps that look for an image.
+const LOOK_UP: &str = "[internal] load metadata";
 
 impl Teller {
     fn progress(&mut self, message: &StatusResponse) -> Vec<Value> {
@@ -130,6 +148,11 @@ impl Teller {
             let trace = base64::engine::general_purpose::STANDARD.encode(message.encode_to_vec());
             return vec![json!({ "id": "moby.buildkit.trace", "aux": trace })];
         }
+        let mut steps = message.vertexes.iter();
+        self.has_begun |= steps.any(|step| {
+            let is_known = step.name.starts_with(LOOK_UP) || title(&step.name).is_some();
+            is_known && step.started.is_some()
+        });
         if self.is_quiet {
             return Vec::new();
         }
@@ -191,8 +214,8 @@ impl Teller {
         ];
         let names = response.get("image.name").map_or("", String::as_str);
         for name in names.split(',').filter(|name| !name.is_empty()) {
-            let name =
-                Reference::parse(name).map_or_else(|_| name.to_owned(), |name| name.familiar());
+            let name = Reference::parse(name)
+                .map_or_else(|_| name.to_owned(), |name| name.or_latest().familiar());
             lines.push(text(&format!("Successfully tagged {name}\n")));
         }
         lines
@@ -240,6 +263,7 @@ mod tests {
             is_quiet,
             known: BTreeSet::new(),
             shown: Vec::new(),
+            has_begun: wants_trace,
         }
     }
 
@@ -309,7 +333,9 @@ mod tests {
         };
         let mut plain = teller(false, false);
         assert!(plain.progress(&announced).is_empty());
+        assert!(!plain.has_begun);
         let lines = plain.progress(&message);
+        assert!(plain.has_begun);
         let lines: Vec<_> = lines
             .iter()
             .map(|line| line["stream"].as_str().unwrap())

@@ -62,6 +62,14 @@ pub struct ExportRequest {
     pub attributes: BTreeMap<String, String>,
 }
 
+/// Checks what can be checked of an output before the build runs.
+///
+/// # Errors
+/// Fails if the name of an image is invalid.
+pub(crate) fn check(request: &ExportRequest) -> Result<(), BuildError> {
+    options::names(request).map(drop)
+}
+
 /// Performs one export. Returns what the client gets as `ExporterResponse`.
 ///
 /// # Errors

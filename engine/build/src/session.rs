@@ -28,6 +28,7 @@ mod entry;
 mod folder;
 pub mod given;
 mod kept;
+mod listing;
 mod place;
 mod receive;
 mod send;
@@ -37,7 +38,7 @@ mod upload;
 mod writing;
 
 pub(crate) use self::content::ClientStore;
-pub use self::credentials::{Account, Token, TokenRequest};
+pub use self::credentials::{Token, TokenRequest};
 pub(crate) use self::entry::go_mode;
 pub use self::folder::FolderRequest;
 pub use self::kept::{KeptFolder, KeptFolders};

@@ -3,11 +3,13 @@
 //! [`Solver::load`] reads the graph ([`graph`]). [`Solution::tree`] starts its steps ([`steps`]), which look
 //! for their results in the cache ([`work`]) under several keys ([`key`]), or run ([`runs`]).
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use shoal_buildkit::pb;
 use shoal_image::Digest;
 
+use crate::cache::Outputs;
 use crate::operation::dispatch;
 use crate::operation::source::image::FoundImages;
 use crate::{BuildError, Job, Services, Tree};
@@ -92,6 +94,15 @@ impl Solver {
     /// Returns what a build knows of its operations.
     pub(crate) fn known(&self, services: &Arc<Services>, job: &Arc<Job>) -> Vec<KnownStep> {
         self.steps(services, job).known()
+    }
+
+    /// Returns the files of all steps that have any by now, by the digest of the step.
+    pub(crate) fn outputs(
+        &self,
+        services: &Arc<Services>,
+        job: &Arc<Job>,
+    ) -> HashMap<Digest, Outputs> {
+        self.steps(services, job).outputs()
     }
 
     /// Returns the steps that other graphs of the same build have started.

@@ -1,6 +1,7 @@
 //! [`Tree`], the files that a step of a build reads or leaves.
 
-use std::path::PathBuf;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::Directory;
@@ -118,6 +119,30 @@ impl FromIterator<Arc<LayerPin>> for Tree {
     fn from_iter<I: IntoIterator<Item = Arc<LayerPin>>>(layers: I) -> Self {
         Self::Layers(layers.into_iter().collect())
     }
+}
+
+/// Reads a file of at most `limit` bytes. Links stay below the root directory.
+pub(crate) fn read_file(root: &Directory, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let file = root.open_file(path.strip_prefix("/").unwrap_or(path))?;
+    let mut bytes = Vec::new();
+    file.take(limit + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes)
+}
+
+/// Maximum depth of folders. Each level keeps up to two file descriptors open.
+const DEEPEST: usize = 250;
+
+/// # Errors
+/// Fails if folders are nested too deep to be read.
+pub(crate) fn check_depth(depth: usize) -> Result<(), BuildError> {
+    if depth > DEEPEST {
+        let text = format!("folders are nested more than {DEEPEST} levels deep");
+        return Err(BuildError::invalid(text));
+    }
+    Ok(())
 }
 
 /// Runs blocking work on a thread of the runtime's blocking pool.

@@ -183,8 +183,9 @@ impl Inner {
         for image in &images {
             configs.push(self.content.put(&image.config)?);
         }
+        let is_repeated = self.has_all(&images, &configs);
         let mut packed = Vec::new();
-        let (added, pins) = self.change(|catalog| {
+        let add = |catalog: &mut Catalog| {
             let mut added = Vec::new();
             let mut kept = Vec::new();
             for (image, config) in images.into_iter().zip(&configs) {
@@ -234,11 +235,33 @@ impl Inner {
                 added.push(entry);
             }
             Ok((added, kept))
-        })?;
+        };
+        // Only the time of the name is new, and may be lost.
+        let (added, pins) = if is_repeated {
+            self.change_soon(add)?
+        } else {
+            self.change(add)?
+        };
 
         pins.into_iter().for_each(LayerPin::keep);
         self.sync_later();
         Ok(added)
+    }
+
+    /// Returns whether the catalog has all images under the same names already, as after an unchanged build.
+    fn has_all(&self, images: &[NewImage], configs: &[ContentPin]) -> bool {
+        let catalog = self.catalog.load();
+        let mut images = images.iter().zip(configs);
+        images.all(|(image, config)| {
+            let id = config.digest();
+            let mut names = image.names.iter();
+            catalog.images.contains_key(&id)
+                && image.packed.is_empty()
+                && names.all(|name| {
+                    catalog.references.get(name) == Some(&id)
+                        && catalog.targets.get(name) == image.target.as_ref()
+                })
+        })
     }
 
     /// Starts a thread that syncs the file system, and then clears the catalog's list of unsynced

@@ -77,5 +77,5 @@ pub use types::{
 };
 pub use verify::{Damage, Depth, Part};
 pub use workspace::{
-    AddedImage, Annotations, Attestation, BuiltImage, Packing, Statement, Workspace,
+    AddedImage, Annotations, Attestation, BuiltImage, Packing, Statement, StepLayers, Workspace,
 };

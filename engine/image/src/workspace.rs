@@ -30,7 +30,7 @@ mod adopt;
 mod assemble;
 mod built;
 
-pub use assemble::{Annotations, Attestation, Packing, Statement};
+pub use assemble::{Annotations, Attestation, Packing, Statement, StepLayers};
 pub(crate) use assemble::{Assembled, assemble};
 pub(crate) use built::add as add_built;
 pub use built::{AddedImage, BuiltImage};

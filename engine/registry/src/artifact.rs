@@ -39,9 +39,9 @@ pub(crate) async fn find(
     shared: Arc<Shared>,
     name: &Reference,
     credentials: Credentials,
+    is_insecure: bool,
 ) -> Result<Artifact, Failure> {
-    let (domain, path) = (name.domain(), name.path());
-    let operation = Operation::new(shared, domain, path, credentials, true).await?;
+    let operation = Operation::new_insecure(shared, name, credentials, true, is_insecure).await?;
     let wanted = name.digest().map(Digest::to_string);
     let wanted = wanted.as_deref().or(name.tag()).unwrap_or("latest");
     let mut last = None;
@@ -123,10 +123,11 @@ pub(crate) async fn upload(
     shared: Arc<Shared>,
     name: Reference,
     credentials: Credentials,
+    is_insecure: bool,
 ) -> Result<ArtifactUpload, Failure> {
-    let (domain, path) = (name.domain(), name.path());
+    let login = credentials.clone();
     Ok(ArtifactUpload {
-        operation: Operation::new(shared, domain, path, credentials.clone(), false).await?,
+        operation: Operation::new_insecure(shared, &name, login, false, is_insecure).await?,
         name,
         credentials,
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
+use base64::engine::general_purpose::{GeneralPurpose, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use serde::Deserialize;
 
@@ -143,6 +143,18 @@ impl Account {
         *self == Self::default()
     }
 
+    /// Returns the value of the header `X-Registry-Auth`, which [`Credentials::from_header`] reads.
+    pub(crate) fn header(&self, domain: &str) -> String {
+        let document = serde_json::json!({
+            "username": self.user,
+            "password": self.password,
+            "identitytoken": self.identity,
+            "registrytoken": self.token,
+            "serveraddress": domain,
+        });
+        URL_SAFE.encode(document.to_string())
+    }
+
     /// Returns the value of the header `Authorization` for the user's password.
     pub(crate) fn basic(&self) -> String {
         let both = format!("{}:{}", self.user, self.password);
@@ -152,8 +164,6 @@ impl Account {
 
 #[cfg(test)]
 mod tests {
-    use base64::engine::general_purpose::URL_SAFE;
-
     use super::*;
 
     #[test]
@@ -200,6 +210,18 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn an_account_can_be_sent_to_another_node() {
+        let account = Account {
+            user: "us:er".to_owned(),
+            password: "pä>>?".to_owned(),
+            ..Account::default()
+        };
+        let sent = Credentials::from_header(&account.header("reg.test:5000"));
+        assert_eq!(sent.account_for("reg.test:5000"), account);
+        assert!(sent.account_for("other.test").is_anonymous());
     }
 
     #[test]

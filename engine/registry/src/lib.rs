@@ -8,6 +8,7 @@
 //!   `receive.rs` transfers their bytes.
 //!   `remote.rs` gets images for builds, which do not add them to the node's list.
 //!   `artifact.rs` transfers contents that are no images, such as caches of builds.
+//!   `platform_list.rs` pushes lists of images for several platforms, and `web.rs` imports archives.
 //!   `search.rs` searches for images, `verify.rs` repairs damaged ones, `scrub.rs` looks for them in
 //!   the background, and `restore.rs` loads packed layers again.
 //! - `client.rs` sends single requests to one repository. `auth.rs` obtains tokens for them,
@@ -42,6 +43,7 @@ mod operation;
 pub mod options;
 mod own;
 pub mod peers;
+pub mod platform_list;
 mod progress;
 mod pull;
 mod push;
@@ -55,12 +57,14 @@ mod tls;
 mod upload;
 pub mod upstream;
 pub mod verify;
+mod web;
 
 pub use artifact::{Artifact, ArtifactUpload};
 pub use credentials::Credentials;
 pub use find::best as image_for;
 pub use options::RegistryOptions;
 pub use peers::{FindPeers, Peer, PeerGuard};
+pub use platform_list::{ListRequest, ListedImage};
 pub use registry::{Distribution, Login, PullRequest, PushRequest, Registry};
 pub use remote::{FindRequest, Located, RemoteImage};
 pub use restore::Restored;

@@ -11,6 +11,7 @@ use crate::credentials::{Account, Credentials};
 use crate::endpoint::{Role, endpoints};
 use crate::helper;
 use crate::layers::{Sources, Transfer};
+use crate::options::RegistryOptions;
 use crate::peers::Peer;
 use crate::registry::Shared;
 
@@ -26,6 +27,9 @@ pub(crate) struct Operation {
     pub(crate) repositories: Vec<Arc<Repository>>,
     pub(crate) downloads: Transfer,
     pub(crate) uploads: Transfer,
+    /// Number of servers, from the first, that send layers at the same time. Mirrors and registries do so only
+    /// one after the other.
+    at_once: usize,
     /// Reason why credentials were not sent, for messages.
     unsent: Option<String>,
 }
@@ -39,8 +43,36 @@ impl Operation {
         credentials: Credentials,
         with_mirrors: bool,
     ) -> Result<Self, Failure> {
+        let options = shared.settings.load_full().options.clone();
+        Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
+    }
+
+    /// Prepares an operation like [`Self::new`] on a registry that may lack valid TLS if `is_insecure`, whatever the
+    /// options of this node say.
+    pub(crate) async fn new_insecure(
+        shared: Arc<Shared>,
+        name: &Reference,
+        credentials: Credentials,
+        with_mirrors: bool,
+        is_insecure: bool,
+    ) -> Result<Self, Failure> {
+        let (domain, path) = (name.domain(), name.path());
+        let mut options = shared.settings.load_full().options.clone();
+        if is_insecure {
+            options.insecure_hosts.push(domain.to_owned());
+        }
+        Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
+    }
+
+    async fn with_options(
+        shared: Arc<Shared>,
+        options: &RegistryOptions,
+        domain: &str,
+        path: &str,
+        credentials: Credentials,
+        with_mirrors: bool,
+    ) -> Result<Self, Failure> {
         let settings = shared.settings.load_full();
-        let options = &settings.options;
         let mut account = credentials.account_for(domain);
         let owner = credentials.other_owner(domain);
         let mut unsent =
@@ -72,6 +104,7 @@ impl Operation {
             repositories,
             downloads: settings.downloads.clone(),
             uploads: settings.uploads.clone(),
+            at_once: 1,
             unsent,
             shared,
         })
@@ -99,6 +132,7 @@ impl Operation {
             repositories: repositories.collect::<Result<_, Failure>>()?,
             downloads: settings.downloads.clone(),
             uploads: settings.uploads.clone(),
+            at_once: peers.iter().take_while(|peer| peer.at_once).count(),
             unsent: None,
             shared,
         })
@@ -119,6 +153,17 @@ impl Operation {
     pub(crate) fn repository(&self) -> Result<&Arc<Repository>, Failure> {
         let last = self.repositories.last();
         last.ok_or_else(|| Failure::not_found("no registry to ask"))
+    }
+
+    /// Returns the servers for the layer at `position` of an image, the first one to ask first.
+    pub(crate) fn sources_of_layer(&self, sources: &Sources, position: usize) -> Sources {
+        let count = self.at_once.min(sources.len());
+        if count < 2 {
+            return Arc::clone(sources);
+        }
+        let (together, others) = sources.split_at(count);
+        let (later, first) = together.split_at(position % count);
+        [first, later, others].concat().into()
     }
 
     /// Returns the servers from `position` on.

@@ -33,6 +33,9 @@ pub struct RegistryOptions {
     pub max_uploads: usize,
     /// Maximum number of attempts to transfer a layer.
     pub max_attempts: usize,
+    /// Maximum number of bytes per second that this node sends to other nodes of the cluster for images;
+    /// `None` for no limit.
+    pub send_rate: Option<u64>,
     /// Value of the header `User-Agent`.
     pub user_agent: String,
     /// Whether to keep the packed layers of pulled images. Otherwise they are loaded again when a push, an
@@ -56,6 +59,7 @@ impl Default for RegistryOptions {
             max_downloads: 3,
             max_uploads: 5,
             max_attempts: 5,
+            send_rate: None,
             user_agent: format!("shoal/{}", env!("CARGO_PKG_VERSION")),
             keep_packed: true,
             check_period: None,

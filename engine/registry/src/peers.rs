@@ -16,6 +16,7 @@ use shoal_proto::error::Failure;
 use crate::endpoint::{Endpoint, Role};
 
 pub(crate) mod offers;
+pub(crate) mod pace;
 pub(crate) mod serve;
 
 pub use offers::Search;
@@ -44,6 +45,9 @@ pub struct Peer {
     pub address: SocketAddr,
     /// Settings that prove this node's identity and accept only the other node.
     pub tls: Arc<rustls::ClientConfig>,
+    /// Whether to load layers from this node and from the others with this mark at the same time. The nodes
+    /// without it are asked only if these fail.
+    pub at_once: bool,
 }
 
 impl Peer {

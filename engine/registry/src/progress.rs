@@ -48,7 +48,7 @@ impl Reporter {
 
     fn bar(&self, id: &str, status: &str, current: u64, total: u64) {
         drop(self.0.try_send(ProgressMessage {
-            id: Some(id.to_owned()),
+            id: (!id.is_empty()).then(|| id.to_owned()),
             progress_detail: Some(ProgressDetail { current, total }),
             progress: Some(bar(current, total)),
             ..ProgressMessage::status(status)
@@ -65,6 +65,7 @@ pub(crate) struct Bar {
 }
 
 impl Bar {
+    /// `id` is the name of the layer; empty for an operation with a single bar.
     pub(crate) fn new(reporter: &Reporter, id: &str) -> Self {
         Self {
             reporter: reporter.clone(),

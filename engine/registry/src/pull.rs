@@ -226,10 +226,11 @@ async fn download(
         reporter.status(&descriptor.digest.short(), status);
     }
 
-    let fetched = new.layers.iter().map(|(descriptor, unpacked)| {
+    let numbered = new.layers.iter().enumerate();
+    let fetched = numbered.map(|(position, (descriptor, unpacked))| {
         let mut bar = Bar::new(reporter, &descriptor.digest.short());
         let mut was_here = true;
-        let sources = &new.sources;
+        let sources = operation.sources_of_layer(&new.sources, position);
         let transfer = &operation.downloads;
         async move {
             let report = |stage: &Stage| {
@@ -238,7 +239,7 @@ async fn download(
             };
             let layer = shared
                 .layers
-                .fetch(sources, descriptor, unpacked, transfer, report)
+                .fetch(&sources, descriptor, unpacked, transfer, report)
                 .await?;
             if !was_here {
                 bar.status("Pull complete");

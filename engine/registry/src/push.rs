@@ -53,14 +53,9 @@ pub(crate) async fn push(
             )));
         }
         let credentials = request.credentials;
-        let operation = Operation::new(
-            shared,
-            name.domain(),
-            name.path(),
-            credentials.clone(),
-            false,
-        )
-        .await?;
+        let login = credentials.clone();
+        let insecure = request.is_insecure;
+        let operation = Operation::new_insecure(shared, &name, login, false, insecure).await?;
         for tag in &tags {
             let push = Push {
                 operation: &operation,

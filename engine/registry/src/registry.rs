@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
-use shoal_image::{Digest, ImageStore, ProgressStream};
+use shoal_image::{Digest, ImageStore, ImportRequest, ProgressStream};
 use shoal_proto::error::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -20,12 +20,14 @@ use crate::layers::{Layers, Transfer};
 use crate::operation::Operation;
 use crate::options::RegistryOptions;
 use crate::peers::offers::{Offers, Search};
+use crate::peers::pace::Pace;
 use crate::peers::{FindPeers, Peer, PeerGuard, serve};
+use crate::platform_list::{self, ListRequest};
 use crate::remote::{FindRequest, Located};
 use crate::restore::{Restored, restore_images};
 use crate::search::{SearchRequest, SearchResult};
 use crate::verify::{VerifyRequest, verify};
-use crate::{own, pull, push, remote, scrub, search};
+use crate::{helper, own, pull, push, remote, scrub, search, web};
 
 /// Maximum number of redirects of a download that is no image.
 const MOST_REDIRECTS: usize = 10;
@@ -58,6 +60,8 @@ pub struct PushRequest {
     /// Platform to push of an image for several platforms; `None` pushes all that are stored.
     pub platform: Option<Platform>,
     pub credentials: Credentials,
+    /// Whether the registry may lack valid TLS, whatever the options of this node say.
+    pub is_insecure: bool,
 }
 
 /// Result of a successful login.
@@ -107,6 +111,7 @@ pub(crate) struct Shared {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) layers: Layers,
     pub(crate) offers: Arc<Offers>,
+    pub(crate) pace: Arc<Pace>,
     /// Finds other nodes while this node is in a cluster.
     pub(crate) peers: ArcSwapOption<Weak<dyn FindPeers>>,
 }
@@ -125,6 +130,7 @@ impl Registry {
             settings: ArcSwap::from_pointee(Settings::new(options)),
             tokens: Arc::default(),
             offers: Arc::default(),
+            pace: Arc::default(),
             peers: ArcSwapOption::empty(),
         }))
     }
@@ -144,6 +150,25 @@ impl Registry {
         image.is_ok_and(|image| helper_for(&settings.options, image.domain()).is_some())
     }
 
+    /// Returns new credentials for the registry of an image as the header `X-Registry-Auth`, if a program on
+    /// this node knows them.
+    pub async fn helper_login(&self, image: &str) -> Option<String> {
+        let settings = self.0.settings.load_full();
+        let image = Reference::parse(image).ok()?;
+        let found = helper::ask(&settings.options, image.domain()).await;
+        let account = found
+            .inspect_err(|reason| {
+                let registry = image.domain();
+                tracing::warn!(
+                    registry,
+                    reason,
+                    "cannot renew the credentials of a service"
+                );
+            })
+            .ok()?;
+        (!account.is_anonymous()).then(|| account.header(image.domain()))
+    }
+
     /// Starts to pull an image. Returns as soon as the registry has answered with the image's
     /// manifest; the stream reports the rest. Dropping the stream stops the pull.
     ///
@@ -161,7 +186,8 @@ impl Registry {
         remote::locate(Arc::clone(&self.0), request).await
     }
 
-    /// Finds a manifest or an index that need not describe an image, such as the cache of a build.
+    /// Finds a manifest or an index that need not describe an image, such as the cache of a build. The registry may
+    /// lack valid TLS if `is_insecure`, or if the options of this node allow it.
     ///
     /// # Errors
     /// Fails if the registry cannot be reached or has no such manifest.
@@ -169,11 +195,12 @@ impl Registry {
         &self,
         name: &Reference,
         credentials: Credentials,
+        is_insecure: bool,
     ) -> Result<Artifact, Failure> {
-        artifact::find(Arc::clone(&self.0), name, credentials).await
+        artifact::find(Arc::clone(&self.0), name, credentials, is_insecure).await
     }
 
-    /// Prepares to store contents that are no image under a name.
+    /// Prepares to store contents that are no image under a name. `is_insecure` is as for [`Self::artifact`].
     ///
     /// # Errors
     /// Fails if the registry's name, a proxy or a certificate is invalid.
@@ -181,8 +208,9 @@ impl Registry {
         &self,
         name: Reference,
         credentials: Credentials,
+        is_insecure: bool,
     ) -> Result<ArtifactUpload, Failure> {
-        artifact::upload(Arc::clone(&self.0), name, credentials).await
+        artifact::upload(Arc::clone(&self.0), name, credentials, is_insecure).await
     }
 
     /// Returns an HTTP client for other servers, with the proxies and the certificate authorities that count
@@ -201,6 +229,30 @@ impl Registry {
     /// Fails if the name is invalid. Other errors arrive in the stream.
     pub async fn push(&self, request: PushRequest) -> Result<ProgressStream, Failure> {
         push::push(Arc::clone(&self.0), request).await
+    }
+
+    /// Starts to push a list of images for several platforms, which are already in the same registry.
+    /// Dropping the stream stops the push.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid, or an image belongs to another registry. Other errors arrive in the
+    /// stream.
+    pub fn push_list(&self, request: ListRequest) -> Result<ProgressStream, Failure> {
+        platform_list::push(Arc::clone(&self.0), request)
+    }
+
+    /// Starts to create an image from an archive on a web server.
+    ///
+    /// # Errors
+    /// Fails if the address is invalid, or the server does not send the archive. Later errors arrive in
+    /// the stream.
+    pub async fn import(
+        &self,
+        address: &str,
+        request: ImportRequest,
+    ) -> Result<ProgressStream, Failure> {
+        let client = self.web_client()?;
+        web::import(Arc::clone(&self.0), &client, address, request).await
     }
 
     /// Checks credentials.

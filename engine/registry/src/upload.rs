@@ -113,32 +113,49 @@ impl BlobUpload<'_> {
                 sent.fetch_add(length as u64, Ordering::Relaxed);
             })))
         };
+        let host = self.repository.endpoint().host();
+        let is_shown = !self.blob.short.is_empty();
+        let bar = &mut self.bar;
         let upload = self.repository.upload(place, digest, size, &body);
-        tokio::pin!(upload);
+        watched(upload, &sent, size, &host, |current| {
+            if is_shown {
+                bar.show("Pushing", current, size);
+            }
+        })
+        .await
+    }
+}
 
-        let mut before = 0;
-        let mut moved = Instant::now();
-        loop {
-            tokio::select! {
-                result = &mut upload => return result,
-                () = tokio::time::sleep(LOOK) => {}
-            }
-            let current = sent.load(Ordering::Relaxed);
-            if current != before {
-                before = current;
-                moved = Instant::now();
-            }
-            let patience = if current >= size {
-                storing(size)
-            } else {
-                STALLED
-            };
-            if moved.elapsed() > patience {
-                return Err(RegistryError::Silent(self.repository.endpoint().host()));
-            }
-            if !self.blob.short.is_empty() {
-                self.bar.show("Pushing", current, size);
-            }
+/// Waits for an upload of `size` bytes to `host`, and gives it up if it makes no progress. `sent` is the
+/// number of bytes that have left this node, which `report` gets regularly.
+pub(crate) async fn watched(
+    upload: impl Future<Output = Result<(), RegistryError>>,
+    sent: &AtomicU64,
+    size: u64,
+    host: &str,
+    mut report: impl FnMut(u64),
+) -> Result<(), RegistryError> {
+    tokio::pin!(upload);
+    let mut before = 0;
+    let mut moved = Instant::now();
+    loop {
+        tokio::select! {
+            result = &mut upload => return result,
+            () = tokio::time::sleep(LOOK) => {}
         }
+        let current = sent.load(Ordering::Relaxed);
+        if current != before {
+            before = current;
+            moved = Instant::now();
+        }
+        let patience = if current >= size {
+            storing(size)
+        } else {
+            STALLED
+        };
+        if moved.elapsed() > patience {
+            return Err(RegistryError::Silent(host.to_owned()));
+        }
+        report(current);
     }
 }

@@ -7,6 +7,7 @@ mod registry {
     mod damage;
     mod dropped;
     mod faults;
+    mod lists;
     mod logins;
     mod node;
     mod peers;

@@ -296,10 +296,20 @@ fn tell(title: &str, what: &str, hub: &mut Hub, store: &Store) {
         let sizes = messages.iter().map(|(_, message)| message.encode().len());
         sizes.sum::<usize>()
     });
+    let (packed_bytes, packing) = timed(|| {
+        let sizes = messages
+            .iter()
+            .map(|(_, message)| message.pack())
+            .map(|packed| {
+                packed.own.len() + packed.parts.iter().map(|part| part.len()).sum::<usize>()
+            });
+        sizes.sum::<usize>()
+    });
     println!(
-        "{title}: {what} told to {} nodes, {items} items with {} MB; computed in {computing:?}, encoded \
-         in {encoding:?}",
+        "{title}: {what} told to {} nodes, {items} items with {} MB; computed in {computing:?}, packed in \
+         {packing:?}; for older agents {} MB, encoded in {encoding:?}",
         messages.len(),
+        packed_bytes / 1_000_000,
         bytes / 1_000_000
     );
 }

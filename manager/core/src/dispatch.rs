@@ -313,9 +313,11 @@ impl Hub {
             let after = Needs::of(&new, *node);
             population(old, &new, *node, (&before, &after), &mut difference.own);
             for id in before.networks.difference(&after.networks) {
-                let left = departures
-                    .entry(*id)
-                    .or_insert_with(|| Arc::new(Shared::without(record::contents(old, *id))));
+                let left = departures.entry(*id).or_insert_with(|| {
+                    let items = record::contents(old, *id);
+                    let keys = items.iter().map(AssignmentItem::key).collect();
+                    Arc::new(Shared::new(Vec::new(), keys))
+                });
                 difference.shared.push(Arc::clone(left));
             }
 

@@ -16,6 +16,7 @@ mod address;
 mod apply;
 mod index;
 mod log;
+pub mod newer;
 mod snapshot;
 #[cfg(test)]
 mod tests;

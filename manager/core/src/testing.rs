@@ -23,6 +23,7 @@ use shoal_proto::time::Timestamp;
 use crate::change::Change;
 use crate::control::{Context, initial_networks, plan_request};
 use crate::reconcile::{Dirty, Planner, plan_all};
+use crate::store::newer::LEVEL;
 use crate::store::{Restore, Store};
 
 /// The behaviour of a simulated container.
@@ -56,6 +57,11 @@ impl World {
     /// Creates a cluster of ready worker nodes with the hostnames `n1`, `n2`, and so on. Each has 4
     /// cores and 8 GiB of memory.
     pub(crate) fn new(nodes: u128) -> Self {
+        Self::with_level(nodes, LEVEL)
+    }
+
+    /// Creates a cluster as [`World::new`] does, with another level.
+    pub(crate) fn with_level(nodes: u128, level: u32) -> Self {
         let mut ids = SequentialIds::default();
         for _ in 0..1_000 {
             ids.next_bits();
@@ -71,6 +77,7 @@ impl World {
         };
         let cluster = Cluster {
             id: ClusterId::from_bits(1),
+            level,
             ..Cluster::default()
         };
         let mut changes = vec![Change::create(cluster)];

@@ -346,7 +346,9 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
     }
 
     let config = config(&service);
-    let is_proven = replace::is_image_proven(&service, slots.tasks());
+    // A leader of release 485eb5d would start a prepared task while the old one is still running.
+    let is_proven =
+        draft.store.level() < replace::LEVEL || replace::is_image_proven(&service, slots.tasks());
     let progress = survey(draft, &service, slots, &config);
     let limit = if config.parallelism == 0 {
         u64::MAX

@@ -38,6 +38,7 @@ pub(crate) enum Command {
         node: NodeId,
         session: u64,
         outbound: Outbound,
+        reads_packed: bool,
     },
     /// The session ended.
     Detach { node: NodeId, session: u64 },
@@ -46,6 +47,8 @@ pub(crate) enum Command {
 struct Attached {
     session: u64,
     outbound: Outbound,
+    /// Whether the agent reads packed assignments.
+    reads_packed: bool,
     state: SessionState,
 }
 
@@ -228,6 +231,7 @@ impl HubTask {
                 node,
                 session,
                 outbound,
+                reads_packed,
             } => {
                 // A newer session of the same node may have replaced this one before the command
                 // arrived.
@@ -252,6 +256,7 @@ impl HubTask {
                     Attached {
                         session,
                         outbound,
+                        reads_packed,
                         state: state.clone(),
                     },
                 );
@@ -263,7 +268,13 @@ impl HubTask {
     }
 
     fn send_set(&mut self, node: NodeId, set: &Assignments) {
-        self.send(node, Message::Assignments(set.encode().into()));
+        let reads_packed = self.attached.get(&node).is_some_and(|to| to.reads_packed);
+        let message = if reads_packed {
+            Message::Packed(set.pack())
+        } else {
+            Message::Assignments(set.encode().into())
+        };
+        self.send(node, message);
     }
 
     fn send(&mut self, node: NodeId, content: Message) {

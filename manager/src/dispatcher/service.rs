@@ -14,7 +14,7 @@ use shoal_proto::wire::dispatcher_server::Dispatcher as DispatcherRpc;
 use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
-    RegistryAccessResponse,
+    RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -94,6 +94,7 @@ impl DispatcherRpc for DispatcherService {
             id: self.0.dispatcher.new_session_id(),
             outbound,
             closing: watch::Sender::new(None),
+            reads_packed: hello.reads_packed,
             description,
             // The agent of this node connects over the loopback interface.
             addr: if node == self.0.node_id() {
@@ -175,6 +176,16 @@ impl DispatcherRpc for DispatcherService {
         let node = node.map_err(|_| Status::invalid_argument("invalid node id"))?;
         let allowed = self.0.allows_image(node, &request.images).await?;
         Ok(Response::new(AllowsImageResponse { allowed }))
+    }
+
+    async fn registry_login(
+        &self,
+        request: Request<RegistryLoginRequest>,
+    ) -> Result<Response<RegistryLoginResponse>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        let image = request.into_inner().image;
+        let answer = self.0.registry_login(node, &image).await;
+        answer.map(Response::new)
     }
 
     async fn registry_access(

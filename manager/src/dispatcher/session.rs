@@ -110,6 +110,7 @@ impl Session {
             node: self.node,
             session: self.handle.id,
             outbound: self.handle.outbound.clone(),
+            reads_packed: self.handle.reads_packed,
         };
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub.send(attach).await;
@@ -223,6 +224,7 @@ impl Session {
             node: self.node,
             session: self.handle.id,
             outbound: self.handle.outbound.clone(),
+            reads_packed: self.handle.reads_packed,
         };
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub.send(command).await;

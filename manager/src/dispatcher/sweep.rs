@@ -129,10 +129,10 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     let mut reported: HashMap<NodeId, Instant> = HashMap::new();
     loop {
         let period = inner.heartbeat_period();
-        let pause = (period / 8).clamp(Duration::from_millis(10), Duration::from_millis(500));
+        let pause = (period / 8).clamp(Duration::from_millis(10), Duration::from_millis(400));
         tokio::select! {
             () = inner.stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep_until(inner.raft.pace.next(pause)) => {}
         }
         tokio::select! {
             () = inner.stop.cancelled() => return,
@@ -227,6 +227,7 @@ mod tests {
             id: 1,
             outbound: mpsc::channel(1).0,
             closing: watch::Sender::new(None),
+            reads_packed: true,
             description: Arc::new(NodeDescription::default()),
             addr: std::net::IpAddr::from([127, 0, 0, 1]),
             confirmed,

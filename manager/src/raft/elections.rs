@@ -50,7 +50,7 @@ impl RaftNode {
                 let _ = raft.trigger().heartbeat().await;
             }
 
-            tokio::time::sleep(self.pace.heartbeat()).await;
+            tokio::time::sleep_until(self.pace.next(self.pace.heartbeat())).await;
         }
     }
 

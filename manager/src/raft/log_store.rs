@@ -22,6 +22,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
+use shoal_kit::blocking;
 use shoal_proto::codec;
 use tokio::sync::{mpsc, oneshot};
 
@@ -89,7 +90,7 @@ impl Debug for Flushed {
 }
 
 impl Command {
-    fn finish(self, result: &Result<(), (io::ErrorKind, String)>) {
+    fn finish(self, result: &Written) {
         let result = match result {
             Ok(()) => Ok(()),
             Err((kind, message)) => Err(io::Error::new(*kind, message.clone())),
@@ -255,11 +256,15 @@ impl LogStore {
         *shared.memory() = memory;
         let shared = Arc::new(shared);
         let (commands, queue) = mpsc::channel(QUEUE);
-        let writer = Arc::clone(&shared);
-        std::thread::Builder::new()
-            .name("raft-log".to_owned())
-            .spawn(move || write_loop(&writer, queue))
-            .map_err(fail)?;
+        let writer = Writer::new(Arc::clone(&shared), queue);
+        if blocking::is_simulated() {
+            tokio::spawn(writer.simulate());
+        } else {
+            std::thread::Builder::new()
+                .name("raft-log".to_owned())
+                .spawn(move || writer.run())
+                .map_err(fail)?;
+        }
         Ok(Self { shared, commands })
     }
 
@@ -307,7 +312,7 @@ impl LogStore {
         }
 
         let shared = Arc::clone(&self.shared);
-        let mut found = tokio::task::spawn_blocking(move || shared.read(from, gap_end, limit))
+        let mut found = blocking::run(move || shared.read(from, gap_end, limit))
             .await
             .map_err(io::Error::other)??;
         // The result must not have gaps, so the entries from memory are added only if the file
@@ -366,38 +371,78 @@ fn recover(shared: &Shared) -> io::Result<Memory> {
     Ok(memory)
 }
 
-fn write_loop(shared: &Shared, mut queue: mpsc::Receiver<Command>) {
-    let mut failed: Option<(io::ErrorKind, String)> = None;
-    while let Some(first) = queue.blocking_recv() {
+/// The result of writing a group of commands.
+type Written = Result<(), (io::ErrorKind, String)>;
+
+/// Writes the waiting commands, and stops after the first error.
+struct Writer {
+    shared: Arc<Shared>,
+    queue: mpsc::Receiver<Command>,
+    result: Written,
+}
+
+impl Writer {
+    fn new(shared: Arc<Shared>, queue: mpsc::Receiver<Command>) -> Self {
+        Self {
+            shared,
+            queue,
+            result: Ok(()),
+        }
+    }
+
+    /// Writes until the last [`LogStore`] is dropped.
+    fn run(mut self) {
+        while let Some(first) = self.queue.blocking_recv() {
+            let group = self.write(first);
+            self.finish(group);
+        }
+
+        self.close();
+    }
+
+    /// Works like [`Writer::run`], as a task of a simulation.
+    async fn simulate(mut self) {
+        while let Some(first) = self.queue.recv().await {
+            let group = self.write(first);
+            blocking::settle().await;
+            self.finish(group);
+        }
+
+        self.close();
+    }
+
+    /// Writes `first` and all other waiting commands.
+    fn write(&mut self, first: Command) -> Vec<Command> {
         let mut group = vec![first];
         while group.len() < GROUP_LIMIT {
-            match queue.try_recv() {
+            match self.queue.try_recv() {
                 Ok(command) => group.push(command),
                 Err(_) => break,
             }
         }
 
-        let result = match &failed {
-            Some(error) => Err(error.clone()),
-            None => write_group(shared, &group).map_err(|error| (error.kind(), error.to_string())),
-        };
-        if let Err(error) = &result {
-            if failed.is_none() {
-                tracing::error!(error = error.1, "cannot write the raft log");
-            }
-
-            failed = Some(error.clone());
+        if self.result.is_ok() {
+            self.result = write_group(&self.shared, &group).map_err(|error| {
+                tracing::error!(%error, "cannot write the raft log");
+                (error.kind(), error.to_string())
+            });
         }
 
+        group
+    }
+
+    fn finish(&self, group: Vec<Command>) {
         for command in group {
-            command.finish(&result);
+            command.finish(&self.result);
         }
     }
 
-    // Write the commit position before the thread ends, so that a restarted manager does not have
-    // to ask the leader for it.
-    if failed.is_none() {
-        let _ = write_group(shared, &[]);
+    /// Writes the commit position before the file is closed, so that a restarted manager does not have
+    /// to ask the leader for it.
+    fn close(&self) {
+        if self.result.is_ok() {
+            let _ = write_group(&self.shared, &[]);
+        }
     }
 }
 

@@ -15,17 +15,19 @@ use openraft::raft::{
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use shoal_kit::blocking;
 use shoal_kit::reason::describe;
 use shoal_proto::codec;
 use shoal_proto::wire::RaftMessage;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio::time::error::Elapsed;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
 use crate::peers::{Lane, Peers};
 use crate::raft::pace::Pace;
-use crate::raft::snapshot_file::SnapshotFile;
+use crate::raft::snapshot_file::{OpeningReader, SnapshotFile};
 use crate::raft::types::{RaftMember, TypeConfig, Vote};
 
 /// Time limit for a batch of entries in a fast local network. The receiver syncs them to disk before
@@ -125,24 +127,32 @@ impl PeerLink {
         answer
     }
 
-    /// Waits for the answer, and records how long it took. A dropped call continues for some time,
-    /// because a late answer shows that the time limits are too short for this member.
-    async fn measure(&self, sending: impl Future<Output = Answer> + Send + 'static) -> Answer {
+    /// Waits for the answer, and records how long it took. After the time limit, the call continues for
+    /// some time, because a late answer shows that the limit is too short for this member.
+    async fn measure(
+        &self,
+        limit: Duration,
+        sending: impl Future<Output = Answer> + Send + 'static,
+    ) -> Result<Answer, Elapsed> {
         let pace = Arc::clone(&self.pace);
         let target = self.target;
-        let call = tokio::spawn(async move {
+        let mut call = Box::pin(async move {
             let start = Instant::now();
-            let answer = tokio::time::timeout(LATE, sending)
-                .await
-                .map_err(|_| Status::deadline_exceeded("no answer"))?;
+            let answer = sending.await;
             if let Ok(message) = &answer {
                 pace.answered(target, start.elapsed(), message.get_ref());
             }
 
             answer
         });
-        call.await
-            .unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+
+        // A task of its own for every heartbeat would wake another thread each time.
+        let answer = tokio::time::timeout(limit, &mut call).await;
+        if answer.is_err() {
+            tokio::spawn(tokio::time::timeout(LATE, call));
+        }
+
+        answer
     }
 
     async fn exchange<Q: Serialize, A: DeserializeOwned>(
@@ -180,7 +190,7 @@ impl PeerLink {
                 tokio::time::timeout(timeout, sending).await
             }
             Method::Heartbeat | Method::Vote | Method::PreVote => {
-                tokio::time::timeout(timeout, self.measure(sending)).await
+                self.measure(timeout, sending).await
             }
         };
         match answer {
@@ -259,7 +269,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         let head = codec::encode(&(vote, &snapshot.meta));
         let file = snapshot.snapshot;
         let stalled = sender.downgrade();
-        let reading = tokio::task::spawn_blocking(move || send_file(target, head, &file, &sender));
+        let reading = tokio::spawn(send_file(target, head, file, sender));
         let transfer = client.install_snapshot(ReceiverStream::new(receiver));
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -283,55 +293,51 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     }
 }
 
-/// Sends the decrypted snapshot in pieces of about 1 MiB. Waits while the receiver is busy.
-fn send_file(
+/// Size of the pieces of a snapshot in bytes.
+const PIECE: usize = 1 << 20;
+
+/// Sends the decrypted snapshot in pieces. Waits while the receiver is busy.
+async fn send_file(
     to: u64,
     head: Vec<u8>,
-    file: &SnapshotFile,
-    sender: &mpsc::Sender<RaftMessage>,
+    file: SnapshotFile,
+    sender: mpsc::Sender<RaftMessage>,
 ) -> Result<(), std::io::Error> {
+    let message = |body: Vec<u8>| RaftMessage {
+        to,
+        body: body.into(),
+        ..RaftMessage::default()
+    };
     let closed = |_| std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-    sender
-        .blocking_send(RaftMessage {
-            to,
-            body: head.into(),
-            ..RaftMessage::default()
-        })
-        .map_err(closed)?;
+    sender.send(message(head)).await.map_err(closed)?;
     let mut reader = file.reader()?;
+    loop {
+        let reading = blocking::run(move || (next_piece(&mut reader), reader));
+        let piece;
+        (piece, reader) = reading.await.map_err(std::io::Error::other)?;
+
+        // An empty piece marks the end. Without this mark, the receiver could take an interrupted
+        // transfer for a complete one.
+        let piece = piece?;
+        let is_last = piece.is_empty();
+        sender.send(message(piece)).await.map_err(closed)?;
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+/// Reads about [`PIECE`] bytes; none after the end.
+fn next_piece(reader: &mut OpeningReader) -> Result<Vec<u8>, std::io::Error> {
     let mut piece = Vec::new();
-    while let Some(chunk) = reader.next_chunk()? {
-        piece.extend_from_slice(&chunk);
-        if piece.len() >= 1 << 20 {
-            sender
-                .blocking_send(RaftMessage {
-                    to,
-                    body: std::mem::take(&mut piece).into(),
-                    ..RaftMessage::default()
-                })
-                .map_err(closed)?;
+    while piece.len() < PIECE {
+        match reader.next_chunk()? {
+            Some(chunk) => piece.extend_from_slice(&chunk),
+            None => break,
         }
     }
 
-    // Send the rest of the file, and then an empty body that marks the end. Without this mark, the
-    // receiver could take an interrupted transfer for a complete one.
-    if !piece.is_empty() {
-        sender
-            .blocking_send(RaftMessage {
-                to,
-                body: piece.into(),
-                ..RaftMessage::default()
-            })
-            .map_err(closed)?;
-    }
-
-    sender
-        .blocking_send(RaftMessage {
-            to,
-            body: Vec::new().into(),
-            ..RaftMessage::default()
-        })
-        .map_err(closed)
+    Ok(piece)
 }
 
 /// Returns when the queue has been full for [`SNAPSHOT_STALL`], because the receiver then accepts

@@ -22,6 +22,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::error::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
 use openraft::{Config, ConfigError, ReadPolicy, ServerState, SnapshotPolicy};
 use shoal_kit::backoff::Backoff;
+use shoal_kit::blocking;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -459,7 +460,7 @@ impl RaftNode {
     async fn start(&self) -> Result<Running, StartError> {
         let options = self.options.clone();
         let cell = Arc::clone(&self.cell);
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = blocking::run(move || {
             let log = LogStore::open(
                 &options.directory.join("log"),
                 Arc::clone(&options.keyring),
@@ -505,8 +506,7 @@ impl RaftNode {
     async fn watch(&self, running: &Running, stop: &CancellationToken) -> String {
         let raft = &*running.raft;
         let mut server = raft.server_metrics();
-        let mut compaction = tokio::time::interval(Duration::from_millis(500));
-        compaction.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut compaction_at = Instant::now();
         loop {
             {
                 let now = server.borrow_watched();
@@ -534,7 +534,8 @@ impl RaftNode {
             tokio::select! {
                 () = stop.cancelled() => return "this manager was stopped".to_owned(),
                 changed = server.changed() => if changed.is_err() { return stop_reason(raft) },
-                _ = compaction.tick() => {
+                () = tokio::time::sleep_until(compaction_at) => {
+                    compaction_at = self.pace.next(COMPACTION);
                     if raft.metrics().borrow_watched().running_state.is_err() {
                         return stop_reason(raft);
                     }
@@ -571,6 +572,8 @@ fn explain(reason: String) -> String {
     reason
 }
 
+/// Interval between two checks whether a snapshot is due.
+const COMPACTION: Duration = Duration::from_secs(1);
 /// Total size of new entries, in bytes, that triggers a snapshot even if there are only a few
 /// entries. If the last snapshot is larger than this limit, its size is the limit.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
@@ -597,7 +600,8 @@ async fn compact(running: &Running, cell: &StateCell, pace: &Pace) {
         )
     };
     let many = applied.saturating_sub(snapshot) >= spec.snapshot_interval.max(1);
-    if many || cell.unsaved_bytes() >= running.folder.newest_bytes().max(SNAPSHOT_BYTES) {
+    let unsaved = cell.unsaved_bytes();
+    if many || unsaved >= SNAPSHOT_BYTES && unsaved >= running.folder.newest_bytes() {
         let _ = raft.trigger().snapshot().await;
     }
 

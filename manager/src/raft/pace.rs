@@ -20,6 +20,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_proto::spec::RaftSpec;
 use shoal_proto::wire::RaftMessage;
 use tokio::time::Instant;
@@ -115,7 +116,7 @@ impl DiskDelays {
     pub(crate) fn measure<T>(&self, write: impl FnOnce() -> T) -> T {
         let start = Instant::now();
         let result = write();
-        let end = Instant::now();
+        let end = Instant::now() + blocking::spent();
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -205,6 +206,8 @@ impl State {
 /// The current timing of this manager's raft core.
 #[derive(Debug)]
 pub(crate) struct Pace {
+    /// The start of all regular work.
+    start: Instant,
     timing: Timing,
     /// Factor for messages alone.
     messages: Factor,
@@ -216,6 +219,7 @@ pub(crate) struct Pace {
 impl Pace {
     pub(crate) fn new(timing: Timing) -> Self {
         Self {
+            start: Instant::now(),
             timing,
             messages: Factor::default(),
             stretch: Arc::default(),
@@ -225,6 +229,15 @@ impl Pace {
 
     pub(crate) fn stretch(&self) -> Arc<Stretch> {
         Arc::clone(&self.stretch)
+    }
+
+    /// Returns the next time for work that is due in regular intervals: the next multiple of `interval`
+    /// since the start. So the heartbeats and checks of a manager mostly fall together, and an idle
+    /// processor wakes less often.
+    pub(crate) fn next(&self, interval: Duration) -> Instant {
+        let now = Instant::now();
+        let passed = now.duration_since(self.start).as_nanos() % interval.as_nanos().max(1);
+        now + interval.saturating_sub(Duration::from_nanos_u128(passed))
     }
 
     /// Returns the interval between two heartbeats of the leader.
@@ -381,6 +394,19 @@ mod tests {
         let pace = Pace::new(Timing::default());
         answer(&pace, 2, 30, 20);
         assert_eq!(factors(&pace), (100, 100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn regular_work_falls_together() {
+        let pace = Pace::new(Timing::default());
+        let start = Instant::now();
+        let millis = Duration::from_millis;
+        assert_eq!(pace.next(millis(200)), start + millis(200));
+        tokio::time::advance(millis(730)).await;
+        assert_eq!(pace.next(millis(200)), start + millis(800));
+        assert_eq!(pace.next(millis(400)), start + millis(800));
+        assert_eq!(pace.next(millis(1000)), start + millis(1000));
+        assert_eq!(pace.next(Duration::ZERO), Instant::now());
     }
 
     #[tokio::test(start_paused = true)]

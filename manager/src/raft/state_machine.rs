@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use shoal_kit::blocking;
 use shoal_manager_core::store::Restore;
 use shoal_proto::codec;
 
@@ -122,7 +123,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let state = self.state.clone();
         let folder = self.folder.clone();
         let covered = meta.clone();
-        let file = tokio::task::spawn_blocking(move || {
+        let file = blocking::run(move || {
             let requests = codec::encode(&state.requests.to_marks());
             folder.write(
                 &covered,
@@ -213,7 +214,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let folder = self.folder.clone();
         let meta = meta.clone();
-        let (file, meta, mut state) = tokio::task::spawn_blocking(move || {
+        let (file, meta, mut state) = blocking::run(move || {
             let (_, state) = restore(&snapshot)?;
             let file = folder.adopt(&snapshot, &meta)?;
             io::Result::Ok((file, meta, state))

@@ -74,7 +74,7 @@ impl Inner {
     }
 
     /// Stops this manager. The daemon logs the reason, see [`crate::ManagerHandle::retired`].
-    fn retire(&self, reason: String) {
+    pub(super) fn retire(&self, reason: String) {
         self.retired.send_replace(Some(reason));
         self.stop.cancel();
     }

@@ -21,6 +21,7 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskStatus};
+use shoal_proto::packed;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, SecretSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::agent_message::Message as ToManager;
@@ -450,6 +451,7 @@ impl Agent {
         };
         let hello = wire::Hello {
             description: codec::encode(&description).into(),
+            reads_packed: true,
         };
         sender
             .send(to_manager(ToManager::Hello(hello)))
@@ -531,8 +533,12 @@ async fn listen(
         match message {
             Some(FromManager::Session(session)) => state.lock().unwrap().session = Some(session),
             Some(FromManager::StatusesAccepted(number)) => state.lock().unwrap().accepted = number,
-            Some(FromManager::Assignments(bytes)) => {
-                let set: AssignmentSet = codec::decode(&bytes).unwrap();
+            Some(message @ (FromManager::Assignments(_) | FromManager::Packed(_))) => {
+                let set: AssignmentSet = match message {
+                    FromManager::Packed(packed) => packed::unpack(&packed).unwrap(),
+                    FromManager::Assignments(bytes) => codec::decode(&bytes).unwrap(),
+                    other => unreachable!("{other:?}"),
+                };
                 let mut state = state.lock().unwrap();
                 if set.complete {
                     state.items.clear();

@@ -2,17 +2,21 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{DialOptions, connect};
+use shoal_manager::{FindLogin, ManagerOptions};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeState;
+use shoal_proto::spec::RegistryAuth;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
-use shoal_proto::wire::{AllowsImageRequest, FindImageRequest};
+use shoal_proto::wire::{AllowsImageRequest, FindImageRequest, RegistryLoginRequest};
 use tonic::{Code, Status};
 
 use crate::agents::{create, running, service};
-use crate::harness::{Agent, Cluster};
+use crate::harness::{Agent, Cluster, test_spec};
 
 /// Asks a manager for an image. Returns the nodes to load it from.
 async fn find(
@@ -114,5 +118,70 @@ async fn nodes_find_an_image_through_any_manager() {
     let found = find(second, &addrs[2], image).await.unwrap();
     assert_eq!(found, [first.node_id().to_string(), holder]);
     assert!(find(second, &addrs[0], "other:1").await.is_err());
+    cluster.shutdown().await;
+}
+
+/// A program on the manager's node that issues new credentials.
+struct Issuer;
+
+impl FindLogin for Issuer {
+    fn find_login<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {
+        async move { Some(format!("new login for {image}")) }.boxed()
+    }
+}
+
+async fn login(
+    identity: &Arc<NodeIdentity>,
+    addr: &str,
+    image: &str,
+) -> Result<Option<String>, Status> {
+    let channel = connect(identity, addr, DialOptions::default())
+        .await
+        .unwrap();
+    let request = RegistryLoginRequest {
+        image: image.to_owned(),
+    };
+    let answer = DispatcherClient::new(channel)
+        .registry_login(request)
+        .await?;
+    Ok(answer.into_inner().credentials)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_nodes_that_run_a_service_with_credentials_get_new_ones() {
+    let adjust = |options| ManagerOptions {
+        logins: Some(Arc::new(Issuer)),
+        ..options
+    };
+    let cluster = Cluster::with(1, test_spec(), adjust).await;
+    let addr = &cluster.addrs()[0];
+    let identity = cluster.worker().await;
+    let node = identity.node_id();
+    let _agent = Agent::connect(&identity, addr).await.unwrap();
+    cluster.wait_node(node, NodeState::Ready).await;
+
+    let public = create(&cluster, service("public", 1)).await;
+    let mut private = service("private", 1);
+    let container = &mut Arc::make_mut(&mut private.task).container;
+    container.image = "reg.test/private:1".to_owned();
+    container.registry_auth = RegistryAuth::new("old login");
+    let private = create(&cluster, private).await;
+    for id in [public, private] {
+        running(&cluster, id, 1).await;
+    }
+    let found = login(&identity, addr, "reg.test/private:1").await.unwrap();
+    assert_eq!(found.as_deref(), Some("new login for reg.test/private:1"));
+    for image in ["busybox:latest", "reg.test/other:1"] {
+        let refused = login(&identity, addr, image).await.unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied, "{image}");
+    }
+
+    let remove = ControlRequest::RemoveNode {
+        id: node,
+        force: true,
+    };
+    cluster.any().control(remove).await.unwrap();
+    let refused = login(&identity, addr, "reg.test/private:1").await;
+    assert!(refused.is_err(), "{refused:?}");
     cluster.shutdown().await;
 }

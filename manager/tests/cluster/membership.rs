@@ -217,6 +217,36 @@ async fn a_manager_that_lost_its_disk_joins_again_as_a_new_member() {
     cluster.shutdown().await;
 }
 
+/// A manager may never hear of its demotion if its node is promoted again at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_missed_its_demotion_joins_again() {
+    let mut cluster = Cluster::new(3).await;
+    let leader = cluster.leader().await;
+    // The first member forwards the requests of this test.
+    let lost = if leader == 2 { 1 } else { 2 };
+    let id = cluster.members[lost].options.identity.node_id();
+    let leader = cluster.members[leader].handle();
+    set_role(&cluster, id, NodeRole::Worker).await.unwrap();
+    eventually("out of the group", async || {
+        (leader.members().await.len() == 2).then_some(())
+    })
+    .await;
+    set_role(&cluster, id, NodeRole::Manager).await.unwrap();
+
+    let retired = cluster.members[lost].handle();
+    let reason = tokio::time::timeout(Duration::from_secs(60), retired.retired()).await;
+    let reason = reason.expect("the manager stops");
+    assert!(reason.contains("demoted"), "{reason}");
+    cluster.members[lost].kill().await;
+    let options = cluster.members[lost].options.clone();
+    Manager::set_aside(&options).unwrap().expect("files");
+    let manager = Manager::join(options, cluster.addrs()).await.unwrap();
+    manager.handle().wait_voting().await.unwrap();
+    cluster.members[lost].manager = Some(manager);
+    assert_eq!(leader.members().await.len(), 3);
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_workers_session_is_closed_with_the_reason() {
     let cluster = Cluster::new(3).await;

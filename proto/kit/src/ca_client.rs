@@ -21,6 +21,7 @@ use crate::identity::{
 };
 use crate::join_token::JoinToken;
 use crate::tls::{self, DialError, DialOptions, TrustError};
+use crate::transport::Transport;
 
 /// Status details with which a manager reports that a join token was rotated.
 pub const TOKEN_ROTATED: &[u8] = b"token-rotated";
@@ -94,6 +95,15 @@ pub struct Issued {
 
 /// Requests the identity of a new node. Fails if the token is refused or no manager responds.
 pub async fn join(request: &JoinRequest, clock: &Arc<dyn Clock>) -> Result<Issued, CaError> {
+    join_over(&Transport::default(), request, clock).await
+}
+
+/// Works like [`join`], over the given transport.
+pub async fn join_over(
+    transport: &Transport,
+    request: &JoinRequest,
+    clock: &Arc<dyn Clock>,
+) -> Result<Issued, CaError> {
     let (key_pem, csr_pem) = generate_request().map_err(CaError::Identity)?;
     let message = IssueCertificateRequest {
         csr_pem,
@@ -104,6 +114,7 @@ pub async fn join(request: &JoinRequest, clock: &Arc<dyn Clock>) -> Result<Issue
     let mut tried = Vec::new();
     for addr in &request.remotes {
         let dialled = tls::connect_by_digest(
+            transport,
             request.token.root_digest,
             Arc::clone(clock),
             addr,

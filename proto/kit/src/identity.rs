@@ -27,9 +27,12 @@ use zeroize::Zeroizing;
 use crate::clock::Clock;
 use crate::entropy::Entropy;
 use crate::tls;
+use crate::transport::Transport;
 
+mod issuer;
 mod last;
 
+pub use issuer::Issuer;
 pub use last::{LastCertificate, request_for_key};
 
 const NODE_FILE: &str = "node.pem";
@@ -268,6 +271,7 @@ pub fn generate_request() -> Result<(Zeroizing<String>, String), IdentityError> 
 pub struct NodeIdentity {
     directory: Option<PathBuf>,
     clock: Arc<dyn Clock>,
+    transport: Transport,
     current: ArcSwap<Credentials>,
     generation: watch::Sender<u64>,
 }
@@ -343,9 +347,21 @@ impl NodeIdentity {
         Ok(Self {
             directory,
             clock,
+            transport: Transport::default(),
             current: ArcSwap::from_pointee(credentials),
             generation: watch::Sender::new(0),
         })
+    }
+
+    /// Makes all connections of this node use a simulated network.
+    #[must_use]
+    pub fn with_transport(mut self, transport: Transport) -> Self {
+        self.transport = transport;
+        self
+    }
+
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
     }
 
     pub fn current(&self) -> Arc<Credentials> {

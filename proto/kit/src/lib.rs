@@ -2,6 +2,7 @@
 //! or tasks.
 
 pub mod backoff;
+pub mod blocking;
 pub mod ca_client;
 pub mod clock;
 pub mod entropy;
@@ -10,6 +11,7 @@ pub mod join_token;
 pub mod merge;
 pub mod reason;
 pub mod tls;
+pub mod transport;
 
 #[cfg(test)]
 mod test_ca;

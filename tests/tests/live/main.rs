@@ -32,3 +32,4 @@ mod remap;
 mod repair;
 mod service;
 mod survive;
+mod upgrade;

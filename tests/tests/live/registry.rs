@@ -1,5 +1,7 @@
 //! Tests pulls and pushes with a real registry and with other programs that use registries.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
@@ -452,6 +454,58 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
         ensure!(shown.contains(&reason), "{shown}");
         Ok(())
     })?;
+    drop(registry);
+    lab.down()
+}
+
+/// The credentials of cloud registries expire after some hours. A program on the managers' hosts renews them.
+#[test]
+fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let file = "/tmp/shoal-renewed-logins.json";
+    std::fs::write(file, "{}")?;
+    let flag = format!("--daemon-argument=--config-file={file}");
+    let insecure = "--daemon-argument=--insecure-registry=10.201.0.0/16";
+    let lab = Lab::up_with("renew", 1, 1, &[&flag, insecure])?;
+    let address = format!("{}:5000", lab.address("m1")?);
+    let [users, helper] = ["users", "helper"].map(|name| format!("{}/{name}", lab.dir()));
+    std::fs::write(&users, USERS)?;
+    let flags = ["--insecure", "--users", &users];
+    let registry = Registry::start_shoal(&lab, "m1", &address, &flags)?;
+    login(&lab, &address, "right")?.ok()?;
+    let page = format!("{address}/{NAME}");
+    import(&lab, "m1", &page)?;
+    ok(&lab, &format!("push {page}"))?;
+    let create =
+        "service create -d --with-registry-auth --replicas 0 --constraint node.role==worker";
+    ok(&lab, &format!("{create} --name web {page} sleep 1000"))?;
+    ok(&lab, &format!("rmi {page}"))?;
+
+    // The registry forgets the user of the service, and only the manager's host knows the new one.
+    std::fs::write(&users, USERS.replace("tester", "renewed"))?;
+    until(30, "the old login is refused", || {
+        login(&lab, &address, "right")?.refused().map(drop)
+    })?;
+    lab.ok("m1", "service scale -d web=1")?;
+    until(30, "the task waits for its image", || {
+        let shown = lab.ok("m1", "service ps --no-trunc web")?;
+        ensure!(shown.contains("denied"), "{shown}");
+        Ok(())
+    })?;
+    let script = r#"#!/bin/sh
+echo '{"Username": "renewed", "Secret": "right"}'
+"#;
+    std::fs::write(&helper, script)?;
+    std::fs::set_permissions(&helper, Permissions::from_mode(0o755))?;
+    let config = format!(r#"{{"credential-helpers": {{"{address}": "{helper}"}}}}"#);
+    std::fs::write(file, config)?;
+    for command in ["kill", "start"] {
+        run(&binary(), &["lab", command, "--name", &lab.name, "m1"])?.ok()?;
+    }
+    converged(&lab, "m1", "web", "1/1")?;
+    std::fs::remove_file(file)?;
     drop(registry);
     lab.down()
 }

@@ -293,6 +293,14 @@ fn drain_promote_demote_and_global() -> anyhow::Result<()> {
     until(10, "w1 answers as a manager", || {
         lab.ok("w1", "node ls -q").map(drop)
     })?;
+    // A node may never hear of a demotion that is taken back at once.
+    lab.ok("m1", "node demote w2")?;
+    lab.ok("m1", "node promote w2")?;
+    until(60, "w2 is a manager again", || {
+        let status = lab.ok("w2", "node ls --format {{.Hostname}}={{.ManagerStatus}}")?;
+        ensure!(status.contains("w2=Reachable"), "{status}");
+        Ok(())
+    })?;
     lab.ok("w1", "node demote w1")?;
     until(30, "w1 is a worker again", || {
         let refused = lab.docker("w1", &["node", "ls"])?.refused()?;

@@ -71,6 +71,12 @@ fn options(query: &Query) -> Result<BTreeMap<String, String>, ApiError> {
             "squash is not supported: use a stage and COPY --from",
         ));
     }
+    let isolation = query.text("isolation");
+    if !["", "default"].contains(&isolation) {
+        return Err(ApiError::invalid(format!(
+            "unsupported isolation {isolation:?}: Linux only has \"default\""
+        )));
+    }
     let mut options = BTreeMap::new();
     for (parameter, option) in COPIED {
         let value = query.text(parameter);
@@ -126,10 +132,32 @@ fn exports(query: &Query) -> Result<Vec<ExportRequest>, ApiError> {
     Ok(outputs.collect())
 }
 
+/// Returns whether the builder can get a context from a place.
+fn is_address(remote: &str) -> bool {
+    const BEGINNINGS: [&str; 6] = [
+        "http://",
+        "https://",
+        "git://",
+        "ssh://",
+        "git@",
+        "github.com/",
+    ];
+    BEGINNINGS
+        .iter()
+        .any(|beginning| remote.starts_with(beginning))
+}
+
 pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;
     let mut options = options(query)?;
-    let wants_trace = query.text("version") == "2";
+    let wants_trace = match query.text("version") {
+        "" | "1" => false,
+        "2" => true,
+        other => {
+            let text = format!("invalid version {other:?} of the builder: use 1 or 2");
+            return Err(ApiError::invalid(text));
+        }
+    };
     let mut given = Given {
         context: None,
         logins: Credentials::all_from_header(request.header("x-registry-config")),
@@ -146,8 +174,13 @@ pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
     match query.text("remote") {
         "" => given.context = Some(byte_stream(request.body)),
         "client-session" => {}
-        remote => {
+        remote if is_address(remote) => {
             options.insert("context".to_owned(), remote.to_owned());
+        }
+        remote => {
+            return Err(ApiError::invalid(format!(
+                "invalid remote {remote:?}: it must be the URL of a repository, an archive or a Dockerfile"
+            )));
         }
     }
     let messages = build(
@@ -164,6 +197,7 @@ pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
             is_quiet,
         },
     );
+    let messages = messages.await;
     Ok(progress(messages.map_err(|error| ApiError::from(error.failure))?).await)
 }
 
@@ -216,6 +250,7 @@ mod tests {
                 .to_owned()
         };
         assert!(refused("squash=1").contains("squash"));
+        assert!(refused("isolation=hyperv").contains("hyperv"));
         assert!(refused("buildargs=%7B").contains("buildargs"));
     }
 }

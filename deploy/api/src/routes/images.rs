@@ -15,7 +15,9 @@ use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::image::{ByteStream, ImageRemoveOptions, ImportRequest};
 use shoal_engine::model::{ImageListOptions, ImageSummary, ProgressMessage};
-use shoal_engine::registry::{Credentials, PullRequest, PushRequest, SearchRequest, VerifyRequest};
+use shoal_engine::registry::{
+    Credentials, ListRequest, PullRequest, PushRequest, SearchRequest, VerifyRequest,
+};
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::body::{RequestBody, cut_short};
@@ -160,14 +162,10 @@ pub(super) async fn create(context: Arc<Context>, request: Request) -> Answer {
     if request.query.non_empty("fromImage").is_some() {
         return pull(&context, &request).await;
     }
-    match request.query.text("fromSrc") {
-        "-" => import(&context, request).await,
-        "" => Err(ApiError::invalid("neither fromImage nor fromSrc was given")),
-        _ => Err(ApiError::not_implemented(
-            "import from a URL is not available: download the archive and import it from standard \
-             input (`-`)",
-        )),
+    if request.query.text("fromSrc").is_empty() {
+        return Err(ApiError::invalid("neither fromImage nor fromSrc was given"));
     }
+    import(&context, request).await
 }
 
 async fn import(context: &Context, request: Request) -> Answer {
@@ -179,6 +177,11 @@ async fn import(context: &Context, request: Request) -> Answer {
         message: query.text("message").to_owned(),
         platform: query.text("platform").to_owned(),
     };
+    let source = query.text("fromSrc");
+    if source != "-" {
+        let messages = context.engine.registry().import(source, import).await?;
+        return Ok(progress(messages).await);
+    }
     let id = context
         .engine
         .images()
@@ -227,8 +230,21 @@ pub(super) async fn push(context: Arc<Context>, request: Request) -> Answer {
         digest: None,
         platform,
         credentials: credentials(&request),
+        is_insecure: false,
     };
     let messages = context.engine.registry().push(push).await?;
+    Ok(progress(messages).await)
+}
+
+/// Pushes a list of images for several platforms. dockerd has no such route, because the docker CLI asks
+/// the registry itself.
+pub(super) async fn push_list(context: Arc<Context>, mut request: Request) -> Answer {
+    let list = ListRequest {
+        images: request.json().await?,
+        name: request.id().to_owned(),
+        credentials: credentials(&request),
+    };
+    let messages = context.engine.registry().push_list(list)?;
     Ok(progress(messages).await)
 }
 

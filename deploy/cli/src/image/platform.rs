@@ -32,6 +32,30 @@ impl PlatformOption {
     }
 }
 
+/// The flag `--platform` of commands that accept several platforms
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct PlatformsOption {
+    /// Select only the images for these platforms
+    #[arg(long, value_name = "OS/ARCH", value_delimiter = ',')]
+    platform: Vec<String>,
+}
+
+impl PlatformsOption {
+    /// Returns the API's documents for the selected platforms. Fails like [`PlatformOption::document`].
+    pub(crate) async fn documents(
+        &self,
+        client: &Client,
+        since: u32,
+    ) -> anyhow::Result<Vec<Value>> {
+        let documents = self.platform.iter().map(|text| platform(text));
+        let documents = documents.collect::<anyhow::Result<Vec<_>>>()?;
+        if !documents.is_empty() {
+            require(client, "--platform", since).await?;
+        }
+        Ok(documents)
+    }
+}
+
 /// Fails if the daemon's API is older than 1.`since`, which introduced the feature behind `flag`.
 pub(super) async fn require(client: &Client, flag: &str, since: u32) -> anyhow::Result<()> {
     let version = client.version().await?;

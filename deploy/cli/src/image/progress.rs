@@ -60,9 +60,14 @@ pub(crate) async fn follow(response: Response<Incoming>, to: To) -> anyhow::Resu
     .await
 }
 
-/// Lines of the layers that are on the screen, by the ids of the layers.
+/// Lines that are on the screen.
 #[derive(Debug, Default)]
-struct Lines(Vec<String>);
+struct Lines {
+    /// Ids of the layers, each with a line of its own.
+    layers: Vec<String>,
+    /// Whether the cursor is on the bar of an operation without layers.
+    has_bar: bool,
+}
 
 impl Lines {
     /// Returns the text that shows a message. `size` has the rows and columns of the terminal, or
@@ -70,7 +75,7 @@ impl Lines {
     fn show(&mut self, message: &Value, size: Option<(usize, usize)>) -> String {
         let stream = message.text("stream");
         if !stream.is_empty() {
-            self.0.clear();
+            self.layers.clear();
             return stream.to_owned();
         }
 
@@ -81,8 +86,16 @@ impl Lines {
         }
 
         if id.is_empty() {
-            self.0.clear();
-            return format!("{status}\n");
+            self.layers.clear();
+            let clear = if self.has_bar { "\x1b[2K" } else { "" };
+            self.has_bar = has_progress(message) && size.is_some();
+            return match size {
+                Some((_, columns)) if self.has_bar => {
+                    format!("{clear}{}\r", line(message, columns))
+                }
+                None if has_progress(message) => String::new(),
+                _ => format!("{clear}{status}\n"),
+            };
         }
 
         let Some((rows, columns)) = size else {
@@ -93,12 +106,12 @@ impl Lines {
         };
 
         let line = line(message, columns);
-        let Some(index) = self.0.iter().position(|known| known == id) else {
-            self.0.push(id.to_owned());
+        let Some(index) = self.layers.iter().position(|known| known == id) else {
+            self.layers.push(id.to_owned());
             return format!("{line}\n");
         };
 
-        let up = self.0.len() - index;
+        let up = self.layers.len() - index;
         if up >= rows {
             // The line has left the screen, where the cursor cannot reach it.
             return String::new();
@@ -120,7 +133,10 @@ fn has_progress(message: &Value) -> bool {
 /// Formats the line of a layer: `0123456789ab: Downloading [====>    ]  1.5MB/3MB`. The line fits
 /// into `columns`, because the cursor would miss lines that are wrapped.
 fn line(message: &Value, columns: usize) -> String {
-    let mut text = format!("{}: {}", message.text("id"), message.text("status"));
+    let mut text = match message.text("id") {
+        "" => message.text("status").to_owned(),
+        id => format!("{id}: {}", message.text("status")),
+    };
     if has_progress(message) {
         let current = message.number("progressDetail.current");
         let total = message.number("progressDetail.total");
@@ -218,6 +234,30 @@ mod tests {
             text,
             "latest: Pulling from app\na: Pulling fs layer\na: Pull complete\nDigest: sha256:00\n"
         );
+    }
+
+    #[test]
+    fn an_operation_without_layers_has_one_bar() {
+        let messages = [
+            json!({"status": "Downloading"}),
+            layer("", "Importing", 50),
+            layer("", "Importing", 99),
+            json!({"status": "sha256:00"}),
+        ];
+        let shown = |size| {
+            let mut lines = Lines::default();
+            let shown = messages.iter().map(|message| lines.show(message, size));
+            shown.collect::<Vec<_>>()
+        };
+        assert_eq!(shown(None).concat(), "Downloading\nsha256:00\n");
+        let terminal = shown(Some((24, 30)));
+        let expected = [
+            "Downloading\n",
+            "Importing     50B/100B\r",
+            "\x1b[2KImporting     99B/100B\r",
+            "\x1b[2Ksha256:00\n",
+        ];
+        assert_eq!(terminal, expected);
     }
 
     #[test]

@@ -96,8 +96,8 @@ pub(crate) struct ImportArgs {
     /// Set platform if server is multi-platform capable
     #[arg(long)]
     platform: Option<String>,
-    /// Tar archive, or - for STDIN
-    #[arg(value_name = "file|-")]
+    /// Tar archive, or its URL, or - for STDIN
+    #[arg(value_name = "file|URL|-")]
     file: String,
     /// Name of the image
     #[arg(value_name = "REPOSITORY[:TAG]")]
@@ -106,19 +106,14 @@ pub(crate) struct ImportArgs {
 
 impl ImportArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        if self.file.starts_with("http://") || self.file.starts_with("https://") {
-            return Err(fail(
-                1,
-                "import from a URL is not supported: download the file and pass its path",
-            ));
-        }
-
-        let file = (self.file != "-").then(|| PathBuf::from(&self.file));
         let (repository, tag) = super::split_name(self.name.as_deref().unwrap_or_default());
+        let is_url = ["http://", "https://"]
+            .iter()
+            .any(|scheme| self.file.starts_with(scheme));
         let mut request = context
             .client
             .post("/images/create")
-            .query("fromSrc", "-")
+            .query("fromSrc", if is_url { self.file.as_str() } else { "-" })
             .query("repo", repository)
             .query("tag", tag);
         request = request
@@ -128,8 +123,12 @@ impl ImportArgs {
             request = request.query("changes", change);
         }
 
-        let response = request.tar(content(file.as_deref()).await?).send().await?;
-        progress::follow(response, To::Stdout).await
+        // The daemon itself downloads an archive that has a URL.
+        if !is_url {
+            let file = (self.file != "-").then(|| PathBuf::from(&self.file));
+            request = request.tar(content(file.as_deref()).await?);
+        }
+        progress::follow(request.send().await?, To::Stdout).await
     }
 }
 

@@ -291,6 +291,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("credential-helpers", Pairs, Reload, "").in_file_only(),
     directive("keep-packed-layers", Switch, Reload, "").in_file_only(),
     directive("image-check-days", Number, Reload, "").in_file_only(),
+    directive("image-send-limit", Number, Reload, "").in_file_only(),
     // Options for the cluster.
     directive("swarm-default-advertise-addr", Text, Start,
         "Default address or interface that this node advertises to the cluster"),

@@ -22,6 +22,8 @@ pub(crate) struct Registries {
     pub(crate) keep_packed: bool,
     /// Time in which all packed content of images is checked once; `None` for no checks.
     pub(crate) check_period: Option<Duration>,
+    /// Maximum number of bytes per second that the node sends to other nodes for images; `None` for no limit.
+    pub(crate) send_rate: Option<u64>,
     /// Maximum number of layers that the daemon downloads at the same time.
     pub(crate) max_downloads: i64,
     /// Maximum number of layers that the daemon uploads at the same time.
@@ -63,6 +65,7 @@ impl Registries {
             helpers: reader.pairs("credential-helpers"),
             keep_packed: reader.switch("keep-packed-layers").unwrap_or(true),
             check_period: check_period(reader.number("image-check-days"))?,
+            send_rate: send_rate(reader.number("image-send-limit"))?,
             max_downloads: positive("max-concurrent-downloads", 3, 0)?,
             max_uploads: positive("max-concurrent-uploads", 5, 0)?,
             max_attempts: positive("max-download-attempts", 5, 0)?,
@@ -105,6 +108,7 @@ impl Registries {
             user_agent: format!("shoal/{version}"),
             keep_packed: self.keep_packed,
             check_period: self.check_period,
+            send_rate: self.send_rate,
             ..RegistryOptions::default()
         }
     }
@@ -164,6 +168,15 @@ fn check_period(days: Option<i64>) -> anyhow::Result<Option<Duration>> {
         0 => Ok(None),
         days @ 1..=3650 => Ok(Some(Duration::from_secs(days.unsigned_abs() * 24 * 3600))),
         days => bail!("invalid image-check-days {days}: must be between 0 and 3650"),
+    }
+}
+
+/// Converts a limit in megabytes per second to bytes; `None` for no limit.
+fn send_rate(megabytes: Option<i64>) -> anyhow::Result<Option<u64>> {
+    match megabytes.unwrap_or(0) {
+        0 => Ok(None),
+        megabytes @ 1..=1_000_000 => Ok(Some(megabytes.unsigned_abs() * 1_000_000)),
+        megabytes => bail!("invalid image-send-limit {megabytes}: must be between 0 and 1000000"),
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::str;
 
+use serde::Deserialize;
+
 use crate::package::Package;
 use crate::{Format, System};
 
@@ -29,6 +31,14 @@ impl From<Vec<Package>> for Found {
             ..Self::default()
         }
     }
+}
+
+fn json<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
+    serde_json::from_str(text).map_err(|error| error.to_string())
+}
+
+fn toml<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| error.message().to_owned())
 }
 
 pub(crate) fn read(path: &str, format: Format, bytes: &[u8]) -> Result<Found, String> {

@@ -1,6 +1,6 @@
 //! Statements that a frontend or a generator has written into files.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use serde::Deserialize;
@@ -11,6 +11,7 @@ use shoal_image::Attestation;
 
 use super::Statement;
 use crate::BuildError;
+use crate::tree::read_file;
 
 /// Maximum size in bytes of one statement.
 const LARGEST_STATEMENT: u64 = 64 << 20;
@@ -34,7 +35,7 @@ pub(super) fn read(
     let wanted = &attestation.in_toto_predicate_type;
     if attestation.kind == i32::from(AttestationKind::InToto) {
         let name = path.rsplit('/').next().unwrap_or(path);
-        let predicate = json(&content(root, Path::new(path)), path)?;
+        let predicate = json(&read_file(root, Path::new(path), LARGEST_STATEMENT), path)?;
         return Ok(vec![statement(wanted.clone(), predicate, name)]);
     }
 
@@ -55,7 +56,10 @@ pub(super) fn read(
         if metadata.is_none_or(|metadata| metadata.kind != FileKind::File) {
             continue;
         }
-        let written: Written = json(&content(&folder, Path::new(&name)), &shown)?;
+        let written: Written = json(
+            &read_file(&folder, Path::new(&name), LARGEST_STATEMENT),
+            &shown,
+        )?;
         let fits = wanted.is_empty() || written.predicate_type == *wanted;
         if !written.kind.starts_with("https://in-toto.io/Statement/") || !fits {
             return Err(BuildError::invalid(format!(
@@ -72,20 +76,11 @@ fn statement(predicate_type: String, predicate: Box<RawValue>, name: &str) -> St
         attestation: Attestation {
             predicate_type,
             predicate,
+            layers: None,
         },
         file_name: name.to_owned(),
         is_inline_only: false,
     }
-}
-
-fn content(root: &Directory, path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let file = root.open_file(path)?;
-    file.take(LARGEST_STATEMENT + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > LARGEST_STATEMENT {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    Ok(bytes)
 }
 
 fn json<T: for<'a> Deserialize<'a>>(

@@ -1,19 +1,22 @@
 //! How a result was made, in the form of SLSA's provenance with the fields that BuildKit adds. The history of
 //! builds and the attestations of images have it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use prost::Message;
 use serde_json::{Map, Value, json};
 use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
+use shoal_image::{Digest, StepLayers};
 use shoal_proto::time::Timestamp;
 
 use super::Statement;
 use super::steps::Steps;
+use crate::cache::Outputs;
 use crate::history::without_credentials;
 use crate::job::Build;
-use crate::{BuildError, Services};
+use crate::remote_cache::format::EMPTY_LAYER;
+use crate::{BuildError, Services, Tree};
 
 /// Options of frontends that say nothing about the result, or that have a place of their own.
 const NO_PARAMETERS: &[&str] = &[
@@ -123,6 +126,44 @@ impl Made<'_> {
         Ok(Statement {
             is_inline_only: options.is_inline_only,
             ..Statement::new(options.predicate_type(), &predicate, file_name)?
+        })
+    }
+
+    /// Returns which layers of the image each step has. `outputs` are the results of the steps. A mode without steps has
+    /// none.
+    pub(super) fn layers(
+        &self,
+        options: &Options,
+        image: &Tree,
+        outputs: &HashMap<Digest, Outputs>,
+    ) -> Option<StepLayers> {
+        let image = image.layers().filter(|_| options.is_complete)?;
+        let steps = Steps::new(self.definition);
+        let mut counts = BTreeMap::new();
+        for (digest, name) in steps.names() {
+            let outputs = digest.parse().ok().and_then(|digest| outputs.get(&digest));
+            for (number, tree) in outputs
+                .into_iter()
+                .flat_map(|outputs| outputs.iter().enumerate())
+            {
+                let layers = tree.layers().unwrap_or_default();
+                // Images leave out layers without files.
+                let filled = layers
+                    .iter()
+                    .filter(|layer| **layer != *EMPTY_LAYER)
+                    .count();
+                if filled > 0 && image.starts_with(&layers) {
+                    counts.insert(format!("{name}:{number}"), filled);
+                }
+            }
+        }
+        Some(StepLayers {
+            place: if options.is_version_1 {
+                "/runDetails/metadata/buildkit_metadata"
+            } else {
+                "/metadata/https:~1~1mobyproject.org~1buildkit@v1#metadata"
+            },
+            counts,
         })
     }
 

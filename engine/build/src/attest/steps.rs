@@ -90,6 +90,11 @@ impl Steps {
         self.steps.push(value);
     }
 
+    /// Returns the short names of the steps by their digests.
+    pub(super) fn names(&self) -> &BTreeMap<String, String> {
+        &self.names
+    }
+
     /// Returns the steps, and the digests that their names stand for.
     pub(super) fn config(&self) -> Value {
         json!({ "llbDefinition": self.steps, "digestMapping": self.names })

@@ -12,7 +12,16 @@ use crate::BuildError;
 
 /// Conditions that an entry must all meet. Several wanted values of one field are alternatives.
 #[derive(Debug, Clone, Default)]
-pub struct Filter(Vec<Condition>);
+pub struct Filter {
+    text: String,
+    conditions: Vec<Condition>,
+}
+
+impl std::fmt::Display for Filter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
 
 #[derive(Debug, Clone)]
 struct Condition {
@@ -132,14 +141,14 @@ impl Filter {
     /// Fails if a field is unknown or a pattern is invalid.
     pub fn parse(text: &str) -> Result<Self, BuildError> {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
-        parts
-            .map(Condition::parse)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        Ok(Self {
+            text: text.to_owned(),
+            conditions: parts.map(Condition::parse).collect::<Result<_, _>>()?,
+        })
     }
 
     pub(crate) fn fits(&self, usage: &Usage) -> bool {
-        self.0.iter().all(|condition| {
+        self.conditions.iter().all(|condition| {
             let is_alternative = |other: &&Condition| {
                 matches!(
                     (&condition.test, &other.test),
@@ -148,7 +157,7 @@ impl Filter {
             };
             condition.fits(usage)
                 || self
-                    .0
+                    .conditions
                     .iter()
                     .filter(is_alternative)
                     .any(|other| other.fits(usage))
@@ -235,7 +244,11 @@ pub fn from_api(filters: &Filters, now: Timestamp) -> Result<(Filter, Duration),
         };
         conditions.push(Condition::parse(&text)?);
     }
-    Ok((Filter(conditions), age))
+    let filter = Filter {
+        text: String::new(),
+        conditions,
+    };
+    Ok((filter, age))
 }
 
 #[cfg(test)]

@@ -48,11 +48,12 @@ fn policy(rule: &PruneRequest) -> GcPolicy {
         .iter()
         .map(|kind| format!("type=={kind}"))
         .collect();
-    let filters = Some(kinds.join(",")).filter(|filters| !filters.is_empty());
+    let kinds = Some(kinds.join(",")).filter(|kinds| !kinds.is_empty());
+    let filters = rule.filters.iter().map(ToString::to_string);
     GcPolicy {
         all: rule.all,
         keep_duration: i64::try_from(rule.unused_for.as_nanos()).unwrap_or(i64::MAX),
-        filters: filters.into_iter().collect(),
+        filters: kinds.into_iter().chain(filters).collect(),
         reserved_space: bytes(rule.limits.reserved_bytes),
         max_used_space: bytes(rule.limits.max_bytes),
         min_free_space: bytes(rule.limits.min_free_bytes),

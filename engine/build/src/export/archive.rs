@@ -68,7 +68,7 @@ async fn send(
         layout::send(services, &session, &content).await?;
         drop(trees);
         part.end();
-        return image::response(&packed, &options.names);
+        return image::response(&packed, &options.given_names);
     }
     let part = steps.part("sending tarball");
     let names = options.names.clone();
@@ -81,5 +81,5 @@ async fn send(
         .await?;
     drop(trees);
     part.end();
-    image::response(&saved, &options.names)
+    image::response(&saved, &options.given_names)
 }

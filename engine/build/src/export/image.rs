@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine;
 use futures::StreamExt;
 use shoal_image::reference::Reference;
-use shoal_image::{AddedImage, BuiltImage, Digest};
+use shoal_image::{AddedImage, BuiltImage};
 use shoal_proto::error::Failure;
 use shoal_registry::PushRequest;
 
@@ -23,6 +23,8 @@ use crate::{BuildError, Job, Services, Tree};
 struct Push {
     is_wanted: bool,
     is_by_digest: bool,
+    /// Whether the registry may lack valid TLS.
+    is_insecure: bool,
 }
 
 impl Push {
@@ -30,6 +32,7 @@ impl Push {
         let push = Self {
             is_wanted: flag(request, "push", false)?,
             is_by_digest: flag(request, "push-by-digest", false)?,
+            is_insecure: flag(request, "registry.insecure", false)?,
         };
         if push.is_wanted && names.is_empty() {
             return Err(BuildError::invalid(
@@ -118,7 +121,7 @@ async fn write(
     let added = blocking(add).await?;
     drop(trees);
     steps.part(format!("writing image {}", added.id)).end();
-    let response = response(&added, &options.names)?;
+    let response = response(&added, &options.given_names)?;
     let target = added.manifest.as_ref().map(|manifest| manifest.digest);
     for name in &options.names {
         if !push.is_by_digest {
@@ -126,16 +129,21 @@ async fn write(
         }
         if push.is_wanted {
             let digest = target.filter(|_| push.is_by_digest);
-            send(services, job, name, digest, steps).await?;
+            let request = PushRequest {
+                digest,
+                is_insecure: push.is_insecure,
+                ..PushRequest::default()
+            };
+            send(services, job, name, request, steps).await?;
         }
     }
     Ok(response)
 }
 
-/// Returns what the client gets to know of an image.
+/// Returns what the client gets to know of an image. `names` are as the client gave them.
 pub(super) fn response(
     image: &AddedImage,
-    names: &[Reference],
+    names: &str,
 ) -> Result<BTreeMap<String, String>, BuildError> {
     let target = image.manifest.as_ref().map(|manifest| manifest.digest);
     let digest = target.unwrap_or(image.id).to_string();
@@ -152,8 +160,7 @@ pub(super) fn response(
         response.insert("containerimage.descriptor".to_owned(), text);
     }
     if !names.is_empty() {
-        let names: Vec<_> = names.iter().map(Reference::to_string).collect();
-        response.insert("image.name".to_owned(), names.join(","));
+        response.insert("image.name".to_owned(), names.to_owned());
     }
     Ok(response)
 }
@@ -163,20 +170,14 @@ async fn send(
     services: &Arc<Services>,
     job: &Arc<Job>,
     name: &Reference,
-    digest: Option<Digest>,
+    mut request: PushRequest,
     steps: &Steps,
 ) -> Result<(), BuildError> {
     let part = steps.part(format!("pushing {name}"));
-    let mut request = PushRequest {
-        name: name.name(),
-        credentials: credentials(services, job, name.domain()).await,
-        ..PushRequest::default()
-    };
-    match digest {
-        Some(digest) => {
-            request.digest = Some(digest);
-        }
-        None => name.tag().unwrap_or("latest").clone_into(&mut request.tag),
+    request.name = name.name();
+    request.credentials = credentials(services, job, name.domain()).await;
+    if request.digest.is_none() {
+        name.tag().unwrap_or("latest").clone_into(&mut request.tag);
     }
     let mut messages = services.registry.push(request).await?;
     while let Some(message) = messages.next().await {

@@ -12,6 +12,8 @@ use crate::attest::provenance::package_url;
 #[derive(Debug, Default)]
 pub(super) struct ImageOptions {
     pub(super) names: Vec<Reference>,
+    /// The names as the client gave them, also without a tag.
+    pub(super) given_names: String,
     /// Repository in which an image without a name gets the name `REPOSITORY@DIGEST`.
     pub(super) dangling_name: Option<Reference>,
     /// Whether the image also gets the name `NAME@DIGEST`.
@@ -70,8 +72,11 @@ impl ImageOptions {
         for (name, value) in of_frontend.chain(own) {
             annotations.extend(Annotation::parse(name, value)?);
         }
+        let names = names(request)?;
+        let given_names: Vec<_> = names.iter().map(Reference::to_string).collect();
         Ok(Self {
-            names: names(request)?,
+            names: names.into_iter().map(Reference::or_latest).collect(),
+            given_names: given_names.join(","),
             dangling_name: dangling_name(attribute("dangling-name-prefix"))?,
             is_canonical: flag(request, "name-canonical", false)?,
             limits_times: flag(request, "rewrite-timestamp", true)?,
@@ -241,7 +246,7 @@ fn dangling_name(prefix: &str) -> Result<Option<Reference>, BuildError> {
 }
 
 /// Reads the names of the image.
-fn names(request: &ExportRequest) -> Result<Vec<Reference>, BuildError> {
+pub(super) fn names(request: &ExportRequest) -> Result<Vec<Reference>, BuildError> {
     let names = request.attributes.get("name").map_or("", String::as_str);
     let names = names.split(',').map(str::trim);
     let names = names.filter(|name| !name.is_empty()).map(|name| {
@@ -252,7 +257,7 @@ fn names(request: &ExportRequest) -> Result<Vec<Reference>, BuildError> {
                 "cannot give the name {name:?} to an image: a digest is no tag"
             )));
         }
-        Ok(reference.or_latest())
+        Ok(reference)
     });
     names.collect()
 }
@@ -298,6 +303,11 @@ mod tests {
             ("annotation-index.d", "4"),
             ("annotation-index-descriptor.e", "5"),
         ]);
+        let given = parse(&[("name", "app,b:1")]).unwrap();
+        assert_eq!(
+            given.given_names,
+            "docker.io/library/app,docker.io/library/b:1"
+        );
         let targets = [target("linux/amd64"), target("linux/arm64")];
         let images = vec![BuiltImage::default(); 2];
         let described = options.unwrap().describe(images, &targets, true).unwrap();

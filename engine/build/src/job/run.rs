@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::running::Entry;
 use super::{Build, Job};
 use crate::attest::attest;
-use crate::export::{ExportRequest, export};
+use crate::export::{self, ExportRequest, export};
 use crate::gateway::Bridge;
 use crate::progress::Progress;
 use crate::remote_cache::options;
@@ -82,11 +82,12 @@ impl RunningBuild {
 /// Starts a build.
 ///
 /// # Errors
-/// Fails if the request has no id, or a build with this id is running.
+/// Fails if the request has no id, an option is invalid, or a build with this id is running.
 pub fn start(services: &Arc<Services>, request: BuildRequest) -> Result<RunningBuild, BuildError> {
     if request.id.is_empty() {
         return Err(BuildError::invalid("the build has no reference"));
     }
+    request.exports.iter().try_for_each(export::check)?;
     let caches = options::exports(&request.cache, &request.options)?;
     let sources = options::sources(&request.cache)?;
     let clock = &services.options.clock;

@@ -13,11 +13,8 @@ use shoal_image::workspace::Workspace;
 
 use super::merge::position;
 use super::{Operation, Reads, StepContext, file};
-use crate::tree::blocking;
+use crate::tree::{blocking, check_depth};
 use crate::{BuildError, Tree};
-
-/// Maximum depth of folders.
-const DEEPEST: usize = 250;
 
 #[derive(Debug)]
 pub(crate) struct DiffOperation {
@@ -86,10 +83,7 @@ fn difference(images: &ImageStore, lower: Tree, upper: Tree) -> Result<Tree, Bui
 
 /// Changes a folder until it has the files of another one.
 fn equalize(wanted: &Directory, folder: &Directory, depth: usize) -> Result<(), BuildError> {
-    if depth > DEEPEST {
-        let text = format!("folders are nested more than {DEEPEST} levels deep");
-        return Err(BuildError::invalid(text));
-    }
+    check_depth(depth)?;
     let names = |folder: &Directory| -> io::Result<BTreeSet<OsString>> {
         Ok(folder
             .entries()?

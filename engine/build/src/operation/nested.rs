@@ -1,6 +1,5 @@
 //! [`NestedOperation`]: a build graph that an earlier step has written.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
@@ -11,7 +10,7 @@ use shoal_image::Digest;
 
 use super::merge::position;
 use super::{Operation, Reads, StepContext};
-use crate::tree::blocking;
+use crate::tree::{blocking, read_file};
 use crate::{BuildError, Job, Tree};
 
 /// Number that stands for the solver itself instead of a frontend from an input.
@@ -109,61 +108,18 @@ fn read(root: &Directory, path: &Path) -> Result<pb::Definition, BuildError> {
             "cannot read the graph {path} of a nested build: {error}"
         ))
     };
-    let path = path.strip_prefix("/").unwrap_or(path);
-    let file = root.open_file(path).map_err(|error| invalid(&error))?;
-    let mut bytes = Vec::new();
-    let read = file.take(LARGEST + 1).read_to_end(&mut bytes);
-    read.map_err(|error| invalid(&error))?;
-    if bytes.len() as u64 > LARGEST {
-        return Err(invalid(&"it is larger than 64 MiB"));
-    }
+    let bytes = read_file(root, path, LARGEST).map_err(|error| invalid(&error))?;
     pb::Definition::decode(&*bytes).map_err(|error| invalid(&error))
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_buildkit::pb::file_action::Action;
-
     use super::*;
-    use crate::solver::tests::world::World;
+    use crate::solver::tests::world::{World, chain, new_file};
 
-    /// Returns a graph in which each step has the one before it as its input.
-    fn chain(steps: Vec<pb::op::Op>) -> pb::Definition {
-        let mut definition = pb::Definition::default();
-        let mut last = None;
-        for step in steps.into_iter().map(Some).chain([None]) {
-            let inputs = last.map(|digest: Digest| pb::Input {
-                digest: digest.to_string(),
-                index: 0,
-            });
-            let step = pb::Op {
-                op: step,
-                inputs: inputs.into_iter().collect(),
-                ..pb::Op::default()
-            };
-            let step = step.encode_to_vec();
-            last = Some(Digest::of(&step));
-            definition.def.push(step.into());
-        }
-        definition
-    }
-
+    /// A step that writes a file into an empty root directory.
     fn file(path: &str, data: Vec<u8>) -> pb::op::Op {
-        let file = pb::FileActionMkFile {
-            path: path.to_owned(),
-            mode: 0o644,
-            data: data.into(),
-            timestamp: -1,
-            owner: None,
-        };
-        pb::op::Op::File(pb::FileOp {
-            actions: vec![pb::FileAction {
-                input: -1,
-                secondary_input: -1,
-                output: 0,
-                action: Some(Action::Mkfile(file)),
-            }],
-        })
+        new_file(-1, path, data)
     }
 
     fn nested(builder: i64, file: &str) -> pb::op::Op {

@@ -13,7 +13,7 @@ use shoal_proto::error::{Failure, chain};
 
 use super::format::{CONFIG, Config, MOST_LAYERS, Record, UNPACKED, followed, steps};
 use super::import::List;
-use super::options::CacheSource;
+use super::options::{self, CacheSource};
 use super::place::Place;
 use crate::export::Steps;
 use crate::operation::source::image::credentials;
@@ -27,13 +27,13 @@ const MOST_IMAGES: usize = 32;
 /// the steps run.
 pub(super) async fn load(services: &Services, job: &Job, source: &CacheSource) -> Vec<Arc<List>> {
     let name = match source {
-        CacheSource::Registry(reference) => reference.to_string(),
+        CacheSource::Registry(place) => place.name.to_string(),
         CacheSource::Client { folder, .. } => folder.clone(),
     };
     let title = format!("importing cache manifest from {name}");
     let shown = Steps::begin(&job.progress, 0, &title);
     let lists = match source {
-        CacheSource::Registry(reference) => from_image(services, job, reference).await,
+        CacheSource::Registry(place) => from_image(services, job, place).await,
         CacheSource::Client { folder, manifest } => {
             from_client(services, job, folder, manifest).await
         }
@@ -78,14 +78,16 @@ pub(super) async fn client_store(
 async fn from_image(
     services: &Services,
     job: &Job,
-    reference: &Reference,
+    place: &options::RegistryPlace,
 ) -> Result<Vec<List>, BuildError> {
+    let reference = &place.name;
     if let Some(list) = from_here(services, reference) {
         return Ok(vec![list]);
     }
     let credentials = credentials(services, job, reference.domain()).await;
-    let artifact = services.registry.artifact(reference, credentials).await?;
-    let artifact = Arc::new(artifact);
+    let registry = &services.registry;
+    let artifact = registry.artifact(reference, credentials, place.is_insecure);
+    let artifact = Arc::new(artifact.await?);
     let (media_type, bytes) = artifact.manifest();
     from_manifest(&Place::Registry(Arc::clone(&artifact)), media_type, bytes).await
 }

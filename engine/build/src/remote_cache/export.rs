@@ -19,7 +19,7 @@ use super::format::{
     records,
 };
 use super::import::Hit;
-use super::options::{CacheExport, CacheTarget};
+use super::options::{CacheExport, CacheTarget, RegistryPlace};
 use crate::cache::Found;
 use crate::export::BuildResult;
 use crate::export::Steps;
@@ -171,7 +171,7 @@ pub(crate) async fn export(
     let title = match &request.target {
         // The exporter of the image has written it.
         CacheTarget::Inline => return Ok(BTreeMap::new()),
-        CacheTarget::Registry(name) => format!("exporting cache to registry {name}"),
+        CacheTarget::Registry(place) => format!("exporting cache to registry {}", place.name),
         CacheTarget::Client(folder) => format!("exporting cache to client directory {folder}"),
     };
     let steps = Steps::begin(&job.progress, 0, &title);
@@ -313,9 +313,10 @@ impl Sink {
         target: &CacheTarget,
     ) -> Result<Self, BuildError> {
         Ok(match target {
-            CacheTarget::Registry(name) => {
+            CacheTarget::Registry(RegistryPlace { name, is_insecure }) => {
                 let credentials = credentials(services, job, name.domain()).await;
-                let upload = services.registry.upload_artifact(name.clone(), credentials);
+                let registry = &services.registry;
+                let upload = registry.upload_artifact(name.clone(), credentials, *is_insecure);
                 Self::Registry(Box::new(upload.await?))
             }
             CacheTarget::Client(folder) => Self::Client(client_store(services, job, folder).await?),

@@ -18,11 +18,19 @@ const IMPORTS: &str = "cache-imports";
 /// Build argument that asks for a cache in the image.
 const INLINE_ARGUMENT: &str = "build-arg:BUILDKIT_INLINE_CACHE";
 
+/// An image or a cache in a registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegistryPlace {
+    pub name: Reference,
+    /// Whether the registry may lack valid TLS.
+    pub is_insecure: bool,
+}
+
 /// A cache to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheSource {
     /// An image of this node that contains a cache, or otherwise an image or a cache in a registry.
-    Registry(Reference),
+    Registry(RegistryPlace),
     /// A folder of the client.
     Client { folder: String, manifest: Digest },
 }
@@ -32,7 +40,7 @@ pub enum CacheSource {
 pub enum CacheTarget {
     /// Into the configuration of the built image.
     Inline,
-    Registry(Reference),
+    Registry(RegistryPlace),
     /// Into a folder of the client.
     Client(String),
 }
@@ -89,11 +97,14 @@ impl Attributes<'_> {
         }
     }
 
-    fn reference(&self) -> Result<Reference, BuildError> {
+    fn place(&self) -> Result<RegistryPlace, BuildError> {
         let text = self.required("ref")?;
         let reference = Reference::parse(text);
         let reference = reference.map_err(|error| self.invalid(&format!("ref={text}: {error}")))?;
-        Ok(reference.or_latest())
+        Ok(RegistryPlace {
+            name: reference.or_latest(),
+            is_insecure: self.flag("registry.insecure", false)?,
+        })
     }
 
     /// Refuses options that do not exist, which would otherwise be spelling mistakes without an effect.
@@ -117,7 +128,7 @@ fn source(entry: &CacheOptionsEntry) -> Result<CacheSource, BuildError> {
     match entry.r#type.as_str() {
         "registry" => {
             attributes.check_names(&["ref", "registry.insecure"])?;
-            Ok(CacheSource::Registry(attributes.reference()?))
+            Ok(CacheSource::Registry(attributes.place()?))
         }
         "local" => {
             attributes.check_names(&["src", "digest", "tag"])?;
@@ -154,14 +165,14 @@ fn target(entry: &CacheOptionsEntry) -> Result<CacheExport, BuildError> {
     let (target, own): (_, &[&str]) = match entry.r#type.as_str() {
         "inline" => (CacheTarget::Inline, &[]),
         "registry" => {
-            let reference = attributes.reference()?;
-            if reference.digest().is_some() {
+            let place = attributes.place()?;
+            if place.name.digest().is_some() {
                 return Err(
                     attributes.invalid("ref must be a tag, because the digest is not known")
                 );
             }
             let own = &["ref", "registry.insecure"];
-            (CacheTarget::Registry(reference), own)
+            (CacheTarget::Registry(place), own)
         }
         "local" => {
             let folder = attributes.required("dest")?;
@@ -238,7 +249,10 @@ pub fn sources_of_frontend(
 fn image(name: &str) -> Result<CacheSource, BuildError> {
     let invalid = |error| BuildError::invalid(format!("--cache-from {name}: {error}"));
     let reference = Reference::parse(name).map_err(invalid)?;
-    Ok(CacheSource::Registry(reference.or_latest()))
+    Ok(CacheSource::Registry(RegistryPlace {
+        name: reference.or_latest(),
+        is_insecure: false,
+    }))
 }
 
 /// Returns the caches that a build reads.
@@ -318,14 +332,17 @@ mod tests {
         Ok(sources(&options)?.remove(0))
     }
 
-    fn reference(name: &str) -> Reference {
-        Reference::parse(name).unwrap().or_latest()
+    fn place(name: &str) -> RegistryPlace {
+        RegistryPlace {
+            name: Reference::parse(name).unwrap().or_latest(),
+            is_insecure: false,
+        }
     }
 
     #[test]
     fn options_have_buildkits_names_and_defaults() {
         let cache = written("type=registry,ref=reg.test/app:cache,mode=max").unwrap();
-        let target = CacheTarget::Registry(reference("reg.test/app:cache"));
+        let target = CacheTarget::Registry(place("reg.test/app:cache"));
         assert_eq!(cache.target, target);
         assert!(cache.has_all_steps && cache.is_image && cache.is_oci && !cache.ignores_errors);
         let old = "type=local,dest=/x,oci-mediatypes=false,compression=uncompressed,ignore-error=1";
@@ -335,7 +352,9 @@ mod tests {
         assert_eq!(cache.layers.compression, Some(Compression::None));
 
         let source = read("type=registry,ref=app").unwrap();
-        assert_eq!(source, CacheSource::Registry(reference("app")));
+        assert_eq!(source, CacheSource::Registry(place("app")));
+        let source = read("type=registry,ref=app,registry.insecure=true").unwrap();
+        assert!(matches!(source, CacheSource::Registry(place) if place.is_insecure));
         let manifest = Digest::of(b"x");
         let source = read(&format!("type=local,src=/x,tag=a,digest={manifest}")).unwrap();
         let folder = "/x".to_owned();
@@ -386,10 +405,10 @@ mod tests {
         };
         let argument = [(INLINE_ARGUMENT.to_owned(), "1".to_owned())].into();
         let exports = exports(&options, &argument).unwrap();
-        let target = CacheTarget::Registry(reference("app:cache"));
+        let target = CacheTarget::Registry(place("app:cache"));
         assert!(exports[0].target == target && exports[0].has_all_steps);
         assert_eq!(exports[1].target, CacheTarget::Inline);
-        let image = CacheSource::Registry(reference("app"));
+        let image = CacheSource::Registry(place("app"));
         assert_eq!(sources(&options).unwrap(), *std::slice::from_ref(&image));
 
         let json = r#"[{"Type":"registry","Attrs":{"ref":"b"}}]"#;
@@ -398,6 +417,6 @@ mod tests {
             (OLD_IMPORTS.to_owned(), "app".to_owned()),
         ];
         let sources = sources_of_frontend(&frontend.into()).unwrap();
-        assert_eq!(sources, [image, CacheSource::Registry(reference("b"))]);
+        assert_eq!(sources, [image, CacheSource::Registry(place("b"))]);
     }
 }

@@ -13,6 +13,7 @@ use shoal_buildkit::content::{
     Info, InfoRequest, InfoResponse, ReadContentRequest, ReadContentResponse, WriteAction,
     WriteContentRequest, WriteContentResponse,
 };
+use shoal_buildkit::pb;
 use shoal_image::Digest;
 use shoal_image::oci::{Descriptor, Node};
 use tokio::net::UnixStream;
@@ -21,9 +22,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::options::{CacheExport, CacheSource, CacheTarget};
 use super::{ImportedCaches, export};
-use crate::Job;
 use crate::session::SessionOffer;
-use crate::solver::tests::world::{Files, TestGraph, World, seen};
+use crate::solver::tests::world::{Files, TestGraph, World, chain, new_file, seen};
+use crate::{Job, Tree};
 
 const FOLDER: &str = "/cache";
 
@@ -153,6 +154,11 @@ fn job(world: &World, sources: Vec<CacheSource>) -> Arc<Job> {
 async fn write(world: &World, graph: &TestGraph, job: &Arc<Job>, has_all_steps: bool) -> Digest {
     let solution = world.load(job, graph);
     let tree = solution.tree(&world.services, job).await.unwrap();
+    send(world, job, tree, has_all_steps).await
+}
+
+/// Writes the cache of a build with this result. Returns the manifest.
+async fn send(world: &World, job: &Arc<Job>, tree: Tree, has_all_steps: bool) -> Digest {
     let request = CacheExport {
         target: CacheTarget::Client(FOLDER.to_owned()),
         has_all_steps,
@@ -248,6 +254,45 @@ async fn only_changed_steps_run_and_the_next_cache_is_complete() {
     assert!(runs.contains(&"compile".to_owned()), "{runs:?}");
     assert!(!runs.contains(&"tools".to_owned()), "{runs:?}");
     assert!(!runs.contains(&"other".to_owned()), "{runs:?}");
+}
+
+/// Returns a graph that writes one file after another.
+fn written(names: &[&str]) -> pb::Definition {
+    let steps = names.iter().enumerate().map(|(number, name)| {
+        let input = if number == 0 { -1 } else { 0 };
+        new_file(input, &format!("/{name}"), Vec::new())
+    });
+    chain(steps.collect())
+}
+
+async fn solve(world: &World, job: &Arc<Job>, definition: pb::Definition) -> Tree {
+    let services = &world.services;
+    let solution = services.solver.load(services, job, definition).unwrap();
+    solution.tree(services, job).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_own_cache_gets_all_steps_that_a_cache_elsewhere_has_spared() {
+    let folder = Folder::default();
+    let first = World::new();
+    folder.connect(&first).await;
+    let writing = job(&first, Vec::new());
+    let tree = solve(&first, &writing, written(&["a", "b", "c"])).await;
+    let manifest = send(&first, &writing, tree, true).await;
+
+    let second = World::new();
+    folder.connect(&second).await;
+    let reading = job(&second, source(manifest));
+    solve(&second, &reading, written(&["a", "b", "c"])).await;
+
+    let changed = written(&["a", "b", "other"]);
+    let plain = second.job();
+    solve(&second, &plain, changed.clone()).await;
+    let steps = seen(&plain).await;
+    let cached = changed.def[..3]
+        .iter()
+        .map(|step| steps[&Digest::of(step).to_string()].cached);
+    assert_eq!(cached.collect::<Vec<_>>(), [true, true, false]);
 }
 
 #[tokio::test]

@@ -381,10 +381,7 @@ impl<'a> Assembly<'a> {
             return Ok(Arc::clone(&base.copy));
         }
         self.begin()?;
-        let folders = self.folders;
-        let kept = self.keep().map_err(|error| cannot_write(&error))?;
-        folders.used(&kept);
-        Ok(kept)
+        self.keep().map_err(|error| cannot_write(&error))
     }
 
     fn keep(mut self) -> io::Result<Arc<KeptCopy>> {

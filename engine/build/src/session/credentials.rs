@@ -8,26 +8,12 @@ use shoal_buildkit::filesync::{
 };
 use shoal_buildkit::secrets::GetSecretRequest;
 use shoal_buildkit::secrets::secrets_client::SecretsClient;
+use shoal_registry::Credentials;
 use tonic::Code;
 
 use super::Session;
 use super::caller::{Caller, MAX_MESSAGE, refused};
 use crate::BuildError;
-
-/// Credentials of the client for one registry.
-#[derive(Clone, Default)]
-pub struct Account {
-    pub username: String,
-    pub secret: String,
-}
-
-impl std::fmt::Debug for Account {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Account")
-            .field("username", &self.username)
-            .finish_non_exhaustive()
-    }
-}
 
 /// Request for a token of a registry, which the client gets with its own credentials.
 #[derive(Debug, Clone, Default)]
@@ -97,11 +83,11 @@ impl Session {
         .await
     }
 
-    /// Returns the client's credentials for a registry; empty ones if it has none.
+    /// Returns the client's credentials for a registry; `None` if it has none.
     ///
     /// # Errors
     /// Fails if the client ends, or cannot read its credentials.
-    pub async fn account(&self, registry: &str) -> Result<Account, BuildError> {
+    pub async fn login(&self, registry: &str) -> Result<Option<Credentials>, BuildError> {
         let request = CredentialsRequest {
             host: client_name(registry),
         };
@@ -109,13 +95,23 @@ impl Session {
             match self.auth().credentials(request).await {
                 Ok(response) => {
                     let found = response.into_inner();
-                    Ok(Account {
+                    // A client that has a token instead of a password sends no name.
+                    let (password, identitytoken) = match found.username.as_str() {
+                        "" => (String::new(), found.secret),
+                        _ => (found.secret, String::new()),
+                    };
+                    let login = Credentials {
                         username: found.username,
-                        secret: found.secret,
-                    })
+                        password,
+                        identitytoken,
+                        serveraddress: registry.to_owned(),
+                        ..Credentials::default()
+                    };
+                    let has_secret = !login.password.is_empty() || !login.identitytoken.is_empty();
+                    Ok(has_secret.then_some(login))
                 }
                 Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
-                    Ok(Account::default())
+                    Ok(None)
                 }
                 Err(status) => Err(refused(
                     &format!("cannot get the credentials for {registry}"),

@@ -8,6 +8,7 @@ use shoal_image::digest::Hasher;
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
 
 use super::kept::{KeptCopy, KeptKey, Reading};
+use super::listing::Listing;
 use super::{Session, receive};
 use crate::tree::Folder;
 use crate::{BuildError, Services, Tree};
@@ -25,6 +26,8 @@ pub struct FolderRequest {
     pub exclude: Vec<String>,
     /// Whether the client sends all files again, also large ones that seem to be unchanged.
     pub sends_all: bool,
+    /// Gets a list of the folder instead of its files, except for those that match these patterns.
+    pub lists_except: Option<Vec<String>>,
 }
 
 impl FolderRequest {
@@ -40,9 +43,11 @@ impl FolderRequest {
     /// Returns the key of the kept copy.
     fn key(&self, shared_key: &str) -> KeptKey {
         let lists = self.lists();
-        let patterns = lists.iter().flat_map(|(name, list)| {
+        let listed = self.lists_except.as_deref();
+        let listed = listed.map(|except| ("except", except));
+        let patterns = lists.into_iter().chain(listed).flat_map(|(name, list)| {
             let texts = list.iter().map(String::as_str);
-            [*name].into_iter().chain(texts).chain([""])
+            [name].into_iter().chain(texts).chain([""])
         });
         KeptKey {
             folder: digest_of([shared_key, &self.name, &self.shared_key_hint]),
@@ -121,6 +126,11 @@ impl Session {
             key: request.key(shared_key),
             name: request.name.clone(),
             sends_all: request.sends_all,
+            listing: request
+                .lists_except
+                .as_deref()
+                .map(Listing::new)
+                .transpose()?,
             metadata: request.metadata()?,
         };
         let folders = Arc::clone(services.sessions.folders());

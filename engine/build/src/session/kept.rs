@@ -13,6 +13,7 @@ use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -33,6 +34,9 @@ const FILES: &str = "files";
 const ENTRIES: &str = "entries";
 const ABOUT: &str = "about";
 const NEW_ABOUT: &str = "about.new";
+
+/// Minimum time between two notes that a copy was used. Each note is a file, which delays a build.
+const USE_PRECISION: Duration = Duration::from_secs(60);
 
 /// File with a text that is new after each start of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -86,6 +90,9 @@ struct About {
     size_bytes: u64,
     created: Timestamp,
     last_used: Timestamp,
+    /// Time of the last use that the disk has.
+    #[serde(skip)]
+    noted: Timestamp,
     uses: u64,
 }
 
@@ -300,7 +307,7 @@ impl KeptFolders {
         Ok(new)
     }
 
-    /// Makes a filled copy the one with this key.
+    /// Makes a filled copy the one with this key. This counts as its first use.
     pub(super) fn keep(
         &self,
         mut new: NewCopy,
@@ -328,7 +335,8 @@ impl KeptFolders {
             size_bytes: entries.iter().map(Entry::size).sum(),
             created: now,
             last_used: now,
-            uses: 0,
+            noted: now,
+            uses: 1,
         };
         write_about(&new.path, &about)?;
         new.is_complete = true;
@@ -349,6 +357,10 @@ impl KeptFolders {
         let mut about = copy.about();
         about.uses += 1;
         about.last_used = self.clock.now();
+        if about.last_used.since(about.noted) < USE_PRECISION {
+            return;
+        }
+        about.noted = about.last_used;
         if let Err(error) = write_about(&copy.path, &about) {
             tracing::debug!(%error, "cannot note the use of a build context");
         }

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use shoal_buildkit::filesync::file_sync_client::FileSyncClient;
 use shoal_buildkit::fsutil::Packet;
 use shoal_buildkit::fsutil::packet::PacketType;
@@ -9,11 +12,12 @@ use shoal_proto::error::Failure;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Streaming};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::assembly::Assembly;
 use super::caller::{Caller, MAX_MESSAGE, refused};
 use super::kept::{KeptCopy, KeptFolders, KeptKey};
+use super::listing::Listing;
 use crate::BuildError;
 
 /// Messages that wait for the thread that writes files. Each one has at most [`MAX_MESSAGE`] bytes, and
@@ -26,6 +30,8 @@ pub(super) struct Transfer {
     /// Name of the folder.
     pub(super) name: String,
     pub(super) sends_all: bool,
+    /// Makes a list of the folder instead of a copy.
+    pub(super) listing: Option<Listing>,
     /// Tells the client what to send.
     pub(super) metadata: MetadataMap,
 }
@@ -41,33 +47,50 @@ pub(super) async fn receive(
     let what = format!("the build client cannot send its folder {name:?}");
     // Bounded by the number of files, because each one is requested once.
     let (to_client, requests) = mpsc::unbounded_channel::<Packet>();
-    let requests = UnboundedReceiverStream::new(requests);
-    let request = Request::from_parts(transfer.metadata, Extensions::default(), requests);
-    let mut client = FileSyncClient::with_origin(caller, Caller::origin())
-        .max_decoding_message_size(MAX_MESSAGE);
-    let answer = client.diff_copy(request).await;
-    let answer = answer.map_err(|status| refused(&what, &status))?;
-
+    let requests = UnboundedReceiverStream::new(requests).boxed();
+    // The assembly reads the list of the earlier copy while the client answers.
     let (to_assembly, messages) = mpsc::channel(WAITING_MESSAGES);
+    let requests = match &transfer.listing {
+        Some(listing) => listing.requests(requests, to_assembly.downgrade()),
+        None => requests,
+    };
+    let request = Request::from_parts(transfer.metadata, Extensions::default(), requests);
     let key = transfer.key;
     let assembled = tokio::task::spawn_blocking(move || {
         Assembly::new(&folders, key, &name, to_client)
             .always_sent(sends_all)
             .run(messages)
     });
-    carry(answer.into_inner(), to_assembly, on_bytes)
+    let answer = begin(caller, request).await;
+    let answer = answer.map_err(|status| refused(&what, &status))?;
+
+    let messages = answer.into_inner();
+    carry(messages, to_assembly, transfer.listing, on_bytes)
         .await
         .map_err(|status| refused(&what, &status))?;
     let assembled = assembled.await.map_err(|error| Failure::internal(&error))?;
     assembled.map_err(|error| error.context(&what))
 }
 
+/// Opens the stream of messages. The box tells the compiler that the future can change its thread.
+fn begin(
+    caller: Caller,
+    request: Request<BoxStream<'static, Packet>>,
+) -> BoxFuture<'static, Result<Response<Streaming<Packet>>, Status>> {
+    Box::pin(async move {
+        let client = FileSyncClient::with_origin(caller, Caller::origin());
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE);
+        client.diff_copy(request).await
+    })
+}
+
 /// Passes messages on until the client has sent everything, or the assembly has failed.
 async fn carry(
     mut answer: Streaming<Packet>,
     to_assembly: mpsc::Sender<Packet>,
+    mut listing: Option<Listing>,
     on_bytes: &(dyn Fn(u64) + Send + Sync),
-) -> Result<(), tonic::Status> {
+) -> Result<(), Status> {
     let mut bytes = 0;
     loop {
         let message = tokio::select! {
@@ -80,8 +103,14 @@ async fn carry(
         bytes += prost::Message::encoded_len(&packet) as u64;
         on_bytes(bytes);
         let is_last = packet.r#type() == PacketType::PacketFin;
-        if to_assembly.send(packet).await.is_err() {
-            return Ok(());
+        let packets = match &mut listing {
+            Some(listing) => listing.take(packet)?,
+            None => vec![packet],
+        };
+        for packet in packets {
+            if to_assembly.send(packet).await.is_err() {
+                return Ok(());
+            }
         }
         if is_last {
             break;

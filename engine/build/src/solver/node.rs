@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::graph::Vertex;
 use super::report::Report;
 use super::runs::defect;
+use super::steps::HitRecord;
 use crate::BuildError;
 use crate::cache::Found;
 use crate::operation::Step;
@@ -30,8 +31,8 @@ struct State {
     /// Whether another step, or the client, needs the files.
     is_needed: bool,
     probe: Option<Probe>,
-    /// The result in a cache outside of this node.
-    hit: Option<Hit>,
+    /// The result in a cache outside of this node, and how the cache of this node would find it.
+    hit: Option<(Hit, HitRecord)>,
     result: Option<Result<Found, BuildError>>,
 }
 
@@ -92,10 +93,10 @@ impl Node {
     }
 
     /// Publishes a result that lies in a cache outside of this node.
-    pub(crate) fn publish_hit(&self, probe: Probe, hit: &Hit) {
+    pub(crate) fn publish_hit(&self, probe: Probe, hit: &Hit, record: HitRecord) {
         self.state.send_modify(|state| {
             state.probe = Some(probe);
-            state.hit = Some(hit.clone());
+            state.hit = Some((hit.clone(), record));
         });
     }
 
@@ -122,6 +123,11 @@ impl Node {
 
     /// Returns the result in a cache outside of this node, if the step has found one.
     pub(crate) fn hit(&self) -> Option<Hit> {
+        Some(self.unloaded()?.0)
+    }
+
+    /// Returns what [`Self::hit`] does, and how the cache of this node would find the result.
+    pub(crate) fn unloaded(&self) -> Option<(Hit, HitRecord)> {
         self.state.borrow().hit.clone()
     }
 

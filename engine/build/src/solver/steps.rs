@@ -23,7 +23,7 @@ use super::key;
 use super::node::{Node, Probe};
 use super::runs::defect;
 use super::work::{Match, Work};
-use crate::cache::{Description, Found, NewResult, RecordId};
+use crate::cache::{Description, Found, NewResult, Outputs, RecordId};
 use crate::operation::source::image;
 use crate::operation::{Fetch, Operation, Source, Step, StepContext};
 use crate::remote_cache::Hit;
@@ -47,6 +47,46 @@ pub(crate) struct KnownStep {
     pub(crate) found: Option<Found>,
     /// The result in a cache outside of this node.
     pub(crate) hit: Option<Hit>,
+}
+
+/// How the cache of this node finds a result from a cache elsewhere.
+#[derive(Debug, Clone)]
+pub(crate) struct HitRecord {
+    keys: Vec<Digest>,
+    operation: Digest,
+    inputs: Vec<Digest>,
+    description: Description,
+}
+
+impl HitRecord {
+    fn new(work: &Work) -> Self {
+        // The keys in the cache of another builder are not verified, so other builds must not find the result by
+        // them.
+        let mut keys = Vec::new();
+        for key in work.keys.iter().chain([&work.definition]) {
+            if !keys.contains(key) {
+                keys.push(*key);
+            }
+        }
+        Self {
+            keys,
+            operation: work.digest(),
+            inputs: work.definitions.clone(),
+            description: describe(&work.node.vertex),
+        }
+    }
+
+    fn result(self, tree: Tree) -> NewResult {
+        NewResult {
+            keys: self.keys,
+            operation: Some(self.operation),
+            inputs: self.inputs,
+            sources: Vec::new(),
+            outputs: Arc::from([tree]),
+            description: self.description,
+            note: String::new(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -102,11 +142,21 @@ impl Steps {
         }?;
         // The cache has made these steps superfluous.
         let unused = nodes.iter().filter(|node| !node.report.has_ended());
-        unused
-            .filter(|node| !node.is_needed())
-            .for_each(|node| node.report.end_cached());
+        for node in unused.filter(|node| !node.is_needed()) {
+            self.shared.keep_hit(node);
+            node.report.end_cached();
+        }
         let tree = found.outputs.get(output.index).cloned();
         tree.ok_or_else(|| output.missing())
+    }
+
+    /// Returns the files of all steps that have any by now, by the digest of the step.
+    pub(crate) fn outputs(&self) -> HashMap<Digest, Outputs> {
+        let nodes = self.shared.nodes();
+        let ended = nodes
+            .iter()
+            .filter_map(|(digest, node)| Some((*digest, node.ended()?.outputs)));
+        ended.collect()
     }
 
     /// Returns what is known of the operations by now.
@@ -312,7 +362,7 @@ impl Shared {
         let tree = match hit.present(images) {
             Some(tree) => tree,
             None => {
-                node.publish_hit(work.probe_elsewhere(hit), hit);
+                node.publish_hit(work.probe_elsewhere(hit), hit, HitRecord::new(work));
                 node.until_needed().await;
                 node.report.start();
                 let context = self.context(node);
@@ -325,23 +375,17 @@ impl Shared {
                     .ok()?
             }
         };
-        // The keys in the cache of another builder are not verified, so other builds must not find the result by
-        // them.
-        let mut keys = Vec::new();
-        for key in work.keys.iter().chain([&work.definition]) {
-            if !keys.contains(key) {
-                keys.push(*key);
-            }
+        Some(self.services.cache.add(HitRecord::new(work).result(tree)))
+    }
+
+    /// Keeps a result from a cache elsewhere whose files no step has needed, if a later result has brought its layers.
+    /// Builds that change the later steps then find it without the other cache.
+    fn keep_hit(&self, node: &Node) {
+        if let Some((hit, record)) = node.unloaded()
+            && let Some(tree) = hit.present(&self.services.images)
+        {
+            self.services.cache.add(record.result(tree));
         }
-        Some(self.services.cache.add(NewResult {
-            keys,
-            operation: Some(work.digest()),
-            inputs: work.definitions.clone(),
-            sources: Vec::new(),
-            outputs: Arc::from([tree]),
-            description: describe(&node.vertex),
-            note: String::new(),
-        }))
     }
 
     /// Collects what a step needs to run. Waits for its inputs.

@@ -14,7 +14,7 @@ use shoal_image::Digest;
 use shoal_image::digest::Hasher;
 use shoal_image::layer::apply::is_allowed;
 
-use super::{FileList, Tree, blocking};
+use super::{FileList, Tree, blocking, check_depth};
 use crate::operation::Selector;
 use crate::operation::file::pattern::{Selected, Selection};
 use crate::operation::file::select::{self, Found};
@@ -22,9 +22,6 @@ use crate::{BuildError, Services};
 
 /// Number of results that are kept in memory. A result takes about 100 bytes.
 const MOST: usize = 1 << 20;
-
-/// Maximum depth of folders.
-const DEEPEST: usize = 250;
 
 /// Digests that are already known.
 #[derive(Debug, Default)]
@@ -210,10 +207,7 @@ impl Walk<'_> {
         pending: &mut Vec<(Vec<u8>, Metadata)>,
         depth: usize,
     ) -> Result<(), BuildError> {
-        if depth > DEEPEST {
-            let text = format!("folders are nested more than {DEEPEST} levels deep");
-            return Err(BuildError::invalid(text));
-        }
+        check_depth(depth)?;
         let mut names: Vec<_> = folder
             .entries()?
             .into_iter()

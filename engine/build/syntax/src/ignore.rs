@@ -5,15 +5,24 @@
 //! ignored folder, too.
 
 mod glob;
+mod index;
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use crate::{Error, range, text};
-use glob::Glob;
+use index::Index;
 
 /// The lines of an ignore file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Ignore {
     file_name: String,
     rules: Vec<Rule>,
+    index: Index,
+    /// Patterns of the exceptions.
+    shown: BTreeSet<String>,
+    /// Whether an exception has wildcards, so that it can show files anywhere.
+    has_open_exception: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -25,7 +34,6 @@ struct Rule {
     /// Relative to the context, without `!`.
     pattern: String,
     is_exception: bool,
-    glob: Glob,
 }
 
 /// The line that hides a path.
@@ -44,22 +52,35 @@ impl Ignore {
     /// Fails if a line is malformed, or if the file is not UTF-8.
     pub fn parse(file_name: &str, text: &[u8]) -> Result<Self, Error> {
         let text = text::decode(file_name, text)?;
-        let mut rules = Vec::new();
+        let mut ignore = Self {
+            file_name: file_name.to_owned(),
+            ..Self::default()
+        };
         for (line, number) in text.lines().zip(1..) {
             // As in dockerd, a comment begins with the line. A name can begin with `#` behind a blank.
             if line.starts_with('#') || line.trim().is_empty() {
                 continue;
             }
-            let rule = Rule::parse(line.trim(), number).map_err(|reason| Error {
+            let rule = Rule::parse(line.trim(), number);
+            let added = rule.and_then(|rule| ignore.add(rule));
+            added.map_err(|reason| Error {
                 message: format!("{file_name}: line {number}: {reason}"),
                 ranges: vec![range(number, number)],
             })?;
-            rules.push(rule);
         }
-        Ok(Self {
-            file_name: file_name.to_owned(),
-            rules,
-        })
+        Ok(ignore)
+    }
+
+    fn add(&mut self, rule: Rule) -> Result<(), String> {
+        let pattern = &rule.pattern;
+        let added = self.index.add(self.rules.len(), pattern);
+        added.map_err(|reason| format!("syntax error in pattern {pattern:?}: {reason}"))?;
+        if rule.is_exception {
+            self.has_open_exception |= pattern.contains(['*', '?', '[']);
+            self.shown.insert(pattern.clone());
+        }
+        self.rules.push(rule);
+        Ok(())
     }
 
     #[must_use]
@@ -79,12 +100,11 @@ impl Ignore {
     pub fn hidden_by(&self, path: &str) -> Option<Hidden> {
         let rule = self.rule(path)?;
         let folder = format!("{}/", clean(path).trim_start_matches('/'));
-        let may_be_below = |exception: &Rule| {
-            exception.pattern.starts_with(&folder) || exception.pattern.contains(['*', '?', '['])
-        };
         let is_context = folder == "./" || folder == "/";
-        let exceptions = self.rules.iter().filter(|rule| rule.is_exception);
-        if is_context || exceptions.clone().any(may_be_below) {
+        let from_folder = (Bound::Included(folder.as_str()), Bound::Unbounded);
+        let next = self.shown.range::<str, _>(from_folder).next();
+        let is_partly_shown = next.is_some_and(|shown| shown.starts_with(&folder));
+        if is_context || self.has_open_exception || is_partly_shown {
             return None;
         }
 
@@ -108,7 +128,7 @@ impl Ignore {
     fn rule(&self, path: &str) -> Option<&Rule> {
         let path = clean(path);
         let path = path.trim_start_matches('/');
-        let last = self.rules.iter().rev().find(|rule| rule.matches(path))?;
+        let last = self.rules.get(self.index.last(path)?)?;
         (!last.is_exception).then_some(last)
     }
 }
@@ -131,15 +151,7 @@ impl Rule {
             text: text.to_owned(),
             pattern: pattern.to_owned(),
             is_exception,
-            glob: Glob::new(pattern)
-                .map_err(|reason| format!("syntax error in pattern {pattern:?}: {reason}"))?,
         })
-    }
-
-    /// Returns whether the pattern matches the path or a folder above it.
-    fn matches(&self, path: &str) -> bool {
-        let folders = path.match_indices('/').map(|(index, _)| &path[..index]);
-        folders.chain([path]).any(|path| self.glob.matches(path))
     }
 }
 

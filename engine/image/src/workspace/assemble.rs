@@ -50,6 +50,40 @@ pub struct Attestation {
     /// Such as `https://spdx.dev/Document`.
     pub predicate_type: String,
     pub predicate: Box<RawValue>,
+    /// Which layers the predicate also names.
+    pub layers: Option<StepLayers>,
+}
+
+/// Layers of build steps that a predicate names in their packed form, which is known only when the image is packed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StepLayers {
+    /// JSON pointer to the object of the predicate that gets the field `layers`.
+    pub place: &'static str,
+    /// Number of the image's lowest layers that each step has, by the name of the step.
+    pub counts: BTreeMap<String, usize>,
+}
+
+impl Attestation {
+    /// Returns the statement with the packed layers of the image.
+    fn complete(&self, layers: &[Descriptor]) -> Result<Self, serde_json::Error> {
+        let mut complete = self.clone();
+        let Some(wanted) = complete
+            .layers
+            .take()
+            .filter(|wanted| !wanted.counts.is_empty())
+        else {
+            return Ok(complete);
+        };
+        let mut predicate: Value = serde_json::from_str(self.predicate.get())?;
+        let counts = wanted.counts.into_iter();
+        let named = counts.filter_map(|(step, count)| Some((step, [layers.get(..count)?])));
+        let named: BTreeMap<_, _> = named.collect();
+        if let Some(Value::Object(place)) = predicate.pointer_mut(wanted.place) {
+            place.insert("layers".to_owned(), serde_json::to_value(named)?);
+        }
+        complete.predicate = RawValue::from_string(predicate.to_string())?;
+        Ok(complete)
+    }
 }
 
 /// A statement in the form of in-toto, about things with names and digests.
@@ -111,9 +145,9 @@ pub(crate) fn assemble(
     let mut listed = Vec::new();
     let mut attestations = Vec::new();
     for image in images {
-        let manifest = assembly.image(catalog, name, image)?;
+        let (manifest, layers) = assembly.image(catalog, name, image)?;
         if !image.attestations.is_empty() {
-            attestations.push(assembly.attestations(image, &manifest)?);
+            attestations.push(assembly.attestations(image, &manifest, &layers)?);
         }
         listed.push(manifest);
     }
@@ -186,13 +220,13 @@ impl Assembly<'_> {
         Ok(descriptor)
     }
 
-    /// Packs the image for one platform. Returns the entry for the index.
+    /// Packs the image for one platform. Returns the entry for the index, and the packed layers.
     fn image(
         &mut self,
         catalog: &Catalog,
         name: &str,
         image: &Complete,
-    ) -> Result<Descriptor, Failure> {
+    ) -> Result<(Descriptor, Vec<Descriptor>), Failure> {
         let types = self.types();
         let unpacked = image.document.layers();
         let form = self.packing.layers;
@@ -214,11 +248,12 @@ impl Assembly<'_> {
         };
         let descriptor = self.document(types.manifest, &manifest)?;
         let annotations = &image.descriptor_annotations;
-        Ok(Descriptor {
+        let descriptor = Descriptor {
             annotations: (!annotations.is_empty()).then(|| annotations.clone()),
             platform: Some(image.document.platform()),
             ..descriptor
-        })
+        };
+        Ok((descriptor, manifest.layers))
     }
 
     /// Packs the attestations of an image as BuildKit does: as layers of an image for no platform.
@@ -226,15 +261,18 @@ impl Assembly<'_> {
         &mut self,
         image: &Complete,
         manifest: &Descriptor,
+        packed: &[Descriptor],
     ) -> Result<Descriptor, Failure> {
         let mut layers = Vec::new();
         for attestation in &image.attestations {
+            let attestation = attestation.complete(packed);
+            let attestation = attestation.map_err(|error| Failure::internal(&error))?;
             let names = image.subjects.iter();
             let subjects = names.map(|name| (name.clone(), manifest.digest));
-            let statement = Statement::new(attestation, subjects);
+            let statement = Statement::new(&attestation, subjects);
             let bytes =
                 serde_json::to_vec(&statement).map_err(|error| Failure::internal(&error))?;
-            let predicate_type = attestation.predicate_type.clone();
+            let predicate_type = attestation.predicate_type;
             let layer = Descriptor {
                 annotations: Some([(PREDICATE_TYPE.to_owned(), predicate_type)].into()),
                 ..self.put(STATEMENT, &bytes)?

@@ -414,7 +414,11 @@ fn attestations_stay_as_long_as_their_image() {
         annotations: [("a".to_owned(), "b".to_owned())].into(),
         attestations: vec![Attestation {
             predicate_type: "https://spdx.dev/Document".to_owned(),
-            predicate: RawValue::from_string("{}".to_owned()).unwrap(),
+            predicate: RawValue::from_string(r#"{"build":{}}"#.to_owned()).unwrap(),
+            layers: Some(StepLayers {
+                place: "/build",
+                counts: [("step1:0".to_owned(), 1), ("step2:0".to_owned(), 2)].into(),
+            }),
         }],
         subjects: vec!["pkg:docker/app@1".to_owned()],
         ..BuiltImage::default()
@@ -448,6 +452,10 @@ fn attestations_stay_as_long_as_their_image() {
     let subject =
         json!([{ "name": "pkg:docker/app@1", "digest": { "sha256": documents[0].hex() } }]);
     assert_eq!(statement["subject"], subject);
+    // The image has only one layer.
+    let layer = &packed.blobs[0].descriptor;
+    let layers = json!({ "step1:0": [[layer]] });
+    assert_eq!(statement["predicate"]["build"]["layers"], layers);
     drop(packed);
 
     let runtime = tokio::runtime::Builder::new_current_thread()

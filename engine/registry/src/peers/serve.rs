@@ -216,7 +216,7 @@ async fn blob(
         let text = "the content is shorter than the offset";
         return Ok(refusal(status, "SIZE_INVALID", text));
     }
-    let mut response = Response::new(streamed(bytes));
+    let mut response = Response::new(streamed(shared, bytes));
     let headers = response.headers_mut();
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(size - offset));
@@ -242,8 +242,17 @@ fn full(bytes: Bytes) -> Body {
     body.boxed_unsync()
 }
 
-fn streamed(bytes: ByteStream) -> Body {
-    StreamBody::new(bytes.map_ok(Frame::data)).boxed_unsync()
+fn streamed(shared: &Shared, bytes: ByteStream) -> Body {
+    let pace = Arc::clone(&shared.pace);
+    let rate = shared.settings.load().options.send_rate;
+    let frames = bytes.and_then(move |chunk| {
+        let pace = Arc::clone(&pace);
+        async move {
+            pace.wait(chunk.len(), rate).await;
+            Ok(Frame::data(chunk))
+        }
+    });
+    StreamBody::new(frames).boxed_unsync()
 }
 
 fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {

@@ -72,6 +72,7 @@ async fn serve_with(node: &Node, managers: Managers) -> Peer {
     Peer {
         address,
         tls: Arc::new(tls),
+        at_once: false,
     }
 }
 
@@ -198,6 +199,34 @@ async fn a_node_passes_an_image_on_while_it_arrives() {
     assert_eq!(wanted, 2, "only the first node asks the registry");
     let digests = |node: &Node| node.images.inspect(&name).unwrap().repo_digests;
     assert_eq!(digests(&nodes[2]), digests(&nodes[0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn several_nodes_send_the_layers_of_an_image_at_the_same_time() {
+    let server = Server::start().await;
+    let layers = [1, 2, 3, 4].map(|seed| layer("a", &noise(seed, 100_000)));
+    server.image("app", "1", "amd64", &layers);
+    let name = server.name("app:1");
+    let nodes = [Node::new(), Node::new(), Node::new()];
+    let mut peers = Vec::new();
+    for node in &nodes {
+        node.pull(&name).await.unwrap();
+        assert!(node.registry.offer(&name));
+        let peer = serve(node).await;
+        peers.push(Peer {
+            at_once: peers.len() < 2,
+            ..peer
+        });
+    }
+    // Only the first two nodes send layers. This one has lost half of its layers.
+    let lost = layers[1].digest().to_string();
+    let blob = nodes[1].host.path().join("image/blobs/sha256");
+    std::fs::remove_file(blob.join(lost.trim_start_matches("sha256:"))).unwrap();
+
+    let last = Node::new();
+    pull(&last, &name, peers).await.unwrap();
+    let id = |node: &Node| node.images.resolve(&name).unwrap().id;
+    assert_eq!(id(&last), id(&nodes[0]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

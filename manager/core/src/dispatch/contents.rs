@@ -1,12 +1,12 @@
-//! Keeps the contents of networks in the encoding of messages, for nodes that connect.
+//! Keeps the contents of networks for nodes that connect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shoal_proto::assignment::AssignmentKey;
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
 use shoal_proto::id::NetworkId;
 
-use super::message::{Encoded, Shared, encode};
+use super::message::Shared;
 use super::{Items, record};
 use crate::store::Store;
 
@@ -14,7 +14,7 @@ use crate::store::Store;
 /// at the same time after a manager has started or failed; later, the memory would be wasted.
 const PATIENCE: u32 = 1_000;
 
-/// The encoded contents of the networks that nodes needed recently.
+/// The contents of the networks that nodes needed recently.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     networks: BTreeMap<NetworkId, Network>,
@@ -24,7 +24,7 @@ pub(super) struct Contents {
 
 #[derive(Debug, Default)]
 struct Network {
-    items: BTreeMap<AssignmentKey, Encoded>,
+    items: BTreeMap<AssignmentKey, Arc<AssignmentItem>>,
     /// All items for a message; `None` if one has changed since the last message.
     whole: Option<Arc<Shared>>,
 }
@@ -35,7 +35,7 @@ impl Contents {
         self.updates = 0;
         let network = self.networks.entry(id).or_insert_with(|| {
             let items = record::contents(store, id);
-            let items = items.iter().map(|item| (item.key(), encode(item)));
+            let items = items.into_iter().map(|item| (item.key(), Arc::new(item)));
             Network {
                 items: items.collect(),
                 whole: None,
@@ -43,15 +43,13 @@ impl Contents {
         });
         let items = &network.items;
         let whole = network.whole.get_or_insert_with(|| {
-            Arc::new(Shared {
-                put: items.values().cloned().collect(),
-                remove: Vec::new(),
-            })
+            let put = items.values().cloned().collect();
+            Arc::new(Shared::new(put, Vec::new()))
         });
         Arc::clone(whole)
     }
 
-    /// Encodes changed items of a network.
+    /// Stores the changed items of a network, and returns them for messages.
     pub(super) fn update(&mut self, id: NetworkId, changed: Items) -> Shared {
         self.updates += 1;
         if self.updates > PATIENCE {
@@ -59,24 +57,28 @@ impl Contents {
         }
 
         let mut known = self.networks.get_mut(&id);
-        let mut shared = Shared::default();
+        if let Some(network) = &mut known {
+            network.whole = None;
+        }
+
+        let mut put = Vec::new();
+        let mut remove = Vec::new();
         for (key, item) in changed {
-            let encoded = item.as_ref().map(encode);
+            let item = item.map(Arc::new);
             if let Some(network) = &mut known {
-                network.whole = None;
-                match &encoded {
-                    Some(encoded) => network.items.insert(key, Arc::clone(encoded)),
+                match &item {
+                    Some(item) => network.items.insert(key, Arc::clone(item)),
                     None => network.items.remove(&key),
                 };
             }
 
-            match encoded {
-                Some(encoded) => shared.put.push(encoded),
-                None => shared.remove.push(encode(&key)),
+            match item {
+                Some(item) => put.push(item),
+                None => remove.push(key),
             }
         }
 
-        shared
+        Shared::new(put, remove)
     }
 
     /// Drops the contents of a network that no connected node needs.

@@ -2,43 +2,70 @@
 //!
 //! ## Design notes
 //! A changed endpoint of a network goes to every node on the network. So it is encoded once, and the
-//! messages contain the same bytes. [`Message::encode`] joins the parts to the encoding of one
-//! [`AssignmentSet`], in the format of `shoal_proto::codec` (MessagePack), so agents of every release read
-//! it.
+//! messages contain the same bytes. They have two forms: [`Message::pack`] is short, see
+//! [`shoal_proto::packed`]. Agents of release 485eb5d need [`Message::encode`], which joins the parts to the
+//! encoding of one [`AssignmentSet`], in the format of `shoal_proto::codec` (MessagePack).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
-use shoal_proto::assignment::{AssignmentItem, AssignmentSet};
+use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
-
-/// An encoded item or key. Clones share the bytes.
-pub(super) type Encoded = Arc<[u8]>;
+use shoal_proto::packed::{self, Part};
+use shoal_proto::wire::PackedAssignments;
 
 /// A part of messages that is equal for several nodes.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Shared {
     /// Items to add or replace.
-    pub(super) put: Vec<Encoded>,
+    put: Vec<Arc<AssignmentItem>>,
     /// Keys of the items to delete.
-    pub(super) remove: Vec<Encoded>,
+    remove: Vec<AssignmentKey>,
+    /// The short form, as soon as a message needs it.
+    packed: OnceLock<Part>,
+    /// The encoded items and the encoded keys, as soon as a message needs them.
+    encoded: OnceLock<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Shared {
-    /// Creates a part that removes these items.
-    pub(super) fn without(items: Vec<AssignmentItem>) -> Self {
+    pub(super) fn new(put: Vec<Arc<AssignmentItem>>, remove: Vec<AssignmentKey>) -> Self {
         Self {
-            put: Vec::new(),
-            remove: items.iter().map(|item| encode(&item.key())).collect(),
+            put,
+            remove,
+            ..Self::default()
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.put.is_empty() && self.remove.is_empty()
     }
+
+    fn packed(&self) -> Part {
+        let pack = || {
+            let put = self.put.iter().map(|item| &**item);
+            packed::pack(put, self.remove.iter().copied())
+        };
+        self.packed.get_or_init(pack).clone()
+    }
+
+    fn encoded(&self) -> &(Vec<u8>, Vec<u8>) {
+        self.encoded.get_or_init(|| {
+            let mut put = Vec::new();
+            for item in &self.put {
+                put.extend(codec::encode(&**item));
+            }
+
+            let mut remove = Vec::new();
+            for key in &self.remove {
+                remove.extend(codec::encode(key));
+            }
+
+            (put, remove)
+        })
+    }
 }
 
-/// An [`AssignmentSet`] for one node, encoded in part.
+/// An [`AssignmentSet`] for one node, whose shared parts are encoded only once.
 #[derive(Debug, Clone, Default)]
 pub struct Message {
     /// The items that only this node gets, and the number and version of the message.
@@ -81,11 +108,21 @@ impl Message {
         shared.sum::<usize>() + self.own.put.len()
     }
 
+    /// Returns the short form of the message.
+    pub fn pack(&self) -> PackedAssignments {
+        PackedAssignments {
+            own: codec::encode(&self.own).into(),
+            parts: self.shared.iter().map(|part| part.packed()).collect(),
+        }
+    }
+
     /// Returns the encoded [`AssignmentSet`].
     pub fn encode(&self) -> Vec<u8> {
-        let shared = self.shared.iter();
-        let parts = shared.flat_map(|part| part.put.iter().chain(&part.remove));
-        let shared_bytes: usize = parts.map(|part| part.len()).sum();
+        let parts: Vec<_> = self.shared.iter().map(|part| part.encoded()).collect();
+        let shared_bytes: usize = parts
+            .iter()
+            .map(|(put, remove)| put.len() + remove.len())
+            .sum();
         let mut out = codec::encode(&Head {
             complete: self.own.complete,
             sequence: self.own.sequence,
@@ -97,8 +134,8 @@ impl Message {
         out.reserve(shared_bytes + 64);
         out.extend(codec::encode(&"put"));
         begin_array(&mut out, self.put_count());
-        for item in self.shared.iter().flat_map(|part| &part.put) {
-            out.extend_from_slice(item);
+        for (put, _) in &parts {
+            out.extend_from_slice(put);
         }
         for item in &self.own.put {
             out.extend(codec::encode(item));
@@ -107,8 +144,8 @@ impl Message {
         let removed = self.shared.iter().map(|part| part.remove.len());
         out.extend(codec::encode(&"remove"));
         begin_array(&mut out, removed.sum::<usize>() + self.own.remove.len());
-        for key in self.shared.iter().flat_map(|part| &part.remove) {
-            out.extend_from_slice(key);
+        for (_, remove) in &parts {
+            out.extend_from_slice(remove);
         }
         for key in &self.own.remove {
             out.extend(codec::encode(key));
@@ -117,20 +154,24 @@ impl Message {
         out
     }
 
-    /// Returns the message as the agent decodes it.
+    /// Returns the message as agents decode it. Checks that both forms have the same meaning.
     #[cfg(test)]
     pub(crate) fn decoded(&self) -> AssignmentSet {
-        codec::decode(&self.encode()).expect("an assignment set")
+        let set: AssignmentSet = codec::decode(&self.encode()).expect("an assignment set");
+        let mut unpacked = packed::unpack(&self.pack()).expect("an assignment set");
+        let mut expected = set.clone();
+        for set in [&mut unpacked, &mut expected] {
+            set.put.sort_by_key(AssignmentItem::key);
+            set.remove.sort_unstable();
+        }
+        assert_eq!(unpacked, expected);
+        set
     }
-}
-
-pub(super) fn encode<T: Serialize>(part: &T) -> Encoded {
-    codec::encode(part).into()
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::assignment::{AssignmentKey, PublishedRecord};
+    use shoal_proto::assignment::PublishedRecord;
     use shoal_proto::id::ServiceId;
 
     use super::*;
@@ -156,10 +197,8 @@ mod tests {
             };
 
             let half = items.len() / 2;
-            let shared = Shared {
-                put: items[..half].iter().map(encode).collect(),
-                remove: keys[..half].iter().map(encode).collect(),
-            };
+            let put = items[..half].iter().cloned().map(Arc::new).collect();
+            let shared = Shared::new(put, keys[..half].to_vec());
             let message = Message {
                 own: AssignmentSet {
                     put: items[half..].to_vec(),

@@ -1,5 +1,10 @@
 //! Applies batches of changes. The result is deterministic, a batch is applied completely or not at
 //! all, and no data can cause a panic.
+//!
+//! ## Design notes
+//! Managers of release 485eb5d apply the same entries, and have to accept the same ones. They do not
+//! know the fields in [`super::newer`]. So a patch that changes nothing but these fields leaves the
+//! version of the object as it is.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +16,8 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::template;
 use shoal_proto::time::Timestamp;
 
-use super::Store;
 use super::log::Event;
+use super::{Store, newer};
 use crate::change::{
     ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, TaskPatch,
 };
@@ -160,7 +165,8 @@ impl Store {
                     meta: self.meta(now, before.as_ref().map(|old| &old.meta)),
                     ..Cluster::clone(cluster)
                 };
-                // Leaders of older versions do not know the last recovery and the list, and send none.
+                // Leaders of older versions do not know the last recovery, the level and the list, and send none.
+                after.level = after.level.max(before.as_ref().map_or(0, |old| old.level));
                 if after.recovery.is_none() {
                     after.recovery = before.as_ref().and_then(|old| old.recovery.clone());
                 }
@@ -453,6 +459,13 @@ impl Store {
         if after == **before {
             return Ok(false);
         }
+        if newer::is_same_service(before, &after) {
+            let before = Arc::clone(before);
+            let after = Arc::new(after);
+            self.services.insert(id, Arc::clone(&after));
+            self.record(Some(Object::Service(before)), Some(Object::Service(after)));
+            return Ok(true);
+        }
 
         self.set_service(now, after)
     }
@@ -493,6 +506,13 @@ impl Store {
         }
         if after == **before {
             return Ok(false);
+        }
+        if newer::is_same_node(before, &after) {
+            let before = Arc::clone(before);
+            let after = Arc::new(after);
+            self.nodes.insert(id, Arc::clone(&after));
+            self.record(Some(Object::Node(before)), Some(Object::Node(after)));
+            return Ok(true);
         }
 
         self.set_node(now, after)

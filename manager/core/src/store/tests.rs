@@ -6,19 +6,22 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{
-    Cluster, Config, Network, NetworkAllocation, NetworkAttachment, Node, Secret, Service, Task,
-    TaskStatus,
+    Cluster, Config, Network, NetworkAllocation, NetworkAttachment, Node, NodeDescription, Secret,
+    Service, Task, TaskStatus,
 };
 use shoal_proto::spec::{
     ClusterSpec, ConfigReference, ConfigSpec, ContainerSpec, Labels, LogDriver, NetworkSpec,
-    SecretSpec, ServiceSpec, TaskSpec,
+    RegistryAuth, SecretSpec, ServiceSpec, TaskSpec,
 };
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::index::Index;
+use super::newer::{self, FIRST_LEVEL, LEVEL};
 use super::{Restore, RestoreError, Store};
-use crate::change::{ApplyError, Change, Expect, NewTask, ObjectKey, ServicePatch, TaskPatch};
+use crate::change::{
+    ApplyError, Change, Expect, NewTask, NodePatch, ObjectKey, ServicePatch, TaskPatch,
+};
 
 /// Checks that the indexes are equal to new ones built from the objects.
 pub(crate) fn check_indexes(store: &Store) {
@@ -737,4 +740,92 @@ proptest! {
         prop_assert_eq!(&copy.index, &store.index);
         prop_assert!(copy.tasks().eq(store.tasks()));
     }
+}
+
+/// A node with a container runtime of its own and a service with credentials, as release 485eb5d and this one
+/// store them.
+fn objects(is_newer: bool) -> [Change; 3] {
+    let description = NodeDescription {
+        hostname: "n1".into(),
+        exchanges_images: is_newer,
+        ..NodeDescription::default()
+    };
+    let node = Node {
+        id: NodeId::from_bits(1),
+        description: Some(description),
+        ..Node::default()
+    };
+    let mut web = service(2, "web");
+    if is_newer {
+        Arc::make_mut(&mut web.spec.task).container.registry_auth = RegistryAuth::new("e30=");
+    }
+    [
+        Change::create(Cluster::default()),
+        Change::create(node),
+        Change::create(web),
+    ]
+}
+
+#[test]
+fn fields_that_older_managers_drop_do_not_decide_about_versions() {
+    let mut old = Store::new();
+    let mut new = Store::new();
+    apply(&mut old, &objects(false)).expect("new objects");
+    apply(&mut new, &objects(false)).expect("new objects");
+
+    // The older manager does not see the field, so for it this patch changes nothing.
+    let node = NodeId::from_bits(1);
+    let describe = |exchanges_images| {
+        let mut description = new.node(node).and_then(|node| node.description.clone());
+        if let Some(description) = &mut description {
+            description.exchanges_images = exchanges_images;
+        }
+        let patch = NodePatch {
+            description,
+            ..NodePatch::default()
+        };
+        [Change::Node {
+            id: node,
+            patch: Box::new(patch),
+            expect: Expect::Any,
+        }]
+    };
+    let seen_by_old = describe(false);
+    let seen_by_new = describe(true);
+    apply(&mut old, &seen_by_old).expect("a report");
+    apply(&mut new, &seen_by_new).expect("a report");
+    let stored = new.node(node).expect("the node");
+    assert!(
+        stored
+            .description
+            .as_ref()
+            .is_some_and(|known| known.exchanges_images)
+    );
+
+    let next = Change::update(Node::clone(stored));
+    let accepted = [&mut old, &mut new].map(|store| apply(store, std::slice::from_ref(&next)));
+    assert_eq!(accepted, [Ok(()), Ok(())]);
+}
+
+#[test]
+fn a_higher_level_makes_all_stores_equal() {
+    let mut leader = Store::new();
+    let mut other = Store::new();
+    apply(&mut leader, &objects(true)).expect("new objects");
+    apply(&mut other, &objects(false)).expect("new objects");
+    assert_eq!(leader.level(), FIRST_LEVEL);
+
+    let raise = newer::raise(&leader, LEVEL);
+    apply(&mut leader, &raise).expect("a higher level");
+    apply(&mut other, &raise).expect("a higher level");
+    assert_eq!((leader.level(), other.level()), (LEVEL, LEVEL));
+    for key in raise.iter().map(Change::key) {
+        assert_eq!(leader.get(key), other.get(key));
+    }
+    assert!(newer::raise(&leader, LEVEL).is_empty());
+
+    // Nothing lowers the level again.
+    let lower = Change::put(Cluster::default());
+    apply(&mut leader, &[lower]).expect("a new spec");
+    assert_eq!(leader.level(), LEVEL);
 }

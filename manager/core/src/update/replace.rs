@@ -16,6 +16,9 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
 
+/// Level of the cluster from which an update may keep the old task until the new one is prepared.
+pub(super) const LEVEL: u32 = 2;
+
 /// Returns whether a node has been able to prepare a container with the service's image.
 pub(super) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let image = &service.spec.task.container.image;

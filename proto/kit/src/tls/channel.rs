@@ -12,7 +12,6 @@ use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
@@ -20,9 +19,9 @@ use tower::Service;
 
 use crate::clock::Clock;
 use crate::identity::{NodeIdentity, role_name};
-use crate::tls::listener::tune;
 use crate::tls::verifier::{Expectation, NodeVerifier, Reason, TrustError};
 use crate::tls::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, client_config};
+use crate::transport::{Connection, Transport};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -72,6 +71,9 @@ pub struct DialOptions {
     pub keepalive_interval: Duration,
     /// Time limit for the response to a keep-alive message. After that, the connection is closed.
     pub keepalive_timeout: Duration,
+    /// Whether keep-alive messages are also sent while no request waits for an answer. Otherwise, only the
+    /// kernel notices that an idle connection is dead, which costs nothing but takes 30 seconds.
+    pub keepalive_while_idle: bool,
 }
 
 impl Default for DialOptions {
@@ -81,30 +83,29 @@ impl Default for DialOptions {
             connect_timeout: Duration::from_secs(5),
             keepalive_interval: KEEPALIVE_INTERVAL,
             keepalive_timeout: KEEPALIVE_TIMEOUT,
+            keepalive_while_idle: true,
         }
     }
 }
 
 /// A TLS connection to a verified manager.
-pub type ManagerStream = TlsStream<TcpStream>;
+pub type ManagerStream = TlsStream<Connection>;
 
 async fn handshake(
+    transport: &Transport,
     addr: &str,
     config: Arc<rustls::ClientConfig>,
     reason: Reason,
     timeout: Duration,
 ) -> Result<ManagerStream, DialError> {
     let connect = async {
-        let stream = TcpStream::connect(addr)
+        let stream = transport
+            .connect(addr)
             .await
             .map_err(|source| DialError::Connect {
                 addr: addr.to_owned(),
                 source,
             })?;
-        if let Err(error) = tune(&stream) {
-            tracing::debug!(addr, %error, "cannot set socket options");
-        }
-
         let name = ServerName::try_from(role_name(NodeRole::Manager)).map_err(|_| {
             DialError::InvalidAddress {
                 addr: addr.to_owned(),
@@ -156,7 +157,9 @@ pub async fn dial(
         .then(|| Arc::clone(&credentials.client_key));
     let config = client_config(key, Arc::new(verifier), Arc::clone(identity.clock()))
         .map_err(DialError::Credentials)?;
-    handshake(addr, Arc::new(config), reason, options.connect_timeout).await
+    let transport = identity.transport();
+    let timeout = options.connect_timeout;
+    handshake(transport, addr, Arc::new(config), reason, timeout).await
 }
 
 /// Returns the TLS settings for requests to one node of this node's cluster, whatever its role. They
@@ -182,6 +185,7 @@ pub fn node_client_config(
 }
 
 pub(crate) async fn dial_by_digest(
+    transport: &Transport,
     digest: [u8; 32],
     clock: Arc<dyn Clock>,
     addr: &str,
@@ -193,7 +197,7 @@ pub(crate) async fn dial_by_digest(
         reason: reason.clone(),
     };
     let config = client_config(None, Arc::new(verifier), clock).map_err(DialError::Credentials)?;
-    handshake(addr, Arc::new(config), reason, timeout).await
+    handshake(transport, addr, Arc::new(config), reason, timeout).await
 }
 
 type Dialling = Pin<Box<dyn Future<Output = Result<TokioIo<ManagerStream>, DialError>> + Send>>;
@@ -239,7 +243,7 @@ fn endpoint(addr: &str, options: &DialOptions) -> Result<Endpoint, DialError> {
         .map_err(invalid)?
         .http2_keep_alive_interval(options.keepalive_interval)
         .keep_alive_timeout(options.keepalive_timeout)
-        .keep_alive_while_idle(true)
+        .keep_alive_while_idle(options.keepalive_while_idle)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW))
 }
@@ -272,13 +276,14 @@ pub async fn connect(
 }
 
 pub(crate) async fn connect_by_digest(
+    transport: &Transport,
     digest: [u8; 32],
     clock: Arc<dyn Clock>,
     addr: &str,
     timeout: Duration,
 ) -> Result<Channel, DialError> {
     let endpoint = endpoint(addr, &DialOptions::default())?;
-    let stream = dial_by_digest(digest, clock, addr, timeout).await?;
+    let stream = dial_by_digest(transport, digest, clock, addr, timeout).await?;
     over(endpoint, addr, stream).await
 }
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::identity::{CertificateSubject, NodeIdentity};
+use crate::transport::{Acceptor, Connection};
 
 #[derive(Debug, Clone)]
 pub struct ListenerOptions {
@@ -47,7 +47,7 @@ pub struct PeerInfo {
 /// A connection after its TLS handshake.
 #[derive(Debug)]
 pub struct PeerStream {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Connection>,
     info: PeerInfo,
     _permit: OwnedSemaphorePermit,
 }
@@ -122,7 +122,7 @@ impl Stream for Incoming {
 /// The bound cluster port.
 #[derive(Debug)]
 pub struct Listener {
-    listener: TcpListener,
+    acceptor: Acceptor,
     identity: Arc<NodeIdentity>,
     options: ListenerOptions,
 }
@@ -134,22 +134,15 @@ impl Listener {
         identity: Arc<NodeIdentity>,
         options: ListenerOptions,
     ) -> io::Result<Self> {
-        let socket = if addr.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        socket.set_reuseaddr(true)?;
-        socket.bind(addr)?;
         Ok(Self {
-            listener: socket.listen(4096)?,
+            acceptor: identity.transport().listen(addr)?,
             identity,
             options,
         })
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        self.acceptor.local_addr()
     }
 
     /// Accepts connections until `stop` is cancelled. Handshakes run concurrently in separate
@@ -161,7 +154,7 @@ impl Listener {
     }
 
     async fn accept_loop(
-        self,
+        mut self,
         sender: mpsc::Sender<io::Result<PeerStream>>,
         stop: CancellationToken,
     ) {
@@ -170,7 +163,7 @@ impl Listener {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return,
                 () = sender.closed() => return,
-                accepted = self.listener.accept() => accepted,
+                accepted = self.acceptor.accept() => accepted,
             };
             let (stream, addr) = match accepted {
                 Ok(accepted) => accepted,
@@ -191,10 +184,6 @@ impl Listener {
             let acceptor = TlsAcceptor::from(self.identity.current().server_config());
             let timeout = self.options.handshake_timeout;
             tokio::spawn(async move {
-                if let Err(error) = tune(&stream) {
-                    tracing::debug!(%addr, %error, "cannot set socket options");
-                }
-
                 match tokio::time::timeout(timeout, acceptor.accept(stream)).await {
                     Ok(Ok(stream)) => {
                         if let Some(peer) = admitted(stream, addr, permit) {
@@ -210,7 +199,7 @@ impl Listener {
 }
 
 fn admitted(
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Connection>,
     addr: SocketAddr,
     permit: OwnedSemaphorePermit,
 ) -> Option<PeerStream> {
@@ -234,16 +223,4 @@ fn admitted(
         info: PeerInfo { addr, subject },
         _permit: permit,
     })
-}
-
-/// Disables the delay for small messages, and enables the kernel's detection of dead connections.
-pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let socket = socket2::SockRef::from(stream);
-    let keepalive = socket2::TcpKeepalive::new()
-        .with_time(Duration::from_secs(15))
-        .with_interval(Duration::from_secs(5))
-        .with_retries(3);
-    socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(Duration::from_secs(15)))
 }

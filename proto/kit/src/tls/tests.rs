@@ -15,6 +15,7 @@ use crate::clock::ManualClock;
 use crate::identity::NodeIdentity;
 use crate::join_token::certificate_digest;
 use crate::test_ca::TestCa;
+use crate::transport::Transport;
 
 const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
 
@@ -144,7 +145,8 @@ async fn a_joiner_believes_only_the_root_in_its_token() {
     let timeout = Duration::from_secs(5);
     let right = dial_right(&ca, Arc::clone(&clock), addr, timeout).await;
     assert!(right.is_ok(), "{right:?}");
-    let wrong = connect_by_digest([3; 32], clock, &addr.to_string(), timeout).await;
+    let wrong =
+        connect_by_digest(&Transport::Tcp, [3; 32], clock, &addr.to_string(), timeout).await;
     assert!(
         matches!(
             wrong,
@@ -165,7 +167,8 @@ async fn dial_right(
 ) -> Result<u8, DialError> {
     let digest = certificate_digest(&ca.root_der);
     let mut stream =
-        super::channel::dial_by_digest(digest, clock, &addr.to_string(), timeout).await?;
+        super::channel::dial_by_digest(&Transport::Tcp, digest, clock, &addr.to_string(), timeout)
+            .await?;
     Ok(stream.read_u8().await.unwrap())
 }
 

@@ -1,5 +1,5 @@
 //! Benchmark of builds by today's docker CLI: many steps, many files, a large context, and several builds at
-//! once.
+//! once. An unchanged build is also measured with the command `shoal build`, beside `docker build` with dockerd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use shoal_tests::builds::BuildClient;
-use shoal_tests::command::run_with_input;
+use shoal_tests::command::{command, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::Lab;
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::now;
 
 use crate::figures::{median, row, seconds};
@@ -35,7 +35,7 @@ const STEPS_EACH: usize = 5;
 const REPEATED: usize = 5;
 
 /// What is measured, in the order of the results.
-const ROWS: [&str; 7] = [
+const ROWS: [&str; 8] = [
     "20 steps, without a cache",
     "20 steps, unchanged",
     "COPY of 10,000 files",
@@ -43,11 +43,14 @@ const ROWS: [&str; 7] = [
     "first build with a context of 1 GB",
     "one file changed in a context of 1 GB",
     "eight builds at once, 5 steps each",
+    "20 steps, unchanged, by `shoal build`",
 ];
 
 /// A daemon with its client, and a folder for the contexts of its builds.
 struct Side {
     client: BuildClient,
+    /// Address of the daemon for `shoal build`; `None` for the peer, whose only client is docker.
+    own: Option<String>,
     folder: PathBuf,
     times: [Times; ROWS.len()],
 }
@@ -71,14 +74,16 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         &["--engine", "dockerd", "--no-cluster"],
     )?;
     let mut sides = Vec::new();
-    for lab in [&lab, &peer] {
-        let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
+    for (lab, is_own) in [(&lab, true), (&peer, false)] {
+        let socket = lab.socket("m1");
+        let Some(client) = BuildClient::find(&socket)? else {
             return Ok(());
         };
         let import = client.command(&["import", "-", image::NAME]);
         run_with_input(import, &image::busybox()?)?.ok()?;
         sides.push(Side {
             client,
+            own: is_own.then_some(socket),
             folder: PathBuf::from(lab.dir()).join("contexts"),
             times: Default::default(),
         });
@@ -132,7 +137,23 @@ impl Side {
         let name = format!("steps-{round}");
         write_steps(&self.folder.join(&name), &name, STEPS)?;
         self.build(0, &name)?;
-        (0..REPEATED).try_for_each(|_| self.build(1, &name))
+        (0..REPEATED).try_for_each(|_| self.build(1, &name))?;
+        (0..REPEATED).try_for_each(|_| self.best_client(7, &name))
+    }
+
+    /// Builds the context `name` with the fastest client that the daemon has, and adds the time of the whole command
+    /// to the row with this number.
+    fn best_client(&mut self, row: usize, name: &str) -> anyhow::Result<()> {
+        let folder = self.folder.join(name).display().to_string();
+        let args = ["build", "-t", name, &folder];
+        let command = match &self.own {
+            Some(host) => command(&binary(), &[&["-H", host.as_str()], &args[..]].concat()),
+            None => self.client.command(&args),
+        };
+        let begin = now();
+        run_with_input(command, b"")?.ok()?;
+        self.times[row].whole.push(seconds(begin.elapsed()));
+        Ok(())
     }
 
     fn files(&mut self, round: usize) -> anyhow::Result<()> {

@@ -6,6 +6,21 @@ use crate::Warning;
 use crate::config::Image;
 use crate::lint::{self, Facts, ImageFacts};
 
+/// Checks of what instructions do. As in BuildKit, they do not count in stages that a build does not need, so that
+/// these cannot fail it (`check=error=true`).
+const OF_STEPS: [&str; 9] = [
+    "CopyIgnoredFile",
+    "ExposeInvalidFormat",
+    "ExposeProtoCasing",
+    "JSONArgsRecommended",
+    "LegacyKeyValueFormat",
+    "MultipleInstructionsDisallowed",
+    "SecretsUsedInArgOrEnv",
+    // The images of these stages are not loaded, either, so their variables are unknown.
+    "UndefinedVar",
+    "WorkdirRelativePath",
+];
+
 impl Converter<'_> {
     pub(super) fn check(&self) -> Vec<Warning> {
         let stages = &self.stages[..self.own_stages];
@@ -17,14 +32,14 @@ impl Converter<'_> {
         };
         let mut findings = lint::check(self.source.file, &facts, &self.source.settings);
 
-        // Nobody has asked for the images of unused stages, so their variables are unknown.
-        let is_unknown = |line: i32| {
+        let is_unused = |line: i32| {
             let mut unused = stages.iter().filter(|stage| !stage.is_done);
             unused.any(|stage| stage.has_line(line))
         };
         findings.retain(|finding| {
             let start = finding.ranges.first().and_then(|range| range.start);
-            finding.rule != "UndefinedVar" || !is_unknown(start.map_or(0, |start| start.line))
+            let line = start.map_or(0, |start| start.line);
+            !OF_STEPS.contains(&finding.rule.as_str()) || !is_unused(line)
         });
         findings
     }

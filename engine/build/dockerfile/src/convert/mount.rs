@@ -6,6 +6,7 @@ use super::options::boolean;
 use super::{SCRATCH, path};
 use crate::Error;
 use crate::ast::{self, Pair};
+use crate::parse::nearest;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum MountKind {
@@ -16,6 +17,11 @@ pub(super) enum MountKind {
     Secret,
     Ssh,
 }
+
+/// Options that have a value, for suggestions.
+const NAMES: [&str; 11] = [
+    "type", "target", "source", "from", "id", "env", "uid", "gid", "mode", "size", "sharing",
+];
 
 /// A mount whose variables are replaced.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -123,7 +129,10 @@ impl Mount {
             }
             // The stage or image is found before any variable is known.
             "from" => {}
-            _ => return Err("the option is unknown".to_owned()),
+            name => {
+                let near = nearest(name, NAMES).map(|near| format!(": did you mean {near}?"));
+                return Err(format!("the option is unknown{}", near.unwrap_or_default()));
+            }
         }
         Ok(())
     }

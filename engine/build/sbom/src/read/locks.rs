@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use super::{json, toml};
 use crate::package::{Kind, Package};
 
 pub(super) fn cargo(text: &str) -> Result<Vec<Package>, String> {
@@ -17,7 +18,7 @@ pub(super) fn cargo(text: &str) -> Result<Vec<Package>, String> {
         checksum: Option<String>,
     }
 
-    let lock: Lock = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+    let lock: Lock = toml(text)?;
     let packages = lock.package.into_iter().map(|package| Package {
         checksum: package.checksum.map(|digest| ("SHA256", digest)),
         ..Package::new(Kind::Cargo, package.name, package.version)
@@ -42,7 +43,7 @@ pub(super) fn composer(text: &str) -> Result<Vec<Package>, String> {
         homepage: Option<String>,
     }
 
-    let lock: Lock = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let lock: Lock = json(text)?;
     let (Lock::Object { packages } | Lock::List(packages)) = lock;
     let packages = packages.into_iter().map(|package| Package {
         licence: (!package.license.is_empty()).then(|| package.license.join(" OR ")),

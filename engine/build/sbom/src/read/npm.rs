@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::json;
 use crate::document::hex;
 use crate::package::{Kind, Package};
 
@@ -58,10 +59,6 @@ fn checksum(integrity: &str) -> Option<(&'static str, String)> {
         Some((algorithm, hex(&STANDARD.decode(digest).ok()?)))
     });
     checksums.next()
-}
-
-fn json<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
-    serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
 /// Reads `package-lock.json` of all versions.

@@ -19,7 +19,7 @@ pub(super) fn lock(text: &str) -> Result<Vec<Package>, String> {
         source: Option<toml::Table>,
     }
 
-    let lock: Lock = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+    let lock: Lock = super::toml(text)?;
     let is_project = |package: &Locked| {
         package
             .source

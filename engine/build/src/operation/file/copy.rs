@@ -17,9 +17,7 @@ use super::pattern::{Selected, Selection};
 use super::single::{FileCopier, copy_attributes};
 use super::target::{Made, no_folder};
 use crate::BuildError;
-
-/// Maximum depth of folders. Each level keeps two file descriptors open.
-const DEEPEST: usize = 250;
+use crate::tree::check_depth;
 
 /// What a copy changes.
 #[derive(Debug, Clone, Default)]
@@ -139,11 +137,7 @@ impl<'a> Copier<'a> {
 
     /// Copies everything in the last level. `path` is its path from the start of the copy.
     fn contents(&mut self, path: &mut Vec<u8>, above: &Selected) -> Result<(), BuildError> {
-        if self.levels.len() > DEEPEST {
-            return Err(BuildError::invalid(format!(
-                "folders are nested more than {DEEPEST} levels deep"
-            )));
-        }
+        check_depth(self.levels.len())?;
         let length = path.len();
         for (number, entry) in self.source()?.entries()?.into_iter().enumerate() {
             if number % 64 == 0 {

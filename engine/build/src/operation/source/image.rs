@@ -256,22 +256,9 @@ pub(crate) async fn credentials(services: &Services, job: &Job, domain: &str) ->
         let Ok(session) = services.sessions.get(session).await else {
             continue;
         };
-        match session.account(domain).await {
-            Ok(account) if !account.secret.is_empty() => {
-                // A client that has a token instead of a password sends no name.
-                let (password, identitytoken) = match account.username.as_str() {
-                    "" => (String::new(), account.secret),
-                    _ => (account.secret, String::new()),
-                };
-                return Credentials {
-                    username: account.username,
-                    password,
-                    identitytoken,
-                    serveraddress: domain.to_owned(),
-                    ..Credentials::default()
-                };
-            }
-            Ok(_) => {}
+        match session.login(domain).await {
+            Ok(Some(login)) => return login,
+            Ok(None) => {}
             Err(error) => {
                 tracing::info!(registry = domain, %error, "the build client gives no credentials");
             }

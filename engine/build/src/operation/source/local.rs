@@ -34,6 +34,8 @@ impl LocalSource {
             ..FolderRequest::default()
         };
         let mut session = String::new();
+        let mut is_listed = false;
+        let mut except = Vec::new();
         for (name, value) in &source.attrs {
             match name.as_str() {
                 "local.sessionid" => session.clone_from(value),
@@ -42,15 +44,13 @@ impl LocalSource {
                 "local.excludepatterns" => request.exclude = list(name, value)?,
                 "local.followpaths" => request.follow_paths = list(name, value)?,
                 "local.differ" => request.sends_all = value == "none",
-                "local.metadatatransfer" if value != "false" => {
-                    let text =
-                        "local sources without contents (local.metadatatransfer) are not supported";
-                    return Err(BuildError::unsupported(text));
-                }
+                "local.metadatatransfer" => is_listed = flag(name, value)?,
+                "local.metadatatransferexclude" => except = list(name, value)?,
                 // The others only distinguish steps, or help other builders.
                 _ => {}
             }
         }
+        request.lists_except = is_listed.then_some(except);
         // One session can carry the folders of several clients.
         if let Some((client, id)) = session.split_once(':') {
             request.name = format!("{client}-{}", request.name);
@@ -94,6 +94,16 @@ impl LocalSource {
             }
         }
         Err(last_error)
+    }
+}
+
+fn flag(name: &str, value: &str) -> Result<bool, BuildError> {
+    match value {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(BuildError::invalid(format!(
+            "invalid attribute {name}: {value:?} is neither true nor false"
+        ))),
     }
 }
 
@@ -218,6 +228,16 @@ mod tests {
         assert_eq!(source.request.exclude, ["*.o"]);
         assert_eq!(source.request.shared_key_hint, "context");
         assert!(!source.request.sends_all);
+        assert_eq!(source.request.lists_except, None);
+    }
+
+    #[test]
+    fn a_list_can_replace_the_files() {
+        let except = ("local.metadatatransferexclude", r#"["*.md"]"#);
+        let listed = source(&[("local.metadatatransfer", "true"), except]).expect("source");
+        assert_eq!(listed.request.lists_except, Some(vec!["*.md".to_owned()]));
+        let whole = source(&[("local.metadatatransfer", "false"), except]).expect("source");
+        assert_eq!(whole.request.lists_except, None);
     }
 
     #[test]
@@ -233,7 +253,7 @@ mod tests {
     fn damaged_attributes_are_named() {
         for (name, value) in [
             ("local.followpaths", "x"),
-            ("local.metadatatransfer", "true"),
+            ("local.metadatatransfer", "maybe"),
         ] {
             let error = source(&[(name, value)]).expect_err(name).to_string();
             assert!(error.contains(name), "{error}");

@@ -139,9 +139,10 @@ async fn secrets_and_logins_come_from_the_client() {
     let locked = session.secret("locked").await.expect_err("an error");
     assert!(locked.to_string().contains("locked: open file"), "{locked}");
 
-    let account = session.account("docker.io").await.expect("account");
-    assert_eq!(account.username, "user of registry-1.docker.io");
-    assert!(!format!("{account:?}").contains("word"), "{account:?}");
+    let login = session.login("docker.io").await.expect("answer");
+    let login = login.expect("login");
+    assert_eq!(login.username, "user of registry-1.docker.io");
+    assert_eq!(login.password, "word");
     let request = TokenRequest {
         registry: "r:5000".to_owned(),
         scopes: vec!["repository:a:pull".to_owned()],
@@ -163,8 +164,7 @@ async fn clients_without_services_have_nothing() {
     let services = open(folder.path());
     let client = connect(&services, "a", Routes::default()).await;
     assert_eq!(client.session.secret("x").await.expect("answer"), None);
-    let account = client.session.account("r").await.expect("answer");
-    assert_eq!(account.secret, "");
+    assert_eq!(client.session.login("r").await.expect("answer"), None);
     assert!(!client.session.has_agent("").await.expect("answer"));
 }
 

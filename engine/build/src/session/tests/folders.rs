@@ -450,3 +450,49 @@ async fn builds_with_one_folder_run_at_the_same_time() {
     }
     assert_eq!(services.sessions.folders().list().len(), 1);
 }
+
+#[tokio::test]
+async fn a_list_replaces_the_files_that_nobody_wants() {
+    let root = tempfile::tempdir().expect("folder");
+    let services = open(root.path());
+    let sender = Sender::new(&files());
+    let client = connect(&services, "a", sender.routes()).await;
+    let request = FolderRequest {
+        lists_except: Some(vec!["**/run".to_owned()]),
+        ..context()
+    };
+    let listed = async || {
+        let tree = client.session.folder(&services, request.clone(), &|_| ());
+        match tree.await.expect("folder") {
+            Tree::Folder(folder) => folder,
+            other @ Tree::Layers(_) => panic!("expected a folder, got {other:?}"),
+        }
+    };
+    let folder = listed().await;
+    assert_eq!(sender.asked(), ["bin/run"]);
+    let names = std::fs::read_dir(&folder.path).expect("folder");
+    let mut names: Vec<_> = names
+        .map(|entry| entry.expect("entry").file_name())
+        .collect();
+    names.sort();
+    assert_eq!(names, [".fsutil-metadata", "bin"]);
+    assert_eq!(
+        std::fs::read(folder.path.join("bin/run")).expect("file"),
+        files()[2].content
+    );
+
+    let mut list = &std::fs::read(folder.path.join(".fsutil-metadata")).expect("list")[..];
+    let mut described = Vec::new();
+    while let Some((length, rest)) = list.split_first_chunk() {
+        let (stat, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
+        described.push(<Stat as prost::Message>::decode(stat).expect("description"));
+        list = rest;
+    }
+    let sent: Vec<_> = files().into_iter().map(|file| file.stat).collect();
+    assert_eq!(described, sent);
+
+    // Another transfer of the same folder makes no other copy.
+    assert_eq!(listed().await.path, folder.path);
+    let whole = receive(&services, &client.session).await.expect("folder");
+    assert!(!whole.path.join(".fsutil-metadata").exists());
+}

@@ -320,6 +320,46 @@ impl Operation for FakeOperation {
     }
 }
 
+/// Returns a graph in which each step has the one before it as its input.
+pub(crate) fn chain(steps: Vec<pb::op::Op>) -> pb::Definition {
+    let mut definition = pb::Definition::default();
+    let mut last = None;
+    for step in steps.into_iter().map(Some).chain([None]) {
+        let inputs = last.map(|digest: Digest| pb::Input {
+            digest: digest.to_string(),
+            index: 0,
+        });
+        let step = pb::Op {
+            op: step,
+            inputs: inputs.into_iter().collect(),
+            ..pb::Op::default()
+        };
+        let step = step.encode_to_vec();
+        last = Some(Digest::of(&step));
+        definition.def.push(step.into());
+    }
+    definition
+}
+
+/// Returns a step that adds a file to the input with this number; to an empty root directory if it is negative.
+pub(crate) fn new_file(input: i64, path: &str, data: Vec<u8>) -> pb::op::Op {
+    let file = pb::FileActionMkFile {
+        path: path.to_owned(),
+        mode: 0o644,
+        data: data.into(),
+        timestamp: -1,
+        owner: None,
+    };
+    pb::op::Op::File(pb::FileOp {
+        actions: vec![pb::FileAction {
+            input,
+            secondary_input: -1,
+            output: 0,
+            action: Some(pb::file_action::Action::Mkfile(file)),
+        }],
+    })
+}
+
 /// A graph in the making. Steps are numbered in the order of their addition.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TestGraph {

@@ -295,6 +295,9 @@ fn copy(
 
 fn volume(arguments: &str) -> Result<Kind, String> {
     let words = words::paths(arguments)?;
+    if words.is_empty() {
+        return Err(missing_arguments("VOLUME"));
+    }
     if words.iter().any(|word| word.trim().is_empty()) {
         return Err("VOLUME specified can not be an empty string".to_owned());
     }

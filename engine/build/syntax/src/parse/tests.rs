@@ -374,6 +374,7 @@ fn wrong_arguments_are_named() {
             "VOLUME [\"\"]",
             "VOLUME specified can not be an empty string",
         ),
+        ("VOLUME []", "VOLUME requires at least one argument"),
         ("EXPOSE", "EXPOSE requires at least one argument"),
         (
             "RUN <<EOF\nx",

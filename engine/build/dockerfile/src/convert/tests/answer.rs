@@ -130,6 +130,16 @@ fn unused_stages_have_no_unknown_variables() {
 }
 
 #[test]
+fn unused_stages_cannot_fail_a_build_by_checks() {
+    let text = |last: &str| {
+        format!("# check=error=true\nFROM base AS unused\nCMD a\nLABEL a b\nFROM base\n{last}\n")
+    };
+    assert!(run(request(&text("CMD [\"a\"]"), &[]), &host()).is_ok());
+    let error = run(request(&text("CMD a"), &[]), &host()).unwrap_err();
+    assert!(error.message.contains("JSONArgsRecommended"), "{error}");
+}
+
+#[test]
 fn questions_are_described_and_others_refused() {
     let (json, text) = ask("", "frontend.subrequests.describe");
     assert_eq!(json.as_array().unwrap().len(), 4);

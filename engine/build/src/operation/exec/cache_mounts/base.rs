@@ -10,11 +10,10 @@ use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::Failure;
 
 use crate::Tree;
+use crate::tree::check_depth;
 
 /// Number of files up to which a tree is recognised by its files and not by its layers.
 const FEW: usize = 64;
-/// Maximum depth of directories. Each level keeps a file descriptor open.
-const DEEPEST: usize = 250;
 
 fn open(images: &ImageStore, tree: &Tree) -> Result<Opened, Failure> {
     match tree {
@@ -80,7 +79,7 @@ pub(super) fn key(images: &ImageStore, tree: &Tree) -> Result<String, Failure> {
 /// Adds names, kinds, modes, owners, sizes and times of all files to `text`. Folders have no time, because making
 /// them again is no change.
 fn describe(directory: &Directory, text: &mut Vec<u8>, depth: usize) -> io::Result<()> {
-    check_depth(depth)?;
+    check_depth(depth).map_err(io::Error::other)?;
     let names: BTreeSet<_> = directory
         .entries()?
         .into_iter()
@@ -109,7 +108,7 @@ fn describe(directory: &Directory, text: &mut Vec<u8>, depth: usize) -> io::Resu
 
 /// Returns the disk usage of a folder in bytes. Files that vanish meanwhile do not count.
 pub(super) fn size(directory: &Directory, depth: usize) -> io::Result<u64> {
-    check_depth(depth)?;
+    check_depth(depth).map_err(io::Error::other)?;
     let mut bytes = 0;
     for entry in directory.entries()? {
         let Some(metadata) = directory.stat(&entry.name)? else {
@@ -124,13 +123,4 @@ pub(super) fn size(directory: &Directory, depth: usize) -> io::Result<u64> {
         }
     }
     Ok(bytes)
-}
-
-fn check_depth(depth: usize) -> io::Result<()> {
-    if depth > DEEPEST {
-        return Err(io::Error::other(format!(
-            "directories are nested more than {DEEPEST} levels deep"
-        )));
-    }
-    Ok(())
 }

@@ -1,0 +1,51 @@
+//! New credentials for private images.
+//!
+//! A service keeps the credentials that `--with-registry-auth` has sent, but those of cloud registries expire
+//! after some hours. The node of a manager may know a program that issues new ones.
+
+use futures::future::BoxFuture;
+use shoal_proto::id::NodeId;
+use shoal_proto::wire::RegistryLoginResponse;
+use tonic::Status;
+
+use crate::inner::Inner;
+
+/// Knows credentials for registries. The node on which a manager runs implements this.
+pub trait FindLogin: Send + Sync {
+    /// Returns new credentials for the registry of an image as the header `X-Registry-Auth`; `None` if the node
+    /// knows none.
+    fn find_login<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>>;
+}
+
+impl Inner {
+    /// Returns new credentials for an image that a task on `node` needs. Only services with credentials get new
+    /// ones: without `--with-registry-auth`, the user has not allowed other nodes to have any.
+    pub(crate) async fn registry_login(
+        &self,
+        node: NodeId,
+        image: &str,
+    ) -> Result<RegistryLoginResponse, Status> {
+        // The node may have been removed a moment ago.
+        let current = self.is_current().await;
+        current.map_err(|failure| Status::unavailable(failure.message))?;
+        let is_needed = {
+            let store = self.store();
+            let mut tasks = store.tasks_of_node(node);
+            let has_task = tasks.any(|task| {
+                let container = &task.spec.container;
+                container.image == image && !container.registry_auth.is_empty()
+            });
+            has_task && store.node(node).is_some()
+        };
+        if !is_needed {
+            return Err(Status::permission_denied(
+                "no task on this node has credentials for this image",
+            ));
+        }
+        let credentials = match &self.options.logins {
+            Some(logins) => logins.find_login(image).await,
+            None => None,
+        };
+        Ok(RegistryLoginResponse { credentials })
+    }
+}

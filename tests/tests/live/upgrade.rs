@@ -1,0 +1,348 @@
+//! Upgrades a cluster of an old release node by node while clients use it, and returns a manager to that
+//! release on the way.
+//!
+//! `SHOAL_RELEASED` is the path of the old release's program. `tests/run upgrade PROGRAM` sets it.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::thread::ScopedJoinHandle;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::Value;
+use shoal_tests::command::{CommandOutput, command, run_with_input};
+use shoal_tests::image;
+use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::wait::{pause, until};
+
+use crate::service::{PAGE, converged};
+use crate::survive::leader;
+
+const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
+const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
+/// Time limit for the answer of a published port. It allows for a busy machine.
+const ANSWER: Duration = Duration::from_secs(10);
+/// One request of each kind. `NAME` is the name of all objects.
+const REQUESTS: [&str; 14] = [
+    "secret create NAME -",
+    "config create NAME -",
+    "network create -d overlay NAME",
+    "service create -d --name NAME --secret NAME --config NAME --network NAME \
+     --stop-grace-period 1s IMAGE sleep 1000",
+    "service update -d --env-add A=B NAME",
+    "service rollback -d NAME",
+    "service scale -d NAME=2",
+    "service ps NAME",
+    "service inspect NAME",
+    "service logs web",
+    "node ls",
+    "node update --label-add NAME=1 w1",
+    "swarm update --task-history-limit 4",
+    "service rm NAME",
+];
+
+/// A cluster during its upgrade.
+struct Cluster {
+    lab: Lab,
+    /// Program of the old release. It is also the client that sends the requests.
+    released: String,
+    /// Host whose daemon is being replaced; empty if there is none.
+    away: Mutex<String>,
+    is_over: AtomicBool,
+}
+
+impl Cluster {
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+
+    fn is_away(&self, host: &str) -> bool {
+        *self.away.lock().unwrap_or_else(PoisonError::into_inner) == host
+    }
+
+    fn set_away(&self, host: &str) {
+        host.clone_into(&mut self.away.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Replaces the program of a host's daemon, and waits until all nodes are ready again.
+    fn install(&self, host: &str, program: &str) -> anyhow::Result<()> {
+        self.set_away(host);
+        self.lab.shoal(&["kill", host])?.ok()?;
+        let up = ["up", "--managers", "3", "--workers", "2", "--program"];
+        self.lab
+            .shoal(&[&up[..], &[program]].concat())?
+            .ok()
+            .with_context(|| format!("{program} on {host}"))?;
+        self.set_away("");
+        Ok(())
+    }
+
+    fn leader(&self) -> anyhow::Result<&'static str> {
+        let mut name = String::new();
+        until(30, "the cluster has a leader", || {
+            name = leader(&self.lab, "m1")?;
+            Ok(())
+        })?;
+        let found = MANAGERS.into_iter().find(|host| *host == name);
+        found.with_context(|| format!("the leader {name} is no manager of the lab"))
+    }
+
+    /// Runs a command of the old client.
+    fn request(&self, host: &str, line: &str) -> anyhow::Result<CommandOutput> {
+        let socket = self.lab.socket(host);
+        let mut args = vec!["-H", &socket];
+        args.extend(line.split_whitespace());
+        run_with_input(command(&self.released, &args), b"contents")
+    }
+
+    /// Sends requests of all kinds from the old client to every manager.
+    fn accepts_all_requests(&self, step: &str) -> anyhow::Result<()> {
+        for host in MANAGERS {
+            for line in REQUESTS {
+                let line = line
+                    .replace("NAME", &format!("{step}-{host}"))
+                    .replace("IMAGE", image::NAME);
+                let mut answer = self.request(host, &line)?;
+                until(30, "no planner changes the object", || {
+                    if answer.err.contains("out of sequence") {
+                        answer = self.request(host, &line)?;
+                        bail!("{}", answer.err);
+                    }
+                    Ok(())
+                })?;
+                answer
+                    .ok()
+                    .with_context(|| format!("step {step}: {line} on {host}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the running tasks of a host by the names of their containers. The API of a daemon that is
+    /// being replaced does not answer.
+    fn tasks(&self, host: &str) -> Vec<(String, String)> {
+        let answer = self.lab.get(host, "/containers/json").unwrap_or_default();
+        let containers = answer.as_array().cloned().unwrap_or_default();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        containers
+            .iter()
+            .map(|one| (text(&one["Names"][0]), text(&one["Id"])))
+            .collect()
+    }
+
+    fn is_running(&self, host: &str, container: &str) -> bool {
+        let found = self.lab.get(host, &format!("/containers/{container}/json"));
+        found.is_ok_and(|found| found["State"]["Running"] == true)
+    }
+}
+
+/// Requests a page from a published port.
+fn ask(address: SocketAddr) -> anyhow::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&address, ANSWER)?;
+    stream.set_read_timeout(Some(ANSWER))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    ensure!(answer.contains("200 OK"), "{answer}");
+    Ok(())
+}
+
+/// Asks the published port of a host all the time. Every request has to be answered, also while the host's
+/// daemon is being replaced.
+fn ask_port(cluster: &Cluster, host: &str) -> anyhow::Result<()> {
+    let address = format!("{}:8080", cluster.lab.address(host)?).parse()?;
+    while !cluster.is_over() {
+        ask(address).with_context(|| format!("port 8080 of {host}"))?;
+        pause(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
+/// Updates, scales and reads the service `s` through alternating managers. Returns the labels of the
+/// acknowledged updates.
+fn use_service(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    let mut acknowledged = Vec::new();
+    for step in 0.. {
+        if cluster.is_over() {
+            break;
+        }
+        let host = MANAGERS[step % MANAGERS.len()];
+        let label = format!("l{step}");
+        let replicas = 3 + step % 4;
+        for line in [
+            format!("service update -d --label-add {label} s"),
+            format!("service scale -d s={replicas}"),
+            format!("service update -d --env-add STEP={step} s"),
+            "service ls".to_owned(),
+        ] {
+            let was_away = cluster.is_away(host);
+            let answer = cluster.request(host, &line)?;
+            if answer.code == 0 {
+                if line.contains(&label) {
+                    acknowledged.push(label.clone());
+                }
+                continue;
+            }
+            let is_raced = answer.err.contains("out of sequence");
+            ensure!(
+                is_raced || was_away || cluster.is_away(host),
+                "{line} on {host}: {}",
+                answer.err
+            );
+        }
+    }
+    Ok(acknowledged)
+}
+
+/// Fails if two tasks of one slot run at the same time.
+fn watch_slots(cluster: &Cluster) -> anyhow::Result<()> {
+    while !cluster.is_over() {
+        let mut slots: BTreeMap<String, Vec<(&str, String)>> = BTreeMap::new();
+        for host in HOSTS {
+            for (name, id) in cluster.tasks(host) {
+                // The name consists of the service, the slot and the id of the task.
+                let slot = name.rsplit_once('.').unwrap_or_default().0.to_owned();
+                slots.entry(slot).or_default().push((host, id));
+            }
+        }
+        for (slot, found) in slots {
+            // The first task may have stopped before the second one started.
+            let both =
+                found.len() > 1 && found.iter().all(|(host, id)| cluster.is_running(host, id));
+            ensure!(!both, "two tasks of {slot} run: {found:?}");
+        }
+        pause(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+/// Replaces the managers, then the workers. On the way, leaders of both releases lead members of both.
+fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
+    let new = binary();
+    let old = &cluster.released;
+    let first = cluster.leader()?;
+    let others: Vec<&str> = MANAGERS.into_iter().filter(|host| *host != first).collect();
+    cluster.install(others[0], &new)?;
+    cluster.accepts_all_requests("old-leader")?;
+
+    cluster.install(others[1], &new)?;
+    cluster.install(first, old)?;
+    let second = cluster.leader()?;
+    ensure!(second != first, "{first} still leads after its restart");
+    cluster.accepts_all_requests("new-leader")?;
+
+    // Until the last manager is new, each one can return.
+    cluster.install(second, old)?;
+    cluster.accepts_all_requests("way-back")?;
+
+    for host in [second, first, "w1", "w2"] {
+        cluster.install(host, &new)?;
+    }
+    cluster.accepts_all_requests("upgraded")
+}
+
+/// Runs the upgrade under load. Returns the labels of the acknowledged updates.
+fn upgrade_under_load(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| use_service(cluster));
+        let mut checks = vec![scope.spawn(|| watch_slots(cluster))];
+        checks.extend(HOSTS.map(|host| scope.spawn(move || ask_port(cluster, host))));
+        let upgraded = upgrade(cluster);
+        cluster.is_over.store(true, Ordering::Relaxed);
+        let acknowledged = finish(writer);
+        for check in checks {
+            finish(check)?;
+        }
+        upgraded?;
+        acknowledged
+    })
+}
+
+fn finish<T>(thread: ScopedJoinHandle<'_, anyhow::Result<T>>) -> anyhow::Result<T> {
+    thread.join().unwrap_or_else(|_| bail!("a client panicked"))
+}
+
+/// Returns the containers of the services that no client changes.
+fn steady(cluster: &Cluster) -> Vec<(String, String)> {
+    let mut all: Vec<_> = HOSTS.iter().flat_map(|host| cluster.tasks(host)).collect();
+    all.retain(|(name, _)| name.starts_with("/web.") || name.starts_with("/agent."));
+    all.sort_unstable();
+    all
+}
+
+#[test]
+fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let Some(released) = released() else {
+        return Ok(());
+    };
+    let cluster = Cluster {
+        lab: Lab::up_with("upgrade", 3, 2, &["--program", &released])?,
+        released,
+        away: Mutex::default(),
+        is_over: AtomicBool::new(false),
+    };
+    let lab = &cluster.lab;
+    lab.load_image(&HOSTS)?;
+    lab.ok("m1", "network create -d overlay app")?;
+    cluster.request("m1", "secret create kept -")?.ok()?;
+    let web = "--replicas 4 -p 8080:80 --network app --secret kept";
+    lab.service("m1", "web", web, &["sh", "-c", PAGE])?;
+    lab.service(
+        "m1",
+        "agent",
+        "--mode global --network app --mount type=volume,source=starts,target=/data",
+        &[
+            "sh",
+            "-c",
+            "echo started >> /data/starts; exec sleep 100000",
+        ],
+    )?;
+    lab.service("m1", "s", "--network app", &["sleep", "100000"])?;
+    converged(lab, "m1", "web", "4/4")?;
+    converged(lab, "m1", "agent", "5/5")?;
+    let before = steady(&cluster);
+    ensure!(before.len() == 9, "{before:?}");
+
+    let acknowledged = upgrade_under_load(&cluster)?;
+    ensure!(!acknowledged.is_empty(), "no update was acknowledged");
+    for host in MANAGERS {
+        let service = lab.get(host, "/services/s")?;
+        let labels = &service["Spec"]["Labels"];
+        for label in &acknowledged {
+            ensure!(!labels[label].is_null(), "{host} lost {label}: {labels}");
+        }
+    }
+
+    // No container was restarted, and all of them still have their files.
+    ensure!(steady(&cluster) == before, "{before:?}");
+    for host in HOSTS {
+        for (name, id) in cluster.tasks(host) {
+            let file = match name.split('.').next() {
+                Some("/web") => ("/run/secrets/kept", "contents"),
+                Some("/agent") => ("/data/starts", "started"),
+                _ => continue,
+            };
+            let found = lab.ok(host, &format!("exec {id} cat {}", file.0))?;
+            ensure!(found == file.1, "{} of {name}: {found}", file.0);
+        }
+    }
+    cluster.lab.down()
+}
+
+/// Returns the program of the old release. The test needs it.
+fn released() -> Option<String> {
+    let program = std::env::var("SHOAL_RELEASED").ok();
+    if program.is_none() {
+        eprintln!(
+            "SKIPPED: SHOAL_RELEASED does not name the program of an old release; use ./tests/run \
+             upgrade PROGRAM"
+        );
+    }
+    program
+}
