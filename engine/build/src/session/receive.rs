@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use shoal_buildkit::filesync::file_sync_client::FileSyncClient;
 use shoal_buildkit::fsutil::Packet;
 use shoal_buildkit::fsutil::packet::PacketType;
@@ -75,7 +74,7 @@ pub(super) async fn receive(
 /// Opens the stream of messages. The box tells the compiler that the future can change its thread.
 fn begin(
     caller: Caller,
-    request: Request<BoxStream<'static, Packet>>,
+    request: Request<impl Stream<Item = Packet> + Send + 'static>,
 ) -> BoxFuture<'static, Result<Response<Streaming<Packet>>, Status>> {
     Box::pin(async move {
         let client = FileSyncClient::with_origin(caller, Caller::origin());
