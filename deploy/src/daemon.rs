@@ -1,7 +1,6 @@
 //! `shoal daemon`: runs one node. Only this module connects the engine, the agent, the manager and
 //! the HTTP API with each other.
 
-mod address;
 mod backups;
 mod container_spec;
 mod dump;
@@ -9,10 +8,8 @@ mod exchange;
 mod executor;
 mod files;
 pub(crate) mod log;
-mod member;
+mod machine;
 mod metrics;
-mod node;
-mod node_file;
 mod options;
 mod places;
 mod pulls;
@@ -34,11 +31,13 @@ use shoal_api::Dump;
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
 use shoal_kit::entropy::Entropy;
+use shoal_kit::transport::Transport;
+use shoal_node::{Node, NodeOptions};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use files::{FolderLock, PidFile};
-use node::{Node, NodeOptions};
+use machine::RealMachine;
 use options::Settings;
 use reload::Reloader;
 use signals::Signals;
@@ -238,7 +237,8 @@ fn node_options(settings: &Settings, engine: &Engine) -> NodeOptions {
     NodeOptions {
         data_dir: settings.engine.data_root.join("cluster"),
         default_advertise_addr: settings.default_advertise_addr.clone(),
-        engine: engine.clone(),
+        machine: Arc::new(RealMachine(engine.clone())),
+        transport: Transport::Tcp,
         clock: Arc::new(SystemClock),
         entropy: Entropy::from_system(),
     }

@@ -17,6 +17,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-kit", "shoal-manager-core"],
     ),
     ("shoal-agent", &["shoal-proto", "shoal-kit"]),
+    (
+        "shoal-node",
+        &["shoal-proto", "shoal-kit", "shoal-manager", "shoal-agent"],
+    ),
     ("shoal-engine-sys", &[]),
     (
         "shoal-model",
@@ -98,6 +102,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-manager",
             "shoal-manager-core",
+            "shoal-node",
             "shoal-engine",
             "shoal-engine-sys",
         ],
@@ -132,6 +137,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-manager",
             "shoal-agent",
+            "shoal-node",
             "shoal-engine",
             "shoal-engine-sys",
             "shoal-registry-server",

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use shoal_engine::Engine;
 use shoal_kit::entropy::Entropy;
+use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
-
-use crate::node::NodeControl;
 
 /// A function that describes the daemon's internal state: what its threads and containers are
 /// doing.

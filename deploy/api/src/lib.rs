@@ -23,7 +23,6 @@ mod context;
 mod error;
 mod gate;
 mod hijack;
-pub mod node;
 mod query;
 mod request;
 mod response;
@@ -37,8 +36,8 @@ mod websocket;
 
 pub use context::{DaemonFacts, Dump, VersionInfo};
 pub use error::ApiError;
-pub use node::NodeControl;
 pub use server::Listener;
+pub use shoal_node::control::NodeControl;
 pub use version::ApiVersion;
 
 /// Options of the API service.

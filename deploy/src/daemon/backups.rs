@@ -15,9 +15,9 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
+use shoal_node::Node;
 use tokio_util::sync::CancellationToken;
 
-use super::node::Node;
 use super::options::BackupOptions;
 
 /// End of the names of backups.

@@ -11,7 +11,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use rustls::RootCertStore;
@@ -271,7 +271,7 @@ pub fn generate_request() -> Result<(Zeroizing<String>, String), IdentityError> 
 pub struct NodeIdentity {
     directory: Option<PathBuf>,
     clock: Arc<dyn Clock>,
-    transport: Transport,
+    transport: OnceLock<Transport>,
     current: ArcSwap<Credentials>,
     generation: watch::Sender<u64>,
 }
@@ -347,21 +347,19 @@ impl NodeIdentity {
         Ok(Self {
             directory,
             clock,
-            transport: Transport::default(),
+            transport: OnceLock::new(),
             current: ArcSwap::from_pointee(credentials),
             generation: watch::Sender::new(0),
         })
     }
 
-    /// Makes all connections of this node use a simulated network.
-    #[must_use]
-    pub fn with_transport(mut self, transport: Transport) -> Self {
-        self.transport = transport;
-        self
+    /// Selects the transport for all connections of this node; the default is TCP. Only the first call counts.
+    pub fn use_transport(&self, transport: Transport) {
+        self.transport.get_or_init(|| transport);
     }
 
     pub(crate) fn transport(&self) -> &Transport {
-        &self.transport
+        self.transport.get().unwrap_or(&Transport::Tcp)
     }
 
     pub fn current(&self) -> Arc<Credentials> {

@@ -25,7 +25,7 @@ impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> SimulatedStream fo
 pub type Accepted<S> = (S, SocketAddr);
 /// New connections to a simulated listener.
 pub type Arrivals = mpsc::Receiver<Accepted<Box<dyn SimulatedStream>>>;
-type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn SimulatedStream>>> + Send>>;
+pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn SimulatedStream>>> + Send>>;
 
 /// The network of a simulation, as one host sees it.
 pub trait SimulatedNetwork: Debug + Send + Sync {
@@ -45,7 +45,7 @@ pub enum Transport {
 
 impl Transport {
     /// Connects to an address of the form `host:port`.
-    pub(crate) async fn connect(&self, addr: &str) -> io::Result<Connection> {
+    pub async fn connect(&self, addr: &str) -> io::Result<Connection> {
         match self {
             Self::Tcp => {
                 let stream = TcpStream::connect(addr).await?;

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_manager::backup::{Backup, Passphrase};
+use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::object::Cluster as ClusterObject;
 
 use super::images::byte_stream;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::node::{LocalNodeState, RestoreRequest};
 use crate::request::Request;
 use crate::response::{Response, json, stream};
 use crate::swarm::access::Cluster;

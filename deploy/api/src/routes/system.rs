@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use shoal_engine::container::ListOptions;
 use shoal_engine::events::Delivery;
 use shoal_engine::model::image::ImageListOptions;
+use shoal_node::control::{LocalNodeState, LocalNodeStatus};
 use shoal_proto::error::Failure;
 
 use super::build_cache;
@@ -16,7 +17,6 @@ use super::streams::json_line;
 use crate::context::{Context, DaemonFacts};
 use crate::error::ApiError;
 use crate::gate;
-use crate::node::{LocalNodeState, LocalNodeStatus};
 use crate::request::Request;
 use crate::response::{self, Response, json as json_response};
 use crate::swarm;

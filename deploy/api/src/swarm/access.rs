@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
+use shoal_node::control::{LocalNodeState, LocalNodeStatus};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
@@ -13,7 +14,6 @@ use shoal_proto::id::NodeId;
 use super::model::ManagerStatus;
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::node::{LocalNodeState, LocalNodeStatus};
 
 /// How long [`Cluster::look`] waits for the leader.
 const PATIENCE: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 
@@ -10,7 +11,6 @@ use super::access::Cluster;
 use super::{convert, gate, model};
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::node::LocalNodeState;
 use crate::request::Request;
 use crate::response::{Response, empty, json};
 

@@ -1,11 +1,11 @@
 //! The `Swarm` member of the response to `info`.
 
 use serde_json::{Value, json};
+use shoal_node::control::LocalNodeStatus;
 use shoal_proto::spec::NodeRole;
 
 use super::convert;
 use crate::context::Context;
-use crate::node::LocalNodeStatus;
 
 /// Returns the `Swarm` member of the response to `info`.
 pub(crate) async fn info(context: &Context) -> Value {
@@ -53,7 +53,7 @@ fn local(status: &LocalNodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::LocalNodeState;
+    use shoal_node::control::LocalNodeState;
 
     #[test]
     fn a_standalone_node_is_inactive() {

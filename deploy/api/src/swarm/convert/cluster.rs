@@ -6,12 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::Ipv4Net;
 use shoal_manager_core::store::Store;
+use shoal_node::control::{InitRequest, JoinRequest};
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, LogDriver, RaftSpec};
 
 use super::{duration, nanoseconds, node, task, unsupported};
 use crate::error::ApiError;
-use crate::node::{InitRequest, JoinRequest};
 use crate::swarm::model;
 
 /// Shortest heartbeat period. With a shorter one, healthy nodes under load would miss heartbeats.

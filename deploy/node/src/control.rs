@@ -1,5 +1,4 @@
-//! The interface through which the API controls this node's membership in a cluster. The daemon
-//! implements it.
+//! The interface through which the API controls this node's membership in a cluster.
 
 use std::net::IpAddr;
 
@@ -110,7 +109,7 @@ pub struct RestoreRequest {
     pub force: bool,
 }
 
-/// Operations of the `/swarm` routes on this node's cluster membership. The daemon implements them.
+/// Operations of the `/swarm` routes on this node's cluster membership. [`crate::Node`] implements them.
 /// One value serves all requests while the API runs.
 ///
 /// The API does not serialise calls. The daemon refuses a change that conflicts with one in

@@ -8,11 +8,12 @@ use shoal_kit::identity::write_private;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::address::{self, Interfaces, Source};
+use super::machine::Machine;
 
 const NAME: &str = "node.json";
 
 /// Default UDP port of overlay networks, the same as in Docker Swarm.
-pub(crate) const DATA_PATH_PORT: u16 = 4789;
+pub const DATA_PATH_PORT: u16 = 4789;
 
 /// The options with which a user chooses the node's addresses; empty if not given.
 #[derive(Debug, Clone, Copy, Default)]
@@ -110,13 +111,13 @@ impl NodeFile {
 
     /// Returns whether this host may have lost one of the addresses. Cheap, but it does not notice
     /// everything that [`NodeFile::follow`] does.
-    pub(crate) fn may_have_moved(&self) -> bool {
+    pub(crate) fn may_have_moved(&self, machine: &dyn Machine) -> bool {
         let addrs = [
             self.advertise_addr.ip(),
             self.data_path_addr,
             self.listen_addr.ip(),
         ];
-        !addrs.into_iter().all(address::is_here)
+        !addrs.into_iter().all(|addr| machine.has_address(addr))
     }
 
     /// Replaces the addresses that this host has lost. Returns whether one has changed. `elsewhere` allows

@@ -13,10 +13,10 @@ use shoal_proto::error::Failure;
 pub(crate) const DEFAULT_PORT: u16 = 2377;
 
 /// IPv4 addresses of this host by interface name. Interfaces without one have an empty list.
-pub(crate) type Interfaces = BTreeMap<String, Vec<Ipv4Addr>>;
+pub type Interfaces = BTreeMap<String, Vec<Ipv4Addr>>;
 
 /// Reads the IPv4 addresses of this host from the kernel.
-pub(crate) fn interfaces() -> Result<Interfaces, Failure> {
+pub fn interfaces() -> Result<Interfaces, Failure> {
     let mut interfaces = Interfaces::new();
     for entry in getifaddrs().map_err(|error| Failure::internal(&error))? {
         let addr = entry
@@ -211,7 +211,7 @@ fn holder(addr: IpAddr, interfaces: &Interfaces) -> Option<&str> {
 
 /// Returns whether this host may still have the address. This is cheaper than a list of the
 /// interfaces, of which a host with many containers has thousands.
-pub(crate) fn is_here(addr: IpAddr) -> bool {
+pub fn is_here(addr: IpAddr) -> bool {
     let bound = UdpSocket::bind((addr, 0));
     !bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
 }

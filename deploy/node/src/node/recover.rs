@@ -8,17 +8,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::node::{InitRequest, RestoreRequest};
 use shoal_kit::identity::NodeIdentity;
+use shoal_kit::transport::Transport;
 use shoal_manager::Manager;
 use shoal_manager::backup::Backup;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
-use tokio::net::TcpStream;
 
 use super::{Membership, Node, NodeFile};
-use crate::daemon::member::manager_options;
+use crate::control::{InitRequest, RestoreRequest};
+use crate::member::manager_options;
 
 /// The address on which the command line asks to listen if the user names none.
 const DEFAULT_LISTEN: &str = "0.0.0.0:2377";
@@ -34,9 +34,9 @@ struct Addresses<'a> {
 }
 
 /// Fails if one of these managers accepts connections. It would stop when it learns of the recovery.
-async fn refuse_living(managers: &[SocketAddr]) -> Result<(), Failure> {
+async fn refuse_living(transport: &Transport, managers: &[SocketAddr]) -> Result<(), Failure> {
     let dials = managers.iter().map(|addr| async move {
-        let dial = tokio::time::timeout(DIAL, TcpStream::connect(addr)).await;
+        let dial = tokio::time::timeout(DIAL, transport.connect(&addr.to_string())).await;
         matches!(dial, Ok(Ok(_))).then_some(addr)
     });
     let living = futures::future::join_all(dials).await;
@@ -73,7 +73,7 @@ impl Node {
         };
         if matches!(self.membership(), Membership::None) {
             if !request.force {
-                refuse_living(&backup.managers()).await?;
+                refuse_living(&self.shared.options.transport, &backup.managers()).await?;
             }
             return self.found_from(backup, &addresses).await;
         }
@@ -104,11 +104,7 @@ impl Node {
             file.write(&options.data_dir)?;
             let directory = NodeIdentity::directory(&options.data_dir);
             let identity = backup.create_identity(&directory, &options.clock, &options.entropy)?;
-            Manager::restore(
-                &manager_options(&self.member_options(), identity, &file),
-                backup,
-            )
-            .await?;
+            Manager::restore(&manager_options(options, identity, &file), backup).await?;
             self.restart_member().await
         };
         let started = started.await;
@@ -117,7 +113,7 @@ impl Node {
                 member.stop().await;
             }
 
-            options.engine.stay_outside();
+            options.machine.stay_outside();
             self.erase().await?;
             self.set(Membership::None);
         }
@@ -158,7 +154,7 @@ impl Node {
         }
 
         let file = self.readdressed(file, addresses)?;
-        let manager = manager_options(&self.member_options(), Arc::new(identity), &file);
+        let manager = manager_options(options, Arc::new(identity), &file);
         let running = self.member();
         self.set(Membership::Pending);
         if let Some(member) = running {

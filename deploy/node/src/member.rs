@@ -5,17 +5,12 @@ mod moving;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use shoal_agent::{Agent, AgentHandle, AgentOptions, SessionInfo};
-use shoal_engine::Engine;
-use shoal_engine::cluster::ClusterNetworks;
+use shoal_agent::{AgentHandle, AgentOptions, SessionInfo};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
-use shoal_kit::clock::Clock;
-use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{DialOptions, lazy_channel};
 use shoal_manager::ca::Founding;
@@ -28,19 +23,9 @@ use shoal_proto::wire::RegistryAccessResponse;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::exchange;
-use super::executor::EngineExecutor;
+use super::machine::{AgentStart, Overlays};
+use super::node::NodeOptions;
 use super::node_file::NodeFile;
-use super::places::Attachments;
-use super::pulls::HelperLogins;
-
-#[derive(Debug, Clone)]
-pub(crate) struct MemberOptions {
-    pub(crate) data_dir: PathBuf,
-    pub(crate) engine: Engine,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) entropy: Entropy,
-}
 
 /// Agent, optional manager and background tasks of a node in a cluster. All of them run until
 /// [`Member::stop`].
@@ -48,17 +33,16 @@ pub(crate) struct MemberOptions {
 pub(crate) struct Member {
     core: Arc<Core>,
     agent: AgentHandle,
-    attachments: Arc<Attachments>,
+    overlays: Arc<dyn Overlays>,
     tracker: TaskTracker,
 }
 
 #[derive(Debug)]
 struct Core {
-    options: MemberOptions,
+    options: NodeOptions,
     identity: Arc<NodeIdentity>,
     file: Mutex<NodeFile>,
     manager: RwLock<Option<Manager>>,
-    executor: EngineExecutor,
     /// Addresses that this node advertised before. The agent may still know its own manager by them.
     former_addrs: Mutex<BTreeSet<SocketAddr>>,
     /// Held while the manager is started or stopped.
@@ -78,7 +62,7 @@ pub(crate) enum Departure {
 impl Member {
     /// Creates a new cluster with this node as the first manager.
     pub(crate) async fn first(
-        options: MemberOptions,
+        options: NodeOptions,
         bootstrap: BootstrapSpec,
         file: NodeFile,
     ) -> Result<Self, Failure> {
@@ -100,7 +84,7 @@ impl Member {
     /// Starts a node whose certificate was just issued. [`Member::wait_joined`] waits until the
     /// cluster has accepted the node.
     pub(crate) async fn joined(
-        options: MemberOptions,
+        options: NodeOptions,
         identity: Arc<NodeIdentity>,
         mut file: NodeFile,
     ) -> Result<Self, Failure> {
@@ -119,7 +103,7 @@ impl Member {
 
     /// Starts a node that joined its cluster before this process started.
     pub(crate) async fn restart(
-        options: MemberOptions,
+        options: NodeOptions,
         identity: Arc<NodeIdentity>,
         file: NodeFile,
     ) -> Result<Self, Failure> {
@@ -140,25 +124,17 @@ impl Member {
     }
 
     fn start(
-        options: MemberOptions,
+        options: NodeOptions,
         identity: Arc<NodeIdentity>,
         file: NodeFile,
         manager: Option<Manager>,
     ) -> Self {
-        let executor = EngineExecutor::new(
-            options.engine.clone(),
-            Arc::clone(&identity),
-            file.data_path_addr,
-            file.data_path_port,
-        );
+        identity.use_transport(options.transport.clone());
         let stop = CancellationToken::new();
-        let managers = file.managers.clone();
-        let listen_ip = file.listen_addr.ip();
         let core = Arc::new(Core {
             identity: Arc::clone(&identity),
-            file: Mutex::new(file),
+            file: Mutex::new(file.clone()),
             manager: RwLock::new(manager),
-            executor: executor.clone(),
             former_addrs: Mutex::default(),
             changing_manager: tokio::sync::Mutex::default(),
             stop: stop.clone(),
@@ -176,31 +152,27 @@ impl Member {
                 lazy_channel(&dialling.identity, &dialling.path_to(addr), options)
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
-            managers,
+            managers: file.managers,
             clock: Arc::clone(&options.clock),
             entropy: options.entropy.clone(),
         };
-        let held = executor.held();
-        let pulls = executor.pulls();
-        let (agent, handle) = Agent::new(agent_options, Arc::new(executor));
-        pulls.set_agent(handle.clone());
-        let attachments = Attachments::new(options.engine.clone(), handle.clone(), held);
-        options
-            .engine
-            .enter_cluster(Arc::clone(&attachments) as Arc<dyn ClusterNetworks>);
-        let exchange = exchange::run(
-            listen_ip,
-            Arc::clone(&identity),
-            options.engine.registry().clone(),
-            handle.clone(),
-            stop.clone(),
-        );
         let tracker = TaskTracker::new();
-        tracker.spawn(agent.run(stop.clone()));
-        tracker.spawn(exchange);
-        tracker.spawn(Arc::clone(&attachments).run(options.entropy.clone(), stop.clone()));
+        let (handle, overlays) = options.machine.start_agent(AgentStart {
+            options: agent_options,
+            identity: Arc::clone(&identity),
+            listen_ip: file.listen_addr.ip(),
+            data_path_addr: file.data_path_addr,
+            data_path_port: file.data_path_port,
+            tracker: tracker.clone(),
+            stop: stop.clone(),
+        });
+
         tracker.spawn(supervise(Arc::clone(&core), handle.clone()));
-        tracker.spawn(moving::run(Arc::clone(&core), handle.clone()));
+        tracker.spawn(moving::run(
+            Arc::clone(&core),
+            handle.clone(),
+            Arc::clone(&overlays),
+        ));
         let remotes = Arc::clone(&core);
         let renewal = ca_client::keep_renewed(
             identity,
@@ -212,7 +184,7 @@ impl Member {
         Self {
             core,
             agent: handle,
-            attachments,
+            overlays,
             tracker,
         }
     }
@@ -314,7 +286,7 @@ impl Member {
             let warning = leave_warning(reachable, members.len());
             return Err(Failure::unavailable(warning));
         }
-        self.attachments.release_all().await;
+        self.overlays.release_addresses().await;
         if let Some(manager) = manager
             && let Err(failure) = manager.leave(true).await
         {
@@ -510,8 +482,6 @@ impl Core {
 /// and the desired role of this node.
 async fn supervise(core: Arc<Core>, agent: AgentHandle) {
     let mut session = agent.session();
-    let mut reconfigurations = core.options.engine.reconfigurations();
-    let mut labels = core.options.engine.options().labels.clone();
     let mut backoff = Backoff::new(
         Duration::from_millis(200),
         Duration::from_secs(5),
@@ -537,15 +507,6 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
         tokio::select! {
             () = core.stop.cancelled() => return,
             changed = session.changed() => if changed.is_err() { return },
-            Ok(()) = reconfigurations.changed() => {
-                // Start a new session if the node's labels have changed, because the node sends its
-                // labels only at the start of a session.
-                let now = core.options.engine.options().labels.clone();
-                if now != labels {
-                    labels = now;
-                    agent.reconnect();
-                }
-            }
             reason = core.retired() => core.dismiss_manager(&reason).await,
             () = tokio::time::sleep(pause) => {}
         }
@@ -576,22 +537,24 @@ async fn follow(core: &Core, agent: &AgentHandle, info: &SessionInfo) -> Result<
 }
 
 pub(crate) fn manager_options(
-    options: &MemberOptions,
+    options: &NodeOptions,
     identity: Arc<NodeIdentity>,
     file: &NodeFile,
 ) -> ManagerOptions {
-    ManagerOptions {
+    identity.use_transport(options.transport.clone());
+    let mut manager = ManagerOptions {
         data_path_addr: Some(file.data_path_addr),
         clock: Arc::clone(&options.clock),
         entropy: options.entropy.clone(),
-        logins: Some(Arc::new(HelperLogins(options.engine.registry().clone()))),
         ..ManagerOptions::new(
             options.data_dir.clone(),
             identity,
             file.advertise_addr,
             file.listen_addr,
         )
-    }
+    };
+    options.machine.configure_manager(&mut manager);
+    manager
 }
 
 #[cfg(test)]

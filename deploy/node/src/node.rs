@@ -13,24 +13,19 @@ mod folder;
 
 mod recover;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use shoal_api::node::{
-    InitRequest, JoinRequest, LocalNodeState, LocalNodeStatus, NodeControl, RemoteManager,
-    RestoreRequest,
-};
-use shoal_engine::Engine;
-use shoal_engine::network::ClusterNetworkState;
+use shoal_kit::blocking;
 use shoal_kit::ca_client;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
+use shoal_kit::transport::Transport;
 use shoal_manager::backup::Backup;
 use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -40,19 +35,25 @@ use shoal_proto::wire::RegistryAccessResponse;
 use tokio::sync::Mutex;
 
 use super::address;
-use super::member::{Departure, Member, MemberOptions};
-use super::node_file::{AddressOptions, DATA_PATH_PORT, NodeFile};
+use super::control::{
+    InitRequest, JoinRequest, LocalNodeState, LocalNodeStatus, NodeControl, RemoteManager,
+    RestoreRequest,
+};
+use super::machine::Machine;
+use super::member::{Departure, Member};
+use super::node_file::{AddressOptions, NodeFile};
 use folder::{LEFT, beside, has_raft_data, lost_identity, rebuild_file, rename_folder};
 
 #[derive(Debug, Clone)]
-pub(crate) struct NodeOptions {
+pub struct NodeOptions {
     /// Folder of the certificates, the raft data and `node.json`.
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// Address to advertise if `init` or `join` names none.
-    pub(crate) default_advertise_addr: String,
-    pub(crate) engine: Engine,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) entropy: Entropy,
+    pub default_advertise_addr: String,
+    pub machine: Arc<dyn Machine>,
+    pub transport: Transport,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Entropy,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -69,7 +70,7 @@ enum Membership {
 
 /// Handle of the node, cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
+pub struct Node {
     shared: Arc<Shared>,
 }
 
@@ -83,7 +84,7 @@ struct Shared {
 
 impl Node {
     /// Restores the membership that is stored on disk.
-    pub(crate) async fn open(options: NodeOptions) -> Self {
+    pub async fn open(options: NodeOptions) -> Self {
         let node = Self {
             shared: Arc::new(Shared {
                 options,
@@ -99,7 +100,7 @@ impl Node {
             node.set(Membership::Broken(failure.message));
         }
         if node.member().is_none() {
-            node.shared.options.engine.stay_outside();
+            node.shared.options.machine.stay_outside();
         }
         node
     }
@@ -124,7 +125,7 @@ impl Node {
             return Ok(());
         };
         self.set(Membership::Pending);
-        let interfaces = address::interfaces()?;
+        let interfaces = options.machine.interfaces()?;
         let mut file = match file {
             Some(file) => file,
             None => rebuild_file(&options.data_dir, &interfaces)?,
@@ -147,13 +148,13 @@ impl Node {
                 "this host has lost the address under which other nodes reach it"
             ),
         }
-        let member = Member::restart(self.member_options(), Arc::new(identity), file).await?;
+        let member = Member::restart(self.shared.options.clone(), Arc::new(identity), file).await?;
         self.set(Membership::Member(Arc::new(member)));
         Ok(())
     }
 
     /// Stops the agent and the manager of this process. The node remains a member of its cluster.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         if let Some(member) = self.member() {
             member.stop().await;
         }
@@ -161,7 +162,7 @@ impl Node {
 
     /// Returns the users and rights that the cluster has for the registries of its nodes. Without a
     /// cluster, there are none.
-    pub(crate) async fn registry_access(&self) -> Result<RegistryAccessResponse, Failure> {
+    pub async fn registry_access(&self) -> Result<RegistryAccessResponse, Failure> {
         match self.membership() {
             Membership::Member(member) => member.registry_access().await,
             Membership::None => Ok(RegistryAccessResponse::default()),
@@ -172,18 +173,8 @@ impl Node {
     }
 
     /// Returns the manager of this node, if there is one.
-    pub(crate) fn running_manager(&self) -> Option<ManagerHandle> {
+    pub fn running_manager(&self) -> Option<ManagerHandle> {
         self.member()?.manager()
-    }
-
-    fn member_options(&self) -> MemberOptions {
-        let options = &self.shared.options;
-        MemberOptions {
-            data_dir: options.data_dir.clone(),
-            engine: options.engine.clone(),
-            clock: Arc::clone(&options.clock),
-            entropy: options.entropy.clone(),
-        }
     }
 
     fn membership(&self) -> Membership {
@@ -229,14 +220,14 @@ impl Node {
     /// not leave a part of it that looks like a damaged member.
     async fn erase(&self) -> Result<(), Failure> {
         let data_dir = self.shared.options.data_dir.clone();
-        rename_folder(&data_dir, &beside(&data_dir, LEFT)).await?;
+        rename_folder(&data_dir, &beside(&data_dir, LEFT))?;
         self.remove_left_folder().await
     }
 
     /// Completes the deletion of a folder.
     async fn remove_left_folder(&self) -> Result<(), Failure> {
         let left = beside(&self.shared.options.data_dir, LEFT);
-        let erased = tokio::task::spawn_blocking(move || match std::fs::remove_dir_all(&left) {
+        let erased = blocking::run(move || match std::fs::remove_dir_all(&left) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::new(
                 ErrorKind::Internal,
                 format!("cannot remove {}: {error}", left.display()),
@@ -247,11 +238,11 @@ impl Node {
     }
 
     /// Moves the folder of the cluster aside, because it may hold the last copy of the cluster's state.
-    async fn keep_aside(&self) -> Result<(), Failure> {
+    fn keep_aside(&self) -> Result<(), Failure> {
         let options = &self.shared.options;
         let seconds = options.clock.now().since(Timestamp::ZERO).as_secs();
         let kept = beside(&options.data_dir, &format!("kept-{seconds}"));
-        rename_folder(&options.data_dir, &kept).await?;
+        rename_folder(&options.data_dir, &kept)?;
         tracing::warn!(
             folder = %kept.display(),
             "kept the cluster's data, because other managers may not have it: delete the folder if \
@@ -276,7 +267,7 @@ impl Node {
             },
             data_path,
         };
-        NodeFile::choose(options, toward, &address::interfaces()?)
+        NodeFile::choose(options, toward, &self.shared.options.machine.interfaces()?)
     }
 
     async fn do_init(&self, request: InitRequest) -> Result<NodeId, Failure> {
@@ -307,7 +298,7 @@ impl Node {
             availability: request.availability,
             ..BootstrapSpec::default()
         };
-        Member::first(self.member_options(), bootstrap, file).await
+        Member::first(self.shared.options.clone(), bootstrap, file).await
     }
 
     async fn do_join(&self, request: JoinRequest) -> Result<(), Failure> {
@@ -323,7 +314,7 @@ impl Node {
         {
             // Run the lookup on a blocking thread, because it may have to resolve host names.
             let remotes = remotes.clone();
-            let found = tokio::task::spawn_blocking(move || address::toward(&remotes));
+            let found = blocking::run(move || address::toward(&remotes));
             found.await.map_err(|error| Failure::internal(&error))??
         } else {
             None
@@ -344,7 +335,8 @@ impl Node {
             availability: request.availability,
             timeout: Duration::from_secs(10),
         };
-        let issued = ca_client::join(&asked, &self.shared.options.clock)
+        let options = &self.shared.options;
+        let issued = ca_client::join_over(&options.transport, &asked, &options.clock)
             .await
             .map_err(|error| ca_failure(&error))?;
         self.set(Membership::Pending);
@@ -374,7 +366,7 @@ impl Node {
         let identity =
             NodeIdentity::create(&directory, Arc::clone(&options.clock), issued.material)
                 .map_err(|error| Failure::internal(&error))?;
-        Member::joined(self.member_options(), Arc::new(identity), file).await
+        Member::joined(self.shared.options.clone(), Arc::new(identity), file).await
     }
 
     /// Records that this node is a member of a cluster if the member has started. Otherwise erases
@@ -387,7 +379,7 @@ impl Node {
                 Ok(member)
             }
             Err(failure) => {
-                self.shared.options.engine.stay_outside();
+                self.shared.options.machine.stay_outside();
                 self.erase().await?;
                 self.set(Membership::None);
                 Err(failure)
@@ -410,49 +402,15 @@ impl Node {
             }
             Membership::Broken(_) | Membership::Pending => Departure::Unnoticed,
         };
-        self.shared.options.engine.stay_outside();
-        self.remove_task_containers().await;
+        self.shared.options.machine.stay_outside();
+        self.shared.options.machine.remove_tasks().await;
         if departure == Departure::Unnoticed && has_raft_data(&self.shared.options.data_dir) {
-            self.keep_aside().await?;
+            self.keep_aside()?;
         } else {
             self.erase().await?;
         }
         self.set(Membership::None);
         Ok(())
-    }
-
-    /// Removes all containers of tasks and all cluster networks from this node after it has left
-    /// the cluster.
-    async fn remove_task_containers(&self) {
-        let engine = &self.shared.options.engine;
-        engine.leave_lost_places(&BTreeSet::new()).await;
-        let options = shoal_engine::container::RemoveOptions {
-            force: true,
-            volumes: true,
-            link: false,
-        };
-        for container in engine.list_task_containers() {
-            if let Err(failure) = engine.containers().remove(&container.id, options).await {
-                tracing::warn!(
-                    container = container.id,
-                    error = failure.message,
-                    "cannot remove the container of a task"
-                );
-            }
-        }
-        let nothing = ClusterNetworkState {
-            node_id: NodeId::default(),
-            data_path_addr: Ipv4Addr::UNSPECIFIED.into(),
-            data_path_port: DATA_PATH_PORT,
-            networks: BTreeMap::new(),
-            published: BTreeMap::new(),
-        };
-        if let Err(failure) = engine.networks().apply_cluster(nothing).await {
-            tracing::warn!(
-                error = failure.message,
-                "cannot remove the cluster's networks from this node"
-            );
-        }
     }
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::{ErrorKind, Failure};
 
-use crate::daemon::address;
-use crate::daemon::node_file::NodeFile;
+use crate::address;
+use crate::node_file::NodeFile;
 
 /// End of the name of a folder that is being deleted.
 pub(super) const LEFT: &str = "left";
@@ -19,8 +19,8 @@ pub(super) fn beside(folder: &Path, ending: &str) -> PathBuf {
     folder.with_file_name(name)
 }
 
-pub(super) async fn rename_folder(from: &Path, to: &Path) -> Result<(), Failure> {
-    match tokio::fs::rename(from, to).await {
+pub(super) fn rename_folder(from: &Path, to: &Path) -> Result<(), Failure> {
+    match std::fs::rename(from, to) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::new(
             ErrorKind::Internal,
             format!(

@@ -6,12 +6,14 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shoal_agent::AgentHandle;
+use shoal_kit::blocking;
 use shoal_manager::{Manager, ManagerHandle};
 use shoal_proto::error::Failure;
 
 use super::{Core, manager_options};
-use crate::daemon::address;
-use crate::daemon::node_file::NodeFile;
+use crate::address;
+use crate::machine::Overlays;
+use crate::node_file::NodeFile;
 
 /// Interval at which the node checks that it still has its addresses.
 const ADDRESS_CHECK: Duration = Duration::from_secs(2);
@@ -24,7 +26,7 @@ const FULL_CHECK: u32 = 30;
 const PATIENCE: u32 = 30;
 
 /// Keeps the addresses of this node up to date while the host's addresses change.
-pub(super) async fn run(core: Arc<Core>, agent: AgentHandle) {
+pub(super) async fn run(core: Arc<Core>, agent: AgentHandle, overlays: Arc<dyn Overlays>) {
     let mut checks = 0_u32;
     let mut failures = 0_u32;
     let mut problem = String::new();
@@ -34,10 +36,13 @@ pub(super) async fn run(core: Arc<Core>, agent: AgentHandle) {
             () = tokio::time::sleep(ADDRESS_CHECK) => {}
         }
         checks = checks.wrapping_add(1);
-        if !core.file().may_have_moved() && !checks.is_multiple_of(FULL_CHECK) {
+        if !core.file().may_have_moved(&*core.options.machine) && !checks.is_multiple_of(FULL_CHECK)
+        {
             continue;
         }
-        let followed = core.follow_addresses(&agent, failures >= PATIENCE).await;
+        let followed = core
+            .follow_addresses(&agent, &*overlays, failures >= PATIENCE)
+            .await;
         failures = match &followed {
             Ok(()) => 0,
             Err(_) => failures.saturating_add(1),
@@ -88,8 +93,14 @@ impl Core {
     }
 
     /// Replaces the addresses that this host has lost, if it has lost one.
-    async fn follow_addresses(&self, agent: &AgentHandle, elsewhere: bool) -> Result<(), Failure> {
-        let interfaces = tokio::task::spawn_blocking(address::interfaces);
+    async fn follow_addresses(
+        &self,
+        agent: &AgentHandle,
+        overlays: &dyn Overlays,
+        elsewhere: bool,
+    ) -> Result<(), Failure> {
+        let machine = Arc::clone(&self.options.machine);
+        let interfaces = blocking::run(move || machine.interfaces());
         let interfaces = interfaces
             .await
             .map_err(|error| Failure::internal(&error))??;
@@ -118,7 +129,7 @@ impl Core {
         if let Some(manager) = self.manager() {
             manager.set_advertise_addr(file.advertise_addr);
         }
-        let networks = self.executor.set_data_path_addr(file.data_path_addr).await;
+        let networks = overlays.set_data_path_addr(file.data_path_addr).await;
         // A new session tells the managers the new addresses.
         agent.reconnect();
         networks

@@ -1,0 +1,144 @@
+//! Connects the node with the real host and its engine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use shoal_agent::{Agent, AgentHandle};
+use shoal_engine::Engine;
+use shoal_engine::cluster::ClusterNetworks;
+use shoal_engine::network::ClusterNetworkState;
+use shoal_manager::ManagerOptions;
+use shoal_node::DATA_PATH_PORT;
+use shoal_node::address::{self, Interfaces};
+use shoal_node::machine::{AgentStart, Machine, Overlays};
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+
+use super::exchange;
+use super::executor::EngineExecutor;
+use super::places::Attachments;
+use super::pulls::HelperLogins;
+
+#[derive(Debug)]
+pub(super) struct RealMachine(pub(super) Engine);
+
+impl Machine for RealMachine {
+    fn interfaces(&self) -> Result<Interfaces, Failure> {
+        address::interfaces()
+    }
+
+    fn has_address(&self, addr: IpAddr) -> bool {
+        address::is_here(addr)
+    }
+
+    fn configure_manager(&self, options: &mut ManagerOptions) {
+        options.logins = Some(Arc::new(HelperLogins(self.0.registry().clone())));
+    }
+
+    fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {
+        let engine = &self.0;
+        let entropy = start.options.entropy.clone();
+        let executor = EngineExecutor::new(
+            engine.clone(),
+            Arc::clone(&start.identity),
+            start.data_path_addr,
+            start.data_path_port,
+        );
+        let (agent, handle) = Agent::new(start.options, Arc::new(executor.clone()));
+        executor.pulls().set_agent(handle.clone());
+
+        let attachments = Attachments::new(engine.clone(), handle.clone(), executor.held());
+        engine.enter_cluster(Arc::clone(&attachments) as Arc<dyn ClusterNetworks>);
+
+        let AgentStart { tracker, stop, .. } = start;
+        let labels = follow_labels(engine.clone(), handle.clone());
+        tracker.spawn(agent.run(stop.clone()));
+        tracker.spawn(exchange::run(
+            start.listen_ip,
+            start.identity,
+            engine.registry().clone(),
+            handle.clone(),
+            stop.clone(),
+        ));
+        tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
+        tracker.spawn(stop.run_until_cancelled_owned(labels));
+
+        let overlays = EngineOverlays {
+            executor,
+            attachments,
+        };
+        (handle, Arc::new(overlays))
+    }
+
+    fn stay_outside(&self) {
+        self.0.stay_outside();
+    }
+
+    fn remove_tasks(&self) -> BoxFuture<'_, ()> {
+        remove_tasks(&self.0).boxed()
+    }
+}
+
+#[derive(Debug)]
+struct EngineOverlays {
+    executor: EngineExecutor,
+    attachments: Arc<Attachments>,
+}
+
+impl Overlays for EngineOverlays {
+    fn set_data_path_addr(&self, addr: IpAddr) -> BoxFuture<'_, Result<(), Failure>> {
+        self.executor.set_data_path_addr(addr).boxed()
+    }
+
+    fn release_addresses(&self) -> BoxFuture<'_, ()> {
+        self.attachments.release_all().boxed()
+    }
+}
+
+/// Starts a new session when the engine's labels change, because the node sends its labels only at the
+/// start of a session.
+async fn follow_labels(engine: Engine, agent: AgentHandle) {
+    let mut reconfigurations = engine.reconfigurations();
+    let mut labels = engine.options().labels.clone();
+    while reconfigurations.changed().await.is_ok() {
+        let now = engine.options().labels.clone();
+        if now != labels {
+            labels = now;
+            agent.reconnect();
+        }
+    }
+}
+
+async fn remove_tasks(engine: &Engine) {
+    engine.leave_lost_places(&BTreeSet::new()).await;
+    let options = shoal_engine::container::RemoveOptions {
+        force: true,
+        volumes: true,
+        link: false,
+    };
+    for container in engine.list_task_containers() {
+        if let Err(failure) = engine.containers().remove(&container.id, options).await {
+            tracing::warn!(
+                container = container.id,
+                error = failure.message,
+                "cannot remove the container of a task"
+            );
+        }
+    }
+    let nothing = ClusterNetworkState {
+        node_id: NodeId::default(),
+        data_path_addr: Ipv4Addr::UNSPECIFIED.into(),
+        data_path_port: DATA_PATH_PORT,
+        networks: BTreeMap::new(),
+        published: BTreeMap::new(),
+    };
+    if let Err(failure) = engine.networks().apply_cluster(nothing).await {
+        tracing::warn!(
+            error = failure.message,
+            "cannot remove the cluster's networks from this node"
+        );
+    }
+}
