@@ -5,6 +5,7 @@ pub mod log_store;
 pub mod network;
 pub mod node;
 pub mod pace;
+mod record;
 pub mod runtime;
 pub mod snapshot_file;
 pub mod state;

@@ -23,10 +23,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_kit::blocking;
-use shoal_proto::codec;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::raft::pace::DiskDelays;
+use crate::raft::record::{self, Stored};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::seal::Keyring;
 
@@ -181,12 +181,12 @@ impl Shared {
             .map_err(io::Error::other)
     }
 
-    fn unseal<T: serde::de::DeserializeOwned>(&self, sealed: &[u8], place: &str) -> io::Result<T> {
+    fn unseal<T: Stored>(&self, sealed: &[u8], place: &str) -> io::Result<T> {
         let plaintext = self
             .keyring
             .open_record(sealed, place.as_bytes(), "a record of the raft log")
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        codec::decode(&plaintext).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        record::decode(&plaintext)
     }
 
     fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
@@ -484,7 +484,7 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
                 .map(|_| ())
         };
         if let Some(committed) = &committed {
-            put_meta(COMMITTED, codec::encode(committed))?;
+            put_meta(COMMITTED, record::encode(committed))?;
         }
 
         for command in group {
@@ -492,17 +492,17 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
                 Command::Append { entries: new, .. } => {
                     for entry in new {
                         let index = entry.log_id().index;
-                        let sealed = shared.seal(&codec::encode(entry), &entry_place(index))?;
+                        let sealed = shared.seal(&record::encode(entry), &entry_place(index))?;
                         entries.insert(index, sealed.as_slice()).map_err(io_error)?;
                         appended_to = Some(index);
                     }
                 }
-                Command::SaveVote { vote, .. } => put_meta(VOTE, codec::encode(vote))?,
+                Command::SaveVote { vote, .. } => put_meta(VOTE, record::encode(vote))?,
                 Command::Truncate { from, .. } => {
                     entries.retain_in(*from.., |_, _| false).map_err(io_error)?;
                 }
                 Command::Purge { upto, .. } => {
-                    put_meta(PURGED, codec::encode(upto))?;
+                    put_meta(PURGED, record::encode(upto))?;
                     entries
                         .retain_in(..=upto.index, |_, _| false)
                         .map_err(io_error)?;

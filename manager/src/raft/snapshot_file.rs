@@ -17,8 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use shoal_proto::codec;
-
+use crate::raft::record;
 use crate::raft::types::SnapshotMeta;
 use crate::seal::Keyring;
 
@@ -252,9 +251,7 @@ impl SnapshotFile {
     pub fn records(&self) -> io::Result<(SnapshotMeta, Records)> {
         let mut records = Records(self.reader()?);
         let meta = records.next().ok_or_else(|| damaged("it is empty"))??;
-        let meta = codec::decode(&meta)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Ok((meta, records))
+        Ok((record::decode(&meta)?, records))
     }
 }
 
@@ -397,7 +394,7 @@ impl SnapshotFolder {
         let written = (|| {
             let mut writer =
                 SealingWriter::begin(create_private(&temporary)?, Arc::clone(&self.keyring))?;
-            writer.record(&codec::encode(meta))?;
+            writer.record(&record::encode(meta))?;
             for record in records {
                 writer.record(&record)?;
             }
