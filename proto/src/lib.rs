@@ -10,6 +10,7 @@ pub mod control;
 pub mod error;
 pub mod go_template;
 pub mod id;
+pub mod level;
 pub mod object;
 pub mod packed;
 pub mod platform;

@@ -8,7 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
+use shoal_kit::folder_format;
 use tokio::time::Instant;
+
+/// Format of the data root and the exec root. The folders of the cluster and of the registry have their
+/// own numbers.
+const FORMAT: u32 = 1;
 
 /// Time limit for a killed daemon to exit.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -23,6 +28,7 @@ pub(crate) struct FolderLock {
 impl FolderLock {
     /// Creates the folder if it is missing and locks it. A killed daemon keeps the lock until the
     /// kernel has ended all of its threads, so this function waits up to [`PATIENCE`] for the lock.
+    /// Fails if a newer release has changed the format of the folder.
     pub(crate) async fn take(folder: &Path) -> anyhow::Result<Self> {
         // Other users may traverse the folder to reach their own files in bind-mounted volumes, but
         // may not list it.
@@ -50,6 +56,7 @@ impl FolderLock {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        folder_format::open(folder, FORMAT)?;
         Ok(Self { _file: file })
     }
 }

@@ -6,6 +6,7 @@ pub mod blocking;
 pub mod ca_client;
 pub mod clock;
 pub mod entropy;
+pub mod folder_format;
 pub mod identity;
 pub mod join_token;
 pub mod merge;

@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use shoal_image::content::{ContentError, ContentStore};
 use shoal_image::layer::stream::Limits;
 use shoal_kit::clock::Clock;
+use shoal_kit::folder_format::{self, FormatError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -31,6 +32,8 @@ use crate::{blobs, cache, collect, lists, manifests, upload};
 
 /// Header by which clients recognise a registry.
 const VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
+/// Format of the registry's folder.
+const FORMAT: u32 = 1;
 
 /// Header in which a proxy tells whether the client uses TLS.
 const FORWARDED: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -69,6 +72,8 @@ pub enum OpenError {
     InUse(PathBuf),
     #[error("cannot open the database of the registry")]
     Index(#[from] redb::Error),
+    #[error(transparent)]
+    Format(#[from] FormatError),
     #[error(transparent)]
     Access(#[from] AccessError),
 }
@@ -141,8 +146,9 @@ impl Server {
     /// Fails if the folder cannot be written, or a file with users or rights is invalid.
     pub fn open(options: ServerOptions) -> Result<Self, OpenError> {
         let access = Access::open(options.access.clone())?;
-        // Another process that uses the folder must keep its uploads, so lock the database first.
         std::fs::create_dir_all(&options.root).map_err(ContentError::Io)?;
+        folder_format::open(&options.root, FORMAT)?;
+        // Another process that uses the folder must keep its uploads, so lock the database first.
         let index = Index::open(&options.root.join("registry.redb"));
         let index = index.map_err(|error| match error {
             redb::Error::DatabaseAlreadyOpen => OpenError::InUse(options.root.clone()),
