@@ -32,6 +32,8 @@ pub struct AgentOptions {
     pub clock: Arc<dyn Clock>,
     /// Randomness for the choice of a manager and for delays.
     pub entropy: Entropy,
+    /// Highest level that this node supports.
+    pub level: u32,
 }
 
 /// The state of the agent's session.
@@ -49,6 +51,8 @@ pub struct SessionInfo {
     pub root_pem: String,
     /// Validity period of certificates in the cluster; zero before the first session.
     pub certificate_expiry: Duration,
+    /// Level of the cluster; 0 before the first session, and with a manager of release 485eb5d.
+    pub level: u32,
     /// Reason why there is no session; empty while the agent has one.
     pub error: String,
 }
@@ -62,6 +66,7 @@ impl SessionInfo {
             desired_role: state.desired_role,
             root_pem: state.root_pem,
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
+            level: state.level,
             error: String::new(),
         }
     }
@@ -161,6 +166,7 @@ impl<E: Executor> Agent<E> {
             let manager = self.choose_manager(&mut failed);
             let context = Context {
                 manager: &manager,
+                level: self.options.level,
                 executor: &self.executor,
                 worker: &mut worker,
                 reporter: &reporter,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_kit::call_format::FormatChannel;
 use shoal_proto::codec;
 use shoal_proto::control::{AttachmentRequest, AttachmentWish};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -12,12 +13,11 @@ use shoal_proto::wire::ControlMessage;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
 use crate::agent::AgentHandle;
 
 /// Client of the manager that holds the current session; `None` without a session.
-pub(crate) type CurrentManager = Option<DispatcherClient<Channel>>;
+pub(crate) type CurrentManager = Option<DispatcherClient<FormatChannel>>;
 
 /// Pause before a request is sent again.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use shoal_kit::call_format::FormatChannel;
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
@@ -17,7 +18,6 @@ use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::transport::Channel;
 
 use crate::executor::{Executor, LogItem, LogOptions};
 
@@ -29,12 +29,12 @@ const AHEAD_LINES: usize = 16;
 /// The active subscriptions. Dropping this value ends all of them.
 pub(crate) struct Subscriptions<E: Executor> {
     executor: Arc<E>,
-    client: DispatcherClient<Channel>,
+    client: DispatcherClient<FormatChannel>,
     running: HashMap<String, DropGuard>,
 }
 
 impl<E: Executor> Subscriptions<E> {
-    pub(crate) fn new(executor: Arc<E>, client: DispatcherClient<Channel>) -> Self {
+    pub(crate) fn new(executor: Arc<E>, client: DispatcherClient<FormatChannel>) -> Self {
         Self {
             executor,
             client,

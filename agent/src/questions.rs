@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use shoal_kit::call_format::FormatChannel;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{RegistryAccessRequest, RegistryAccessResponse};
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::agent::AgentHandle;
@@ -21,7 +21,7 @@ impl AgentHandle {
     /// the managers have no leader.
     pub(crate) async fn ask_manager<T, F>(
         &self,
-        question: impl Fn(DispatcherClient<Channel>) -> F,
+        question: impl Fn(DispatcherClient<FormatChannel>) -> F,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -50,7 +50,7 @@ impl AgentHandle {
     /// # Errors
     /// Fails if no manager answers in time, or if the manager is of an older release.
     pub async fn registry_access(&self) -> Result<RegistryAccessResponse, Status> {
-        let question = |mut manager: DispatcherClient<Channel>| async move {
+        let question = |mut manager: DispatcherClient<FormatChannel>| async move {
             manager.registry_access(RegistryAccessRequest {}).await
         };
         self.ask_manager(question).await

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::ca_client::{CaError, NODE_REMOVED};
+use shoal_kit::call_format::CallFormat;
 use shoal_kit::reason;
 use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
@@ -66,6 +67,8 @@ pub(crate) enum SessionError {
 pub(crate) struct Context<'a, E: Executor> {
     /// Address of the manager.
     pub(crate) manager: &'a str,
+    /// Highest level that this node supports.
+    pub(crate) level: u32,
     pub(crate) executor: &'a Arc<E>,
     pub(crate) worker: &'a mut Worker<E>,
     pub(crate) reporter: &'a Arc<Reporter>,
@@ -80,6 +83,17 @@ pub(crate) struct Context<'a, E: Executor> {
 }
 
 impl<E: Executor> Context<'_, E> {
+    /// Returns the first message of a session.
+    async fn hello(&self) -> Result<wire::Hello, SessionError> {
+        let described = self.executor.describe().await;
+        let mut description = described.map_err(SessionError::Describe)?;
+        description.level = self.level;
+        Ok(wire::Hello {
+            description: codec::encode(&description).into(),
+            reads_packed: true,
+        })
+    }
+
     /// Writes to the log that this node has a session again, if it had lost the last one.
     fn log_return(&self) {
         let info = self.info.borrow();
@@ -107,17 +121,10 @@ pub(crate) async fn run<E: Executor>(
     channel: Channel,
     context: Context<'_, E>,
 ) -> Result<(), SessionError> {
-    let description = context
-        .executor
-        .describe()
-        .await
-        .map_err(SessionError::Describe)?;
-    let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 * 1024 * 1024);
+    let hello = context.hello().await?;
+    let mut client = DispatcherClient::with_interceptor(channel, CallFormat::first(context.level))
+        .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
-    let hello = wire::Hello {
-        description: codec::encode(&description).into(),
-        reads_packed: true,
-    };
     send(&sender, ToManager::Hello(hello)).await?;
     let greeting = tokio::time::timeout(
         GREETING_TIMEOUT,

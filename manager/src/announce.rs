@@ -137,6 +137,7 @@ impl Inner {
             self.peers.moved(node, *recorded, addr);
         }
 
+        self.announced.notify_one();
         let moved = self
             .raft
             .view()

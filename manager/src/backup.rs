@@ -59,7 +59,7 @@ pub enum BackupError {
     Read(#[source] io::Error),
     #[error("the backup contains malformed data")]
     Header(#[source] DecodeError),
-    #[error("the backup contains invalid data")]
+    #[error("cannot use the data in the backup")]
     Store(#[source] RestoreError),
 }
 

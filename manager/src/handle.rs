@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
@@ -16,6 +17,7 @@ use crate::inner::{Health, Inner};
 use crate::log_relay::NodeLogs;
 use crate::manager::JOIN;
 use crate::peers::Lane;
+use crate::raft::types::RaftMember;
 use crate::watch::Watch;
 
 /// A member of the raft group, as shown to users.
@@ -28,6 +30,8 @@ pub struct MemberStatus {
     pub leader: bool,
     /// Whether the manager has responded to the leader recently.
     pub reachable: bool,
+    /// Highest level that the manager supports; `None` if it was not asked or did not answer.
+    pub level: Option<u32>,
 }
 
 /// Data that other nodes need to join the cluster.
@@ -110,9 +114,25 @@ impl ManagerHandle {
                 addr: member.addr.parse().ok()?,
                 leader: member.leader,
                 reachable: member.reachable,
+                level: None,
             })
         });
-        parsed.collect()
+        join_all(parsed.map(|member| self.with_level(member))).await
+    }
+
+    /// Asks a manager for its level during an upgrade, because older managers drop the level from the
+    /// descriptions of nodes.
+    async fn with_level(&self, mut status: MemberStatus) -> MemberStatus {
+        if status.reachable && self.local().level() < self.inner.options.level {
+            let member = RaftMember {
+                node_id: status.node_id,
+                addr: status.addr,
+            };
+            let asking = self.inner.ask_level(&member, None);
+            let answer = tokio::time::timeout(Duration::from_secs(2), asking).await;
+            status.level = answer.ok().and_then(Result::ok);
+        }
+        status
     }
 
     /// Returns the leader, if this manager knows one.
@@ -126,6 +146,7 @@ impl ManagerHandle {
             addr: member.addr,
             leader: true,
             reachable: true,
+            level: None,
         })
     }
 

@@ -15,20 +15,20 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::TOLERANCE;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::LEVEL;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
-use shoal_proto::wire::manager_peer_client::ManagerPeerClient;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::ca::AuthorityCache;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
 use crate::dispatcher::{Dispatcher, standing};
+use crate::level::RewriteFiles;
 use crate::logins::FindLogin;
-use crate::peers::{Lane, Peers};
+use crate::peers::{Lane, PeerClient, Peers};
 use crate::raft::log_store::{OpenDatabase, open_file};
 use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
@@ -60,6 +60,11 @@ pub struct ManagerOptions {
     pub open_database: OpenDatabase,
     /// Knows new credentials for private images.
     pub logins: Option<Arc<dyn FindLogin>>,
+    /// Highest level that this manager supports, and the level of a cluster that it creates. Tests
+    /// change it to imitate other releases.
+    pub level: u32,
+    /// Runs after the format of `data_dir` has risen, before the cluster relies on the new format.
+    pub rewrite_files: RewriteFiles,
 }
 
 impl std::fmt::Debug for ManagerOptions {
@@ -95,6 +100,8 @@ impl ManagerOptions {
             key_encryption,
             open_database: open_file(),
             logins: None,
+            level: LEVEL,
+            rewrite_files: |_| Ok(()),
         }
     }
 
@@ -128,6 +135,8 @@ pub(crate) struct Inner {
     /// at a time.
     pub(crate) changing_members: tokio::sync::Mutex<()>,
     pub(crate) confirmations: Confirmations,
+    /// Notified when another manager announces itself, as each one does after its start.
+    pub(crate) announced: Notify,
 }
 
 impl Inner {
@@ -146,6 +155,7 @@ impl Inner {
             last_time: Mutex::new(Timestamp::ZERO),
             changing_members: tokio::sync::Mutex::default(),
             confirmations: Confirmations::default(),
+            announced: Notify::new(),
         }
     }
 
@@ -205,7 +215,7 @@ impl Inner {
     }
 
     /// Returns a client for the leader, if it is another manager.
-    pub(crate) fn leader_client(&self, lane: Lane) -> Option<ManagerPeerClient<Channel>> {
+    pub(crate) fn leader_client(&self, lane: Lane) -> Option<PeerClient> {
         let view = self.raft.view();
         let leader = view.leader.filter(|id| *id != self.raft.id())?;
         let member = view.member(leader)?;

@@ -74,6 +74,7 @@ impl Inner {
             loops.spawn(Arc::clone(&self).run_reconcile(term, Arc::clone(&acted)));
             loops.spawn(Arc::clone(&self).run_membership(term));
             loops.spawn(Arc::clone(&self).run_node_watch(term));
+            loops.spawn(Arc::clone(&self).run_levels(term));
             let mut ended = self.raft.views();
             tokio::select! {
                 () = self.stop.cancelled() => return,

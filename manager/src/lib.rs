@@ -19,6 +19,7 @@ mod docker_swarm;
 mod handle;
 mod inner;
 mod leader;
+mod level;
 mod log_relay;
 mod logins;
 mod manager;
@@ -34,6 +35,7 @@ mod watch;
 
 pub use handle::{JoinInfo, ManagerHandle, MemberStatus};
 pub use inner::{Health, ManagerOptions};
+pub use level::RewriteFiles;
 pub use log_relay::NodeLogs;
 pub use logins::FindLogin;
 pub use manager::{BootstrapSpec, Manager};

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
+use shoal_kit::call_format::{CallFormat, RefuseNewer};
 use shoal_kit::reason::describe;
 use shoal_kit::tls::{self, DialOptions, Listener, ListenerOptions};
 use shoal_manager_core::change::Change;
 use shoal_manager_core::control::{initial_networks, refuse_autolock};
-use shoal_manager_core::store::newer::LEVEL;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::object::{Cluster, ManagerMember, Node, RootCa};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, NodeSpec};
@@ -20,6 +20,7 @@ use shoal_proto::wire::manager_peer_server::ManagerPeerServer;
 use shoal_proto::wire::{JoinRaftRequest, JoinRaftResponse};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tonic::service::InterceptorLayer;
 use tonic::{Code, Status};
 
 use crate::ca::service::CaService;
@@ -76,6 +77,7 @@ impl Manager {
         let manager = Self::launch(options, raft_id, true).await?;
         let inner = Arc::clone(&manager.handle.inner);
         let made = async {
+            inner.options.adopt_level(inner.options.level).await?;
             inner.raft.wait_running().await?;
             let member = RaftMember {
                 node_id: inner.node_id(),
@@ -95,8 +97,9 @@ impl Manager {
     }
 
     /// Starts the manager of this node from its files. Fails if the node is not a manager, the port
-    /// cannot be bound, or the files belong to other keys.
+    /// cannot be bound, or the files belong to other keys or to a newer release.
     pub async fn start(options: ManagerOptions) -> Result<Self, Failure> {
+        options.check_folder()?;
         let file = MemberFile::load(&options.raft_dir()).map_err(|error| internal(&error))?;
         let file = file.ok_or_else(|| {
             Failure::not_found("this node is not a manager: it has no raft files")
@@ -131,6 +134,7 @@ impl Manager {
     /// Returns whether the node has files from which [`Manager::start`] can start a manager. Fails if
     /// some of them are missing or unreadable, so that nobody takes the node for one without a manager.
     pub fn exists(options: &ManagerOptions) -> Result<bool, Failure> {
+        options.check_folder()?;
         let directory = options.raft_dir();
         let member = MemberFile::load(&directory).map_err(|error| internal(&error))?;
         let has = |name: &str| directory.join(name).exists();
@@ -155,7 +159,9 @@ impl Manager {
     ///
     /// If no manager accepts the request, the error lists the reason that each manager gave.
     pub async fn join(options: ManagerOptions, remotes: Vec<String>) -> Result<Self, Failure> {
+        options.check_folder()?;
         let answer = ask_to_join(&options, remotes).await?;
+        options.adopt_level(answer.level).await?;
         // Files of a former membership must not be mixed with the new ones. The cluster does not need
         // them any more: its leader has just accepted this node with the approval of a majority.
         remove_raft_files(&options)?;
@@ -239,9 +245,13 @@ impl Manager {
             ))
         })?;
         let listen_addr = listener.local_addr().map_err(|error| internal(&error))?;
-        let peers = Arc::new(Peers::new(Arc::clone(&options.identity), CONNECT));
+        let peers = Arc::new(Peers::new(
+            Arc::clone(&options.identity),
+            CONNECT,
+            options.level,
+        ));
         let raft = Arc::new(RaftNode::new(raft_options, Arc::clone(&peers)));
-        peers.name_nodes(raft.cell());
+        peers.use_state(raft.cell());
         let inner = Arc::new(Inner::new(options, raft, peers));
         let tasks = spawn_all(&inner, listener);
         Ok(Self {
@@ -339,6 +349,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
     let dispatcher = DispatcherServer::new(DispatcherService(Arc::clone(&inner)))
         .max_decoding_message_size(16 << 20)
         .max_encoding_message_size(MESSAGE_LIMIT);
+    let level = inner.options.level;
     let ca = CaServer::new(CaService(inner)).max_decoding_message_size(64 << 10);
     let server = tonic::transport::Server::builder()
         // Sessions with agents are monitored by heartbeats, and the kernel notices dead hosts. These
@@ -348,6 +359,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .initial_stream_window_size(tls::STREAM_WINDOW)
         .initial_connection_window_size(tls::CONNECTION_WINDOW)
         .max_concurrent_streams(Some(1024))
+        .layer(InterceptorLayer::new(RefuseNewer { level }))
         .add_service(ca)
         .add_service(dispatcher)
         .add_service(peer)
@@ -436,7 +448,7 @@ async fn ask_one_to_join(
         let request = JoinRaftRequest {
             addr: addr.to_owned(),
         };
-        client_over(channel)
+        client_over(channel, CallFormat::first(options.level))
             .join_raft(request)
             .await
             .map(tonic::Response::into_inner)
@@ -477,7 +489,7 @@ impl Inner {
             spec: spec.cluster,
             pools: spec.pools,
             root_ca: spec.root,
-            level: LEVEL,
+            level: self.options.level,
             ..Cluster::default()
         };
         let node = Node {

@@ -385,11 +385,12 @@ impl Inner {
         )
     }
 
-    /// Adds a manager to the group as a learner.
+    /// Adds a manager to the group as a learner. `supported` is the highest level of the manager.
     pub(crate) async fn join_raft(
         &self,
         node: NodeId,
         addr: &str,
+        supported: u32,
     ) -> Result<JoinRaftResponse, Status> {
         let Some(term) = self.raft.leading() else {
             return Err(self.leader_hint());
@@ -419,7 +420,7 @@ impl Inner {
             .map(|(id, _)| id)
             .collect();
         let deadline = Instant::now() + CHANGE;
-        loop {
+        let level = loop {
             // Only one change of members can run at a time, so wait until the present one is
             // complete.
             let mut views = self.raft.views();
@@ -450,18 +451,20 @@ impl Inner {
                 raft_id,
                 member.clone(),
             )])));
+            let level = self.level_for_new_manager(supported)?;
             match self.change_members(ChangeMembers::Batch(changes)).await {
-                Ok(()) => break,
+                Ok(()) => break level,
                 Err(failure) if Instant::now() >= deadline => return Err(unavailable(failure)),
                 Err(_) if self.raft.leading() != Some(term) => return Err(self.leader_hint()),
                 Err(_) => tokio::time::sleep(Duration::from_millis(30)).await,
             }
-        }
+        };
 
         tracing::info!(%node, raft_id, "a manager joins the raft group");
         Ok(JoinRaftResponse {
             raft_id,
             members: self.members_here(),
+            level,
         })
     }
 
@@ -820,6 +823,7 @@ mod tests {
             .unwrap();
         let token = first.handle().join_info().await.unwrap().manager_token;
         let asked = JoinRequest {
+            level: shoal_proto::level::LEVEL,
             token: token.parse().unwrap(),
             remotes: vec![addr.to_string()],
             availability: Availability::Active,

@@ -11,6 +11,7 @@ use openraft::storage::Snapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_kit::blocking;
+use shoal_kit::call_format::CallFormat;
 use shoal_proto::codec;
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
@@ -20,9 +21,9 @@ use shoal_proto::wire::manager_peer_server::ManagerPeer;
 use shoal_proto::wire::{
     AnnounceRequest, AnnounceResponse, ControlMessage, FindImageResponse, ImageHoldersRequest,
     ImageHoldersResponse, IssueCertificateResponse, JoinRaftRequest, JoinRaftResponse,
-    LeaveRaftRequest, LeaveRaftResponse, Member, MembersRequest, MembersResponse,
-    PeerFindImageRequest, PeerIssueRequest, RaftGroup, RaftMessage, ReadIndexRequest,
-    ReadIndexResponse, RelayLogsRequest,
+    LeaveRaftRequest, LeaveRaftResponse, LevelRequest, LevelResponse, Member, MembersRequest,
+    MembersResponse, PeerFindImageRequest, PeerIssueRequest, RaftGroup, RaftMessage,
+    ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -91,6 +92,7 @@ impl PeerService {
     fn member_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let inner = &self.0;
         let node = inner.manager_caller(request)?;
+        inner.check_caller_level(request)?;
         let view = inner.raft.view();
         let is_member = view
             .membership
@@ -135,6 +137,7 @@ impl PeerService {
     /// Returns the caller's node. Fails unless the node is currently a manager of the cluster.
     fn current_manager<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let id = self.0.manager_caller(request)?;
+        self.0.check_caller_level(request)?;
         let store = self.0.store();
         match store.node(id) {
             None => Err(removed()),
@@ -283,8 +286,12 @@ impl ManagerPeer for PeerService {
         request: Request<JoinRaftRequest>,
     ) -> Result<Response<JoinRaftResponse>, Status> {
         let node = self.0.manager_caller(&request)?;
+        let level = CallFormat::of(&request)?.level;
         let addr = request.into_inner().addr;
-        self.0.join_raft(node, &addr).await.map(Response::new)
+        self.0
+            .join_raft(node, &addr, level)
+            .await
+            .map(Response::new)
     }
 
     async fn issue_certificate(
@@ -431,6 +438,16 @@ impl ManagerPeer for PeerService {
     ) -> Result<Response<AnnounceResponse>, Status> {
         let node = self.current_manager(&request)?;
         self.0.hear_announcement(node, &request.into_inner().addr)
+    }
+
+    async fn level(
+        &self,
+        request: Request<LevelRequest>,
+    ) -> Result<Response<LevelResponse>, Status> {
+        self.member_caller(&request)?;
+        let answer = self.0.answer_level(request.into_inner()).await;
+        let supported = answer.map_err(|failure| unavailable(&failure))?;
+        Ok(Response::new(LevelResponse { supported }))
     }
 
     async fn compare_groups(

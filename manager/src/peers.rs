@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use shoal_kit::call_format::{CallFormat, FormatChannel};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialError, DialOptions};
 use shoal_proto::id::NodeId;
@@ -18,6 +19,8 @@ use crate::raft::state::StateCell;
 /// Largest message between managers in bytes. A raft entry can contain a large batch of changes, or
 /// a config of up to 1000 KiB.
 pub(crate) const MESSAGE_LIMIT: usize = 64 << 20;
+
+pub(crate) type PeerClient = ManagerPeerClient<FormatChannel>;
 
 /// The purpose of a connection. Each purpose has its own connection, so that heartbeats and votes
 /// do not wait behind log entries, and log entries do not wait behind snapshots.
@@ -116,29 +119,32 @@ pub(crate) struct Peers {
     connect_timeout: Duration,
     silences: Mutex<Silences>,
     moves: Mutex<Moves>,
-    /// The store with the names of the nodes.
-    names: OnceLock<Arc<StateCell>>,
+    /// Highest level that this manager supports.
+    level: u32,
+    /// The store, with the names of the nodes and the level of the cluster.
+    state: OnceLock<Arc<StateCell>>,
 }
 
 impl Peers {
-    pub(crate) fn new(identity: Arc<NodeIdentity>, connect_timeout: Duration) -> Self {
+    pub(crate) fn new(identity: Arc<NodeIdentity>, connect_timeout: Duration, level: u32) -> Self {
         Self {
             identity,
             channels: Mutex::default(),
             connect_timeout,
             silences: Mutex::default(),
             moves: Mutex::default(),
-            names: OnceLock::new(),
+            level,
+            state: OnceLock::new(),
         }
     }
 
-    /// Sets the store from which the log takes the names of nodes.
-    pub(crate) fn name_nodes(&self, state: &Arc<StateCell>) {
-        self.names.get_or_init(|| Arc::clone(state));
+    /// Sets the store from which the log takes the names of nodes, and calls take their format.
+    pub(crate) fn use_state(&self, state: &Arc<StateCell>) {
+        self.state.get_or_init(|| Arc::clone(state));
     }
 
     fn name(&self, node: NodeId) -> String {
-        self.names
+        self.state
             .get()
             .map_or_else(|| node.to_string(), |state| state.store().node_name(node))
     }
@@ -181,7 +187,7 @@ impl Peers {
         node: NodeId,
         addr: SocketAddr,
         lane: Lane,
-    ) -> Result<ManagerPeerClient<Channel>, DialError> {
+    ) -> Result<PeerClient, DialError> {
         let addr = self.present_addr(node, addr);
         let generation = *self.identity.generations().borrow();
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
@@ -207,7 +213,11 @@ impl Peers {
             }
         };
         drop(channels);
-        Ok(client_over(channel))
+        let mut format = CallFormat::first(self.level);
+        if let Some(state) = self.state.get() {
+            format.format = state.load().store.level();
+        }
+        Ok(client_over(channel, format))
     }
 
     /// Drops the connections to a removed manager.
@@ -224,8 +234,8 @@ impl Peers {
     }
 }
 
-pub(crate) fn client_over(channel: Channel) -> ManagerPeerClient<Channel> {
-    ManagerPeerClient::new(channel)
+pub(crate) fn client_over(channel: Channel, format: CallFormat) -> PeerClient {
+    ManagerPeerClient::with_interceptor(channel, format)
         .max_decoding_message_size(MESSAGE_LIMIT)
         .max_encoding_message_size(MESSAGE_LIMIT)
 }

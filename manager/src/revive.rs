@@ -125,6 +125,7 @@ async fn replace_group(
     state: State,
     replaces: Option<NodeId>,
 ) -> Result<(), Failure> {
+    options.adopt_level(state.store.level()).await?;
     let options = options.clone();
     let writing = shoal_kit::blocking::run(move || write_group(&options, state, replaces));
     writing.await.map_err(|error| internal(&error))?

@@ -175,6 +175,9 @@ pub struct NodeDescription {
     pub issuer_public_key: Vec<u8>,
     /// Whether the node can load images from other nodes. Nodes of the first release cannot.
     pub exchanges_images: bool,
+    /// Highest level that the node supports; 0 for release 485eb5d. The agent sets it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub level: u32,
 }
 
 /// A member of the raft group.

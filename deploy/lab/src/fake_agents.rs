@@ -19,6 +19,7 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{DialOptions, lazy_channel};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::TaskId;
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Availability, Platform, PortConfig, ResourceAmount};
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,7 @@ pub(crate) async fn run(
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let entropy = Entropy::from_system();
     let request = JoinRequest {
+        level: LEVEL,
         token,
         remotes: options.remotes.clone(),
         availability: Availability::Active,
@@ -82,6 +84,7 @@ pub(crate) async fn run(
             managers: options.remotes.clone(),
             clock: Arc::clone(&clock),
             entropy: entropy.clone(),
+            level: LEVEL,
         };
         let (agent, _handle) = Agent::new(
             agent_options,

@@ -9,6 +9,7 @@ use shoal_agent::{AgentHandle, AgentOptions};
 use shoal_kit::identity::NodeIdentity;
 use shoal_manager::ManagerOptions;
 use shoal_proto::error::Failure;
+use shoal_proto::level::LEVEL;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -21,6 +22,11 @@ pub trait Machine: Debug + Send + Sync {
 
     /// Returns whether the host may still have the address. Cheaper than [`Machine::interfaces`].
     fn has_address(&self, addr: IpAddr) -> bool;
+
+    /// Returns the highest level of a cluster that the release on this host supports.
+    fn level(&self) -> u32 {
+        LEVEL
+    }
 
     /// Completes the options of the node's manager.
     fn configure_manager(&self, options: &mut ManagerOptions);

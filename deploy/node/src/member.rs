@@ -153,6 +153,7 @@ impl Member {
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
             managers: file.managers,
+            level: core.manager_options().level,
             clock: Arc::clone(&options.clock),
             entropy: options.entropy.clone(),
         };
@@ -384,6 +385,17 @@ impl Core {
         }
     }
 
+    /// Gives the cluster folder the format of the cluster's level, as far as this node supports the level.
+    async fn adopt_level(&self, level: u32) {
+        let options = self.manager_options();
+        if let Err(failure) = options.adopt_level(level.min(options.level)).await {
+            tracing::warn!(
+                error = failure.message,
+                "cannot store the level of the cluster"
+            );
+        }
+    }
+
     /// Waits until the manager has stopped because the cluster was recovered without it. Returns the
     /// reason.
     async fn retired(&self) -> String {
@@ -490,6 +502,7 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
     loop {
         let info = session.borrow_and_update().clone();
         core.remember_managers(&info.managers);
+        core.adopt_level(info.level).await;
         let followed = follow(&core, &agent, &info).await;
         let pause = match followed {
             Ok(()) => {
@@ -546,6 +559,8 @@ pub(crate) fn manager_options(
         data_path_addr: Some(file.data_path_addr),
         clock: Arc::clone(&options.clock),
         entropy: options.entropy.clone(),
+        level: options.machine.level(),
+        rewrite_files: NodeFile::rewrite,
         ..ManagerOptions::new(
             options.data_dir.clone(),
             identity,

@@ -24,6 +24,7 @@ use shoal_kit::blocking;
 use shoal_kit::ca_client;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
+use shoal_kit::folder_format;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::transport::Transport;
 use shoal_manager::backup::Backup;
@@ -107,6 +108,7 @@ impl Node {
 
     async fn restore(&self) -> Result<(), Failure> {
         let options = &self.shared.options;
+        folder_format::check(&options.data_dir, options.machine.level())?;
         if let Err(failure) = self.remove_left_folder().await {
             tracing::warn!(
                 error = failure.message,
@@ -334,6 +336,7 @@ impl Node {
             remotes,
             availability: request.availability,
             timeout: Duration::from_secs(10),
+            level: self.shared.options.machine.level(),
         };
         let options = &self.shared.options;
         let issued = ca_client::join_over(&options.transport, &asked, &options.clock)

@@ -1,9 +1,13 @@
 //! The file `node.json`: the data that a member of a cluster stores besides its certificates.
 
+mod format;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
+use shoal_kit::folder_format;
 use shoal_kit::identity::write_private;
 use shoal_proto::error::{ErrorKind, Failure};
 
@@ -11,6 +15,9 @@ use super::address::{self, Interfaces, Source};
 use super::machine::Machine;
 
 const NAME: &str = "node.json";
+
+/// Held while the file is written, so that a slow writer does not bring back an older format.
+static WRITING: Mutex<()> = Mutex::new(());
 
 /// Default UDP port of overlay networks, the same as in Docker Swarm.
 pub const DATA_PATH_PORT: u16 = 4789;
@@ -89,7 +96,23 @@ impl NodeFile {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), Failure> {
-        let text = serde_json::to_vec_pretty(self).map_err(|error| Failure::internal(&error))?;
+        let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        self.store(data_dir)
+    }
+
+    /// Writes the file again if the format of the folder has risen.
+    pub(crate) fn rewrite(data_dir: &Path) -> Result<(), Failure> {
+        let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        Self::read(data_dir)?.map_or(Ok(()), |file| file.store(data_dir))
+    }
+
+    fn store(&self, data_dir: &Path) -> Result<(), Failure> {
+        let text = format::encode(self, folder_format::read(data_dir)?);
+        let text = text.map_err(|error| Failure::internal(&error))?;
+        if std::fs::read(Self::path(data_dir)).is_ok_and(|stored| stored == text) {
+            return Ok(());
+        }
+
         std::fs::create_dir_all(data_dir.join("certificates"))
             .map_err(|error| Failure::internal(&error))?;
         write_private(&Self::path(data_dir), &text).map_err(|error| Failure::internal(&error))
@@ -98,7 +121,7 @@ impl NodeFile {
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, Failure> {
         let path = Self::path(data_dir);
         match std::fs::read(&path) {
-            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
+            Ok(text) => format::decode(&text).map(Some).map_err(|error| {
                 Failure::new(ErrorKind::Internal, format!("{}: {error}", path.display()))
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),

@@ -205,6 +205,7 @@ impl Executor for EngineExecutor {
             issuer_subject: issuer.subject,
             issuer_public_key: issuer.public_key,
             exchanges_images: true,
+            ..NodeDescription::default()
         })
     }
 

@@ -102,6 +102,7 @@ impl World {
             id,
             spec: NodeSpec::default(),
             description: Some(NodeDescription {
+                level: LEVEL,
                 hostname: format!("n{number}"),
                 platform: Platform {
                     architecture: "x86_64".into(),

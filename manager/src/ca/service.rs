@@ -288,6 +288,9 @@ impl Inner {
                 if cluster.has_removed(node) {
                     return Err(removed());
                 }
+                if role == NodeRole::Manager {
+                    self.level_for_new_manager(request.level)?;
+                }
                 self.admit(node, role, availability_of(&request.availability)?, term)
                     .await?;
                 (node, role)

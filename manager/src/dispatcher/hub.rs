@@ -65,6 +65,7 @@ struct Common {
     managers: Vec<String>,
     root_pem: String,
     certificate_expiry_ms: u64,
+    level: u32,
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -84,12 +85,14 @@ impl Common {
                 managers,
                 root_pem: String::new(),
                 certificate_expiry_ms: 0,
+                level: store.level(),
             },
             Some(cluster) => Self {
                 heartbeat_period_ms: millis(cluster.spec.heartbeat_period),
                 managers,
                 root_pem: cluster.root_ca.certificate_pem.clone(),
                 certificate_expiry_ms: millis(cluster.spec.node_cert_expiry),
+                level: store.level(),
             },
         }
     }
@@ -102,6 +105,7 @@ impl Common {
             desired_role: role.as_str().to_owned(),
             root_pem: self.root_pem.clone(),
             certificate_expiry_ms: self.certificate_expiry_ms,
+            level: self.level,
         }
     }
 }

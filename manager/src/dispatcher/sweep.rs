@@ -8,7 +8,8 @@ use std::time::Duration;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::Report;
 use shoal_proto::id::NodeId;
-use shoal_proto::object::NodeState;
+use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::object::{Node, NodeDescription, NodeState};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -22,7 +23,8 @@ use crate::inner::Inner;
 struct Found {
     /// Nodes that are down, with the reason.
     gone: Vec<(NodeId, String)>,
-    /// Nodes that have a session with this manager but are not ready according to the store.
+    /// Nodes that have a session with this manager but are not ready, or have another level,
+    /// according to the store.
     unready: Vec<NodeId>,
     /// Nodes with a newer session at another manager.
     elsewhere: Vec<NodeId>,
@@ -44,6 +46,9 @@ fn look(
         let here = node.status.session_manager == Some(own);
         match sessions.live.get(&node.id) {
             Some(session) if session.confirmed => match (ready, here) {
+                (true, true) if has_lost_level(store, node, &session.description) => {
+                    found.unready.push(node.id)
+                }
                 (true, true) => {}
                 (true, false) => found.elsewhere.push(node.id),
                 (false, _) => found.unready.push(node.id),
@@ -71,6 +76,13 @@ fn look(
             .is_some_and(|node| node.status.session_manager == Some(own))
     });
     found
+}
+
+/// Returns whether a manager of release 485eb5d has dropped the level from the description that a node sent,
+/// and no such manager is left to drop it again.
+fn has_lost_level(store: &Store, node: &Node, sent: &NodeDescription) -> bool {
+    let stored = node.description.as_ref();
+    store.level() > FIRST_LEVEL && stored.is_some_and(|stored| stored.level != sent.level)
 }
 
 /// Returns the time at which a node without a session counts as down, and the reason.
@@ -194,7 +206,7 @@ mod tests {
     use std::sync::Arc;
 
     use shoal_manager_core::change::{Change, Expect, NodePatch};
-    use shoal_proto::object::{Node, NodeDescription, NodeStatus};
+    use shoal_proto::object::{Cluster, NodeStatus};
     use shoal_proto::time::Timestamp;
     use tokio::sync::{mpsc, watch};
 
@@ -259,6 +271,30 @@ mod tests {
             Some((began, RETURN)),
             began + waited,
         )
+    }
+
+    #[test]
+    fn a_dropped_level_is_reported_again_once_no_manager_drops_it() {
+        let mut store = store(NodeState::Ready, Some(OWN));
+        let id = NodeId::from_bits(1);
+        let mut node = Node::clone(store.node(id).unwrap());
+        node.description = Some(NodeDescription::default());
+        store
+            .apply(2, Timestamp(2), &[Change::update(node)])
+            .unwrap();
+        let mut sessions = live(true);
+        Arc::make_mut(&mut sessions.live.get_mut(&id).unwrap().description).level = 2;
+        let now = Instant::now();
+        assert_eq!(after(&store, &mut sessions, now, PERIOD).unready, []);
+
+        let cluster = Cluster {
+            level: 2,
+            ..Cluster::default()
+        };
+        store
+            .apply(3, Timestamp(3), &[Change::create(cluster)])
+            .unwrap();
+        assert_eq!(after(&store, &mut sessions, now, PERIOD).unready, [id]);
     }
 
     #[tokio::test(start_paused = true)]

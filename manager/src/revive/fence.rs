@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::ca_client::NODE_REMOVED;
+use shoal_kit::call_format::CallFormat;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::RaftGroup;
@@ -84,7 +85,9 @@ impl Inner {
         let Ok(mut peer) = self.peers.client(node, addr, Lane::Requests) else {
             return false;
         };
-        match tokio::time::timeout(ANSWER, peer.compare_groups(self.raft_group())).await {
+        // A former manager may not support the level that the cluster has reached without it.
+        let request = CallFormat::first(self.options.level).request(self.raft_group());
+        match tokio::time::timeout(ANSWER, peer.compare_groups(request)).await {
             Ok(Ok(answer)) => {
                 let group = answer.into_inner();
                 self.compare_groups(node, &group);

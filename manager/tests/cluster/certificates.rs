@@ -9,6 +9,7 @@ use shoal_kit::identity::{Material, NodeIdentity, generate_request};
 use shoal_kit::join_token::JoinToken;
 use shoal_kit::tls::{self, DialOptions};
 use shoal_proto::control::ControlRequest;
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{ClusterSpec, NodeRole, NodeSpec};
 use shoal_proto::wire::ca_client::CaClient;
@@ -185,6 +186,7 @@ async fn a_removed_node_is_refused_although_its_certificate_is_valid() {
     let join = IssueCertificateRequest {
         csr_pem,
         token,
+        level: LEVEL,
         ..IssueCertificateRequest::default()
     };
     let worker = cluster.worker().await;

@@ -20,6 +20,7 @@ use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::{Node, NodeDescription, NodeState, Task, TaskStatus};
 use shoal_proto::packed;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, SecretSpec};
@@ -341,6 +342,7 @@ pub(crate) async fn join_with(token: &str, remotes: Vec<String>) -> Result<Issue
         remotes,
         availability: Availability::Active,
         timeout: Duration::from_secs(5),
+        level: LEVEL,
     };
     ca_client::join(&request, &clock()).await
 }
@@ -447,6 +449,7 @@ impl Agent {
                 ("Log".to_owned(), "json-file".to_owned()),
             ],
             exchanges_images: true,
+            level: LEVEL,
             ..NodeDescription::default()
         };
         let hello = wire::Hello {

@@ -17,6 +17,7 @@ mod distance;
 mod failover;
 mod harness;
 mod images;
+mod levels;
 mod membership;
 mod recovery;
 mod scale;

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::ca_client;
+use shoal_kit::call_format::CallFormat;
 use shoal_kit::identity::NodeIdentity;
 use shoal_manager::Manager;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::LEVEL;
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{NodeRole, NodeSpec};
 
@@ -303,7 +305,7 @@ async fn a_manager_that_was_removed_is_not_listened_to() {
     let channel = tls::connect(&identity, &addr, DialOptions::default())
         .await
         .unwrap();
-    let mut client = ManagerPeerClient::new(channel);
+    let mut client = ManagerPeerClient::with_interceptor(channel, CallFormat::first(LEVEL));
 
     // The body is not a valid vote. This test checks only whether the sender is accepted.
     let message = RaftMessage {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{AddressPools, Availability, NodeRole};
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::IssueCertificateRequest;
@@ -13,6 +14,7 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use crate::backoff::Backoff;
+use crate::call_format::CallFormat;
 use crate::clock::Clock;
 use crate::entropy::Entropy;
 use crate::identity::{
@@ -79,6 +81,8 @@ pub struct JoinRequest {
     pub availability: Availability,
     /// Time limit for each manager.
     pub timeout: Duration,
+    /// Highest level that the new node supports.
+    pub level: u32,
 }
 
 /// The identity that a manager issued.
@@ -110,6 +114,7 @@ pub async fn join_over(
         token: request.token.to_string(),
         availability: request.availability.as_str().to_owned(),
         last_certificate_pem: String::new(),
+        level: request.level,
     };
     let mut tried = Vec::new();
     for addr in &request.remotes {
@@ -293,7 +298,7 @@ async fn ask(
     message: IssueCertificateRequest,
     timeout: Duration,
 ) -> Result<Answer, CaError> {
-    let mut client = CaClient::new(channel);
+    let mut client = CaClient::with_interceptor(channel, CallFormat::first(LEVEL));
     let unreachable = |reason: String| CaError::Unreachable {
         tried: vec![format!("{addr}: {reason}")],
     };

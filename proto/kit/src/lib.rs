@@ -4,6 +4,7 @@
 pub mod backoff;
 pub mod blocking;
 pub mod ca_client;
+pub mod call_format;
 pub mod clock;
 pub mod entropy;
 pub mod folder_format;

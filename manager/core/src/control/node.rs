@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::level::check_manager;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::{NodeRole, NodeSpec};
 use shoal_proto::task_state::TaskState;
@@ -34,6 +35,9 @@ pub(super) fn update(
     if node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker {
         check_demotion(store, node, context)?;
     }
+    if node.spec.role == NodeRole::Worker && spec.role == NodeRole::Manager {
+        check_promotion(store, node)?;
+    }
 
     let patch = NodePatch {
         spec: Some(spec.clone()),
@@ -45,6 +49,17 @@ pub(super) fn update(
         expect: Expect::Version(version),
     };
     Ok(one(change, Reply::Node(id)))
+}
+
+/// Fails if the release of `node` is too old for a manager. A node without a description is checked when it
+/// joins the raft group.
+fn check_promotion(store: &Store, node: &Node) -> Result<(), Failure> {
+    let Some(description) = &node.description else {
+        return Ok(());
+    };
+    let name = store.node_name(node.id);
+    check_manager(description.level, store.level())
+        .map_err(|low| Failure::invalid(format!("cannot promote node {name}: {low}")))
 }
 
 /// Fails if the other managers would lose their quorum without `node`.

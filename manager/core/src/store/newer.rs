@@ -10,21 +10,18 @@
 //! an older release has been replaced, the leader raises the level. The same entry writes these fields
 //! again, so that all stores are equal from then on.
 
+pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, Service};
 
 use super::Store;
 use crate::change::{Change, Expect, NodePatch};
-
-/// The level of release 485eb5d, and of every cluster that has such a manager.
-pub const FIRST_LEVEL: u32 = 1;
-/// The level of this release.
-pub const LEVEL: u32 = 2;
 
 /// Returns whether both versions of a node are equal for release 485eb5d.
 pub(super) fn is_same_node(old: &Node, new: &Node) -> bool {
     let mut known = new.clone();
     if let (Some(new), Some(old)) = (&mut known.description, &old.description) {
         new.exchanges_images = old.exchanges_images;
+        new.level = old.level;
     }
     known == *old
 }
@@ -66,18 +63,15 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
         ..Cluster::clone(cluster)
     };
 
-    // The description alone is written, because the status of a node changes all the time.
-    let nodes = store.nodes().filter(|node| {
-        let description = node.description.as_ref();
-        description.is_some_and(|known| known.exchanges_images)
-    });
+    // The expected version protects a description that an upgraded node sends at this moment.
+    let nodes = store.nodes().filter(|node| node.description.is_some());
     let nodes = nodes.map(|node| Change::Node {
         id: node.id,
         patch: Box::new(NodePatch {
             description: node.description.clone(),
             ..NodePatch::default()
         }),
-        expect: Expect::Any,
+        expect: Expect::Version(node.meta.version),
     });
     let services = store
         .services()

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec::{self, DecodeError};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
+use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
 use shoal_proto::task_state::TaskState;
@@ -35,6 +36,8 @@ enum Chunk {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Header {
+    /// Level of the cluster, which is the format of the other chunks; 0 for release 485eb5d.
+    level: u32,
     version: u64,
     port_cursor: u16,
     vni_cursor: u32,
@@ -183,6 +186,7 @@ impl Store {
     fn header(&self) -> Header {
         let index = &self.index;
         Header {
+            level: self.level(),
             version: self.version,
             port_cursor: index.port_cursor,
             vni_cursor: index.vni_cursor,
@@ -275,6 +279,8 @@ impl Iterator for SnapshotChunks {
 /// The reason why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
+    #[error(transparent)]
+    Newer(#[from] NewerFormat),
     #[error("chunk {number} of the snapshot is malformed")]
     Malformed {
         /// Number of the chunk, from 0.
@@ -330,7 +336,10 @@ impl Restore {
         self.chunks += 1;
         let contradiction = |source| RestoreError::Contradiction { number, source };
         match chunk {
-            Chunk::Header(header) => self.header = Some(header),
+            Chunk::Header(header) => {
+                check_format(header.level, LEVEL)?;
+                self.header = Some(header);
+            }
             Chunk::Object(object) => self.store.restore_object(object).map_err(contradiction)?,
             Chunk::Tasks(chunk) => {
                 for record in chunk.tasks {

@@ -748,6 +748,7 @@ fn objects(is_newer: bool) -> [Change; 3] {
     let description = NodeDescription {
         hostname: "n1".into(),
         exchanges_images: is_newer,
+        level: if is_newer { LEVEL } else { 0 },
         ..NodeDescription::default()
     };
     let node = Node {
@@ -779,6 +780,7 @@ fn fields_that_older_managers_drop_do_not_decide_about_versions() {
         let mut description = new.node(node).and_then(|node| node.description.clone());
         if let Some(description) = &mut description {
             description.exchanges_images = exchanges_images;
+            description.level = if exchanges_images { LEVEL } else { 0 };
         }
         let patch = NodePatch {
             description,
