@@ -23,6 +23,7 @@ const LISTING: Listing = Listing {
         ("ManagerStatus", "MANAGER STATUS"),
         ("EngineVersion", "ENGINE VERSION"),
         ("TLSStatus", "TLS STATUS"),
+        ("Level", "LEVEL"),
     ],
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t\
         {{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
@@ -281,6 +282,7 @@ fn node_row(node: &Value, info: &Value) -> Row {
         _ => "Needs Rotation",
     };
 
+    let level = node.at("Level").as_u64().map(|level| level.to_string());
     let mut row = row([
         ("ID", node.text("ID").to_owned()),
         ("Hostname", node.text("Description.Hostname").to_owned()),
@@ -292,6 +294,7 @@ fn node_row(node: &Value, info: &Value) -> Row {
             node.text("Description.Engine.EngineVersion").to_owned(),
         ),
         ("TLSStatus", tls.to_owned()),
+        ("Level", level.unwrap_or_default()),
     ]);
     row.insert(
         "Self".to_owned(),

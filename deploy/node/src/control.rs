@@ -58,6 +58,8 @@ pub struct LocalNodeStatus {
     pub error: String,
     /// Whether this node is a manager that can answer requests about the cluster.
     pub control_available: bool,
+    /// Level of the cluster; `None` until a manager has told it.
+    pub level: Option<u32>,
     pub remote_managers: Vec<RemoteManager>,
 }
 

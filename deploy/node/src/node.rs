@@ -31,6 +31,7 @@ use shoal_manager::backup::Backup;
 use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::RegistryAccessResponse;
 use tokio::sync::Mutex;
@@ -512,6 +513,11 @@ fn member_status(member: &Member) -> LocalNodeStatus {
             })
             .collect(),
     };
+    let level = match &manager {
+        Some(manager) => Some(manager.local().level()),
+        None if session.session_id.is_empty() => None,
+        None => Some(session.level.max(FIRST_LEVEL)),
+    };
     let lacks_session = !session.connected && !session.error.is_empty();
     let error = manager
         .as_ref()
@@ -524,6 +530,7 @@ fn member_status(member: &Member) -> LocalNodeStatus {
         node_addr: Some(member.advertise_addr().ip()),
         error,
         control_available: manager.is_some(),
+        level,
         remote_managers: managers,
     }
 }

@@ -96,6 +96,7 @@ impl Cluster {
                 leader: member.leader,
                 reachability: reachability.to_owned(),
                 addr: member.addr.to_string(),
+                level: member.level,
             };
             (member.node_id, status)
         });

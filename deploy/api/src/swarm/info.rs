@@ -11,6 +11,9 @@ use crate::context::Context;
 pub(crate) async fn info(context: &Context) -> Value {
     let status = context.node.status();
     let mut info = local(&status);
+    if let Some(level) = status.level {
+        info["Level"] = json!(level);
+    }
     if !status.control_available {
         return info;
     }

@@ -158,6 +158,9 @@ fn swarm(lines: &mut Lines, swarm: &Value) {
     lines.put_text(2, "NodeID", swarm.text("NodeID"));
     lines.put_text(2, "Error", swarm.text("Error"));
     lines.put(2, "Is Manager", swarm.truth("ControlAvailable"));
+    if let Some(level) = swarm.at("Level").as_u64() {
+        lines.put(2, "Level", level);
+    }
     let cluster = swarm.at("Cluster");
     if swarm.truth("ControlAvailable") && !cluster.is_null() {
         lines.put_text(2, "ClusterID", cluster.text("ID"));

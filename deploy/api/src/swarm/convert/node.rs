@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeDescription};
 use shoal_proto::spec::{Availability, NodeRole, NodeSpec};
 
@@ -40,6 +41,8 @@ pub(super) fn availability(text: &str) -> Result<Availability, ApiError> {
 /// Converts a node. `manager` is the status of its manager, or `None` for workers.
 pub(crate) fn node(node: &Node, manager: Option<model::ManagerStatus>) -> model::Node {
     let status = &node.status;
+    let told = manager.as_ref().and_then(|manager| manager.level);
+    let stored = node.description.as_ref().map(|known| known.level);
     model::Node {
         id: node.id.to_string(),
         meta: (&node.meta).into(),
@@ -60,6 +63,7 @@ pub(crate) fn node(node: &Node, manager: Option<model::ManagerStatus>) -> model:
             addr: status.addr.map(|addr| addr.to_string()).unwrap_or_default(),
         },
         manager_status: manager,
+        level: told.or(stored).map(|level| level.max(FIRST_LEVEL)),
     }
 }
 

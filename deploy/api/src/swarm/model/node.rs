@@ -16,6 +16,9 @@ pub(crate) struct Node {
     pub status: NodeStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manager_status: Option<ManagerStatus>,
+    /// Highest level that the node supports; `None` before its first session. Docker has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub level: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -99,4 +102,7 @@ pub(crate) struct ManagerStatus {
     pub leader: bool,
     pub reachability: String,
     pub addr: String,
+    /// The level that the manager has just told; `None` if it has not. Shown as [`Node::level`].
+    #[serde(skip)]
+    pub level: Option<u32>,
 }
