@@ -4,6 +4,7 @@
 mod checkpoint;
 mod client;
 mod host;
+mod released;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -3,7 +3,7 @@
 //!
 //! `SHOAL_RELEASED` is the path of the old release's program. `tests/run upgrade PROGRAM` sets it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use shoal_tests::command::{CommandOutput, command, run_with_input};
+use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary, live};
 use shoal_tests::wait::{pause, until};
@@ -219,13 +219,16 @@ fn watch_slots(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces the managers, then the workers. On the way, leaders of both releases lead members of both.
+/// Replaces a worker, the managers, and the other worker.
+/// On the way, leaders of both releases lead members of both.
 fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     let new = binary();
     let old = &cluster.released;
     let first = cluster.leader()?;
     let others: Vec<&str> = MANAGERS.into_iter().filter(|host| *host != first).collect();
+    cluster.install("w1", &new)?;
     cluster.install(others[0], &new)?;
+    has_levels(&cluster.lab, others[0], 1, &[(others[0], 2), (first, 1)])?;
     cluster.accepts_all_requests("old-leader")?;
 
     cluster.install(others[1], &new)?;
@@ -238,9 +241,16 @@ fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.install(second, old)?;
     cluster.accepts_all_requests("way-back")?;
 
-    for host in [second, first, "w1", "w2"] {
+    for host in [second, first] {
         cluster.install(host, &new)?;
     }
+    let nodes = [("m1", 2), ("m2", 2), ("m3", 2), ("w1", 2), ("w2", 1)];
+    for host in MANAGERS {
+        has_levels(&cluster.lab, host, 2, &nodes)?;
+    }
+    cluster.accepts_all_requests("old-worker")?;
+
+    cluster.install("w2", &new)?;
     cluster.accepts_all_requests("upgraded")
 }
 
@@ -333,6 +343,109 @@ fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
         }
     }
     cluster.lab.down()
+}
+
+/// Waits until a manager shows this level of the cluster, and these levels of nodes.
+fn has_levels(lab: &Lab, host: &str, level: u32, nodes: &[(&str, u32)]) -> anyhow::Result<()> {
+    let socket = lab.socket(host);
+    let list = [
+        "-H",
+        &socket,
+        "node",
+        "ls",
+        "--format",
+        "{{.Hostname}}={{.Level}}",
+    ];
+    until(
+        30,
+        &format!("{host} shows level {level} and {nodes:?}"),
+        || {
+            let swarm = &lab.get(host, "/info")?["Swarm"];
+            ensure!(swarm["Level"] == level, "{swarm}");
+            let shown = run(&binary(), &list)?.ok()?;
+            for (node, level) in nodes {
+                ensure!(shown.contains(&format!("{node}={level}")), "{shown}");
+            }
+            Ok(())
+        },
+    )
+    .map(drop)
+}
+
+/// Returns the names and checksums of all files below a folder.
+pub(crate) fn checksums(folder: &str) -> anyhow::Result<BTreeSet<String>> {
+    let list = run(
+        "find",
+        &[folder, "-type", "f", "-exec", "sha256sum", "{}", "+"],
+    )?
+    .ok()?;
+    Ok(list.lines().map(str::to_owned).collect())
+}
+
+#[test]
+fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let Some(released) = released() else {
+        return Ok(());
+    };
+    // `lab up` would wait for a ready cluster, so a link selects the program of the next start.
+    let link = concat!(env!("CARGO_TARGET_TMPDIR"), "/shoal");
+    let install = |program: &str| run("ln", &["-srf", program, link])?.ok();
+    install(&released)?;
+    let lab = Lab::up_with("downgrade", 1, 1, &["--program", link])?;
+    let start = |program: &str| {
+        install(program)?;
+        lab.shoal(&["start", "m1"])?.ok()
+    };
+    let kill = || lab.shoal(&["kill", "m1", "-9"])?.ok();
+    lab.ok("m1", "config create kept /etc/hostname")?;
+    kill()?;
+    start(&binary())?;
+    has_levels(&lab, "m1", 2, &[("m1", 2), ("w1", 1)])?;
+
+    kill()?;
+    let folder = format!("{}/m1/data/cluster", lab.dir());
+    let before = checksums(&folder)?;
+    start(&released)?;
+    let said = lab.ok("m1", "info --format {{.Swarm.Error}}")?;
+    ensure!(said.contains("needs a newer release"), "{said}");
+    lab.docker("m1", &["swarm", "init"])?.refused()?;
+    kill()?;
+    ensure!(
+        checksums(&folder)? == before,
+        "the old release changed {folder}"
+    );
+    start(&binary())?;
+    ensure!(lab.ok("m1", "config ls --format {{.Name}}")? == "kept");
+
+    until(30, "the promotion is refused", || {
+        let said = lab.docker("m1", &["node", "promote", "w1"])?.refused()?;
+        ensure!(said.contains("upgrade the node"), "{said}");
+        Ok(())
+    })?;
+
+    lab.ok("w1", "swarm leave")?;
+    let join = |role: &str| {
+        let token = lab.ok("m1", &format!("swarm join-token -q {role}"))?;
+        lab.docker(
+            "w1",
+            &["swarm", "join", "--token", &token, &lab.address("m1")?],
+        )
+    };
+    let said = join("manager")?.refused()?;
+    ensure!(said.contains("upgrade the node"), "{said}");
+    join("worker")?.ok()?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.service(
+        "m1",
+        "s",
+        "--constraint node.role==worker",
+        &["sleep", "1000"],
+    )?;
+    converged(&lab, "m1", "s", "1/1")?;
+    lab.down()
 }
 
 /// Returns the program of the old release. The test needs it.

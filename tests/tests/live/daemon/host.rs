@@ -51,7 +51,7 @@ impl Host {
     }
 
     /// Returns the command line of a daemon.
-    fn words(&self, program: &str, name: &str, more: &[&str]) -> Vec<String> {
+    pub(super) fn words(&self, program: &str, name: &str, more: &[&str]) -> Vec<String> {
         let of = |ending: &str| self.path(&format!("{name}{ending}"));
         let named = [
             ("--data-root", of("/data")),
