@@ -217,8 +217,8 @@ mod tests {
         let (living, stopped) = (listen(), listen());
         let addrs = [&stopped, &living].map(|manager| manager.local_addr().unwrap());
         drop(stopped);
-        refuse_living(&addrs[..1]).await.unwrap();
-        let refused = refuse_living(&addrs).await.unwrap_err();
+        refuse_living(&Transport::Tcp, &addrs[..1]).await.unwrap();
+        let refused = refuse_living(&Transport::Tcp, &addrs).await.unwrap_err();
         assert!(refused.message.contains("--force"), "{refused:?}");
     }
 }
