@@ -16,6 +16,7 @@ use crate::{BuildError, Job, Services, Tree};
 
 mod graph;
 pub(crate) mod key;
+mod link;
 mod node;
 pub mod policy;
 mod report;
@@ -68,6 +69,38 @@ impl Solver {
         })
     }
 
+    /// Reads a graph like [`Self::load`]. If another build has the graph, that build performs the steps for as
+    /// long as the solution lives.
+    pub(crate) fn load_linked(
+        &self,
+        services: &Arc<Services>,
+        job: &Arc<Job>,
+        definition: pb::Definition,
+    ) -> Result<Solution, BuildError> {
+        let graph = Graph::read(&definition)?;
+        let steps = self.steps(services, job);
+        if let Some(owner) = graph.output.and_then(|last| self.owner_of(&last.vertex)) {
+            for vertex in graph.steps {
+                let link = owner.link(&vertex.digest);
+                steps.add(vertex, link, |vertex| {
+                    dispatch::step(&vertex.op, services, job)
+                })?;
+            }
+        }
+        self.load(services, job, definition)
+    }
+
+    /// Returns the steps of the newest build that performs a step itself.
+    fn owner_of(&self, step: &Digest) -> Option<Arc<Steps>> {
+        let builds = self.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut builds = builds.iter().rev().filter_map(|(_, steps)| steps.upgrade());
+        builds.find(|steps| {
+            steps
+                .link(step)
+                .is_some_and(|found| found.node.link.is_none())
+        })
+    }
+
     /// Reads a graph like [`Self::load`]. `step` decides what each step does.
     fn load_with(
         &self,
@@ -80,7 +113,7 @@ impl Solver {
         let steps = self.steps(services, job);
         let order = graph.steps.iter().map(|vertex| vertex.digest).collect();
         for vertex in graph.steps {
-            steps.add(vertex, &step)?;
+            steps.add(vertex, None, &step)?;
         }
         Ok(Solution {
             definition,

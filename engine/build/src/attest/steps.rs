@@ -11,7 +11,7 @@ use shoal_image::Digest;
 use crate::history::without_credentials;
 
 /// Attributes of sources that name the client's session. They mean nothing later.
-const SESSION_ATTRIBUTES: [&str; 3] = ["local.session", "local.unique", "local.sessionid"];
+const SESSION_ATTRIBUTES: [&str; 2] = ["local.session", "local.unique"];
 
 /// Replaces users and passwords in the URLs of a value, such as those of a git repository or a proxy.
 fn hide_credentials(value: &mut Value) {

@@ -61,6 +61,16 @@ impl Bridge {
         let services = self.services()?;
         *self.frontend.lock().unwrap_or_else(PoisonError::into_inner) = name.to_owned();
         self.job.caches.add(sources_of_frontend(options)?);
+        let contexts = options
+            .iter()
+            .filter(|(name, _)| name.starts_with("context:"));
+        let linked = contexts.filter_map(|(_, place)| inputs.get(place.strip_prefix("input:")?));
+        for graph in linked {
+            let solution = services
+                .solver
+                .load_linked(&services, &self.job, graph.clone())?;
+            self.keep(Reference::Solution(Box::new(solution)));
+        }
         frontend::solve(&services, &self.job, name, options, inputs).await
     }
 

@@ -7,6 +7,7 @@ use shoal_image::Digest;
 use tokio::sync::watch;
 
 use super::graph::Vertex;
+use super::link::Link;
 use super::report::Report;
 use super::runs::defect;
 use super::steps::HitRecord;
@@ -22,6 +23,8 @@ pub(crate) struct Node {
     pub(crate) vertex: Vertex,
     pub(crate) step: Step,
     pub(crate) report: Report,
+    /// The same step in another build; `None` if this build performs the step.
+    pub(super) link: Option<Link>,
     state: watch::Sender<State>,
 }
 
@@ -57,6 +60,7 @@ impl Node {
             report: Report::new(progress, &vertex),
             vertex,
             step,
+            link: None,
             state: watch::Sender::default(),
         }
     }
@@ -114,6 +118,16 @@ impl Node {
             (_, Some(probe)) => Ok(probe.clone()),
             (_, None) => Err(defect()),
         }
+    }
+
+    /// Returns the last published state, also of a step that was cancelled afterwards.
+    pub(super) fn last_probe(&self) -> Option<Probe> {
+        self.state.borrow().probe.clone()
+    }
+
+    /// Returns this step in the build that performs it.
+    pub(super) fn original(&self) -> &Self {
+        self.link.as_ref().map_or(self, |link| link.node.original())
     }
 
     /// Returns the result if the step has one by now.

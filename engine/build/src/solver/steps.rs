@@ -20,12 +20,14 @@ use tokio::task::JoinSet;
 
 use super::graph::{Output, Vertex};
 use super::key;
+use super::link::Link;
 use super::node::{Node, Probe};
 use super::runs::defect;
 use super::work::{Match, Work};
 use crate::cache::{Description, Found, NewResult, Outputs, RecordId};
 use crate::operation::source::image;
 use crate::operation::{Fetch, Operation, Source, Step, StepContext};
+use crate::progress::Progress;
 use crate::remote_cache::Hit;
 use crate::{BuildError, Job, Services, Tree};
 
@@ -108,10 +110,11 @@ impl Steps {
         }
     }
 
-    /// Adds a step, unless the build has it already.
+    /// Adds a step, unless the build has it already. With `link`, another build performs the step.
     pub(crate) fn add(
         &self,
         vertex: Vertex,
+        link: Option<Link>,
         step: impl FnOnce(&Vertex) -> Result<Step, BuildError>,
     ) -> Result<(), BuildError> {
         let mut nodes = self.shared.nodes();
@@ -122,10 +125,25 @@ impl Steps {
             error.locations = vertex.locations();
             error.at(vertex.digest)
         })?;
-        let progress = Arc::clone(&self.shared.job.progress);
-        let digest = vertex.digest;
-        nodes.insert(digest, Arc::new(Node::new(vertex, step, progress)));
+        let progress = match link {
+            // The other build shows the step to the same user.
+            Some(_) => Arc::new(Progress::new(Arc::clone(
+                &self.shared.services.options.clock,
+            ))),
+            None => Arc::clone(&self.shared.job.progress),
+        };
+        let mut node = Node::new(vertex, step, progress);
+        node.link = link;
+        nodes.insert(node.vertex.digest, Arc::new(node));
         Ok(())
+    }
+
+    /// Returns a link to a step; `None` if this build does not have the step.
+    pub(super) fn link(self: &Arc<Self>, step: &Digest) -> Option<Link> {
+        Some(Link {
+            node: Arc::clone(self.shared.nodes().get(step)?),
+            steps: Arc::clone(self),
+        })
     }
 
     /// Returns the files of an output. `steps` are all steps that it needs.
@@ -171,14 +189,14 @@ impl Steps {
             Some(KnownStep {
                 definition: node.portable()?,
                 inputs: inputs.collect::<Option<_>>()?,
-                found: node.ended(),
-                hit: node.hit(),
+                found: node.original().ended(),
+                hit: node.original().hit(),
             })
         });
         known.collect()
     }
 
-    fn start(&self, node: &Arc<Node>) {
+    pub(super) fn start(&self, node: &Arc<Node>) {
         if !node.begin() {
             return;
         }
@@ -219,6 +237,11 @@ impl Shared {
     /// Finds or makes the result of a step, and tells it to the steps that wait for it.
     async fn perform(self: Arc<Self>, node: Arc<Node>) {
         let work = async {
+            if let Some(link) = &node.link
+                && let Some(result) = link.follow(&node).await
+            {
+                return result;
+            }
             match &node.step {
                 Step::Source(source) => self.load(&node, source).await,
                 Step::Operation(operation) => loop {

@@ -38,7 +38,7 @@ impl LocalSource {
         let mut except = Vec::new();
         for (name, value) in &source.attrs {
             match name.as_str() {
-                "local.sessionid" => session.clone_from(value),
+                "local.session" => session.clone_from(value),
                 "local.sharedkeyhint" => request.shared_key_hint.clone_from(value),
                 "local.includepattern" => request.include = list(name, value)?,
                 "local.excludepatterns" => request.exclude = list(name, value)?,
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn attributes_select_files() {
         let source = source(&[
-            ("local.sessionid", "abc"),
+            ("local.session", "abc"),
             ("local.followpaths", r#"["a","b c"]"#),
             ("local.includepattern", "null"),
             ("local.excludepatterns", r#"["*.o"]"#),
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn sessions_of_several_clients_have_names_with_a_prefix() {
-        let source = source(&[("local.sessionid", "web:abc"), ("local.differ", "none")]);
+        let source = source(&[("local.session", "web:abc"), ("local.differ", "none")]);
         let source = source.expect("source");
         assert_eq!(source.session, "abc");
         assert_eq!(source.request.name, "web-context");
