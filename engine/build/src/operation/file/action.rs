@@ -160,7 +160,8 @@ impl Editor<'_> {
         } = *job;
         let source = found.open()?;
         self.check_parent(action, target)?;
-        if !action.dir_copy_contents {
+        // The root directory has no name, so only its contents can be copied.
+        if !action.dir_copy_contents && !name.is_empty() {
             // Like the program cp: into an existing folder, or under the new name.
             let is_inside = means_folder(&action.dest) || self.root.open_dir(target).is_ok();
             let (folder, name) = match target.file_name() {

@@ -330,3 +330,22 @@ fn times_are_those_of_the_source_or_of_the_step() {
         }
     }
 }
+
+/// `ADD` copies a repository in this way.
+#[test]
+fn a_root_directory_is_copied_into_existing_and_new_folders() {
+    let fixture = Fixture::new(&[("x", "x")], &STAGE);
+    for (target, file) in [
+        ("/", "x"),
+        ("/old", "old/x"),
+        ("/new/", "new/x"),
+        ("/new", "new/x"),
+    ] {
+        let action = pb::FileActionCopy {
+            dir_copy_contents: false,
+            ..copy("/", target)
+        };
+        let changes = fixture.changes(vec![Action::Copy(action)]).unwrap();
+        assert_eq!(changes[file], "644 0:0 x", "{target}");
+    }
+}
