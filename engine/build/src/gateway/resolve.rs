@@ -20,6 +20,7 @@ use crate::BuildError;
 use crate::operation::StepContext;
 use crate::operation::source::git::GitSource;
 use crate::operation::source::image::{self, FoundImage, ImageRequest, ResolveMode, platform_of};
+use crate::operation::source::layout::{self, LayoutSource};
 use crate::tree::blocking;
 
 const IMAGE: &str = "docker-image://";
@@ -47,16 +48,21 @@ impl Bridge {
     ) -> Result<ResolveSourceMetaResponse, BuildError> {
         let source = request.source.unwrap_or_default();
         let source = self.job.policies.apply(&source)?.into_owned();
-        let Some(name) = source.identifier.strip_prefix(IMAGE) else {
+        let platform = request.platform.as_ref();
+        let found = if let Some(name) = source.identifier.strip_prefix(IMAGE) {
+            let mode = match source.attrs.get("image.resolvemode") {
+                Some(mode) if request.resolve_mode.is_empty() => mode,
+                _ => &request.resolve_mode,
+            };
+            self.find_image(name, platform, mode, &request.log_name)
+                .await?
+        } else if source.identifier.starts_with(layout::SCHEME) {
+            let layout = LayoutSource::new(&source, platform)?;
+            let services = self.services()?;
+            layout::find(&services, &self.job, &layout.request).await?
+        } else {
             return self.resolve_other(source).await;
         };
-        let mode = match source.attrs.get("image.resolvemode") {
-            Some(mode) if request.resolve_mode.is_empty() => mode,
-            _ => &request.resolve_mode,
-        };
-        let found = self
-            .find_image(name, request.platform.as_ref(), mode, &request.log_name)
-            .await?;
         let has_config = request.image.is_none_or(|image| !image.no_config);
         let image = ResolveSourceImageResponse {
             digest: digest(&found),

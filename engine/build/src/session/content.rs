@@ -36,7 +36,7 @@ const LONGEST_DOCUMENT: u64 = 8 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct ClientStore {
     session: Arc<Session>,
-    /// `local:FOLDER` for a cache, and the client's name for an image layout.
+    /// `local:FOLDER` for a cache, and `oci:NAME` for an image layout.
     name: String,
 }
 

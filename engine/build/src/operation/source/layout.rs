@@ -20,7 +20,7 @@ use crate::remote_cache::place::Place;
 use crate::session::ClientStore;
 use crate::{BuildError, Job, Services, Tree};
 
-const SCHEME: &str = "oci-layout://";
+pub(crate) const SCHEME: &str = "oci-layout://";
 
 /// Maximum nesting depth of indexes.
 const DEEPEST: usize = 4;
@@ -92,7 +92,7 @@ pub(crate) async fn find(
     let mut last = BuildError::invalid("the build client has no session");
     for session in sessions {
         let session = services.sessions.get(&session).await?;
-        let place = Place::Client(ClientStore::new(&session, store));
+        let place = Place::Client(ClientStore::new(&session, format!("oci:{store}")));
         let top = Descriptor::new("", digest, 0);
         match place.manifest(&top).await {
             Ok(bytes) => {
@@ -142,7 +142,7 @@ async fn read(
 /// `oci-layout://NAME@DIGEST`.
 #[derive(Debug)]
 pub(crate) struct LayoutSource {
-    request: LayoutRequest,
+    pub(crate) request: LayoutRequest,
     /// Number of layers to use; `None` for all.
     limit: Option<usize>,
 }
