@@ -31,7 +31,7 @@ mod copy;
 mod environment;
 mod instruction;
 mod mount;
-mod options;
+pub(crate) mod options;
 mod outline;
 mod path;
 pub(crate) mod platform;

@@ -4,6 +4,7 @@ use futures::future::join;
 use shoal_buildkit::pb;
 
 use crate::convert::context::{CONTEXT, session};
+use crate::convert::options::boolean;
 use crate::convert::remote;
 use crate::llb::{Graph, source};
 use crate::{Error, Host, Request};
@@ -44,8 +45,10 @@ pub async fn load(mut request: Request, host: &dyn Host) -> Result<Request, Erro
     let own_folder = option("dockerfilekey");
 
     let key = option("contextkey").unwrap_or_else(|| CONTEXT.to_owned());
+    let keeps_git =
+        option("build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR").and_then(|text| boolean(&text));
     if let Some(url) = option(&key)
-        && let Some(context) = open_remote(&url, host).await?
+        && let Some(context) = open_remote(&url, keeps_git, host).await?
     {
         if context.is_file {
             DOWNLOAD.clone_into(&mut name);
@@ -136,7 +139,12 @@ struct Remote {
     is_file: bool,
 }
 
-async fn open_remote(url: &str, host: &dyn Host) -> Result<Option<Remote>, Error> {
+/// `keeps_git` tells whether a repository keeps `.git`; with `None`, the URL decides.
+async fn open_remote(
+    url: &str,
+    keeps_git: Option<bool>,
+    host: &dyn Host,
+) -> Result<Option<Remote>, Error> {
     // Only contexts accept this short form; `ADD` takes it for a path.
     let url = match url.strip_prefix("github.com/") {
         Some(rest) => {
@@ -149,7 +157,8 @@ async fn open_remote(url: &str, host: &dyn Host) -> Result<Option<Remote>, Error
         }
         None => url.to_owned(),
     };
-    if let Some(repository) = remote::Repository::parse(&url)? {
+    if let Some(mut repository) = remote::Repository::parse(&url)? {
+        repository.keeps_git_folder = keeps_git.or(repository.keeps_git_folder);
         let step = repository.step(format!("[internal] load git source {url}"));
         return Ok(Some(Remote {
             definition: step.definition(),

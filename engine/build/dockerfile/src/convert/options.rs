@@ -230,7 +230,7 @@ pub(super) fn epoch(text: &str) -> Result<Option<Timestamp>, Error> {
 }
 
 /// Parses the text of a boolean as Go does.
-pub(super) fn boolean(text: &str) -> Option<bool> {
+pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

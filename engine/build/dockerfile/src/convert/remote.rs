@@ -78,7 +78,8 @@ impl Repository {
                 _ => return Err(format!("{name:?} is unknown")),
             }
         }
-        if self.reference.is_empty() {
+        // Servers do not find a commit by the beginning of its digest.
+        if self.reference.is_empty() && [40, 64].contains(&self.checksum.len()) {
             self.reference.clone_from(&self.checksum);
         }
         Ok(())
@@ -235,6 +236,10 @@ mod tests {
             (
                 "https://example.com/b.git?tag=v1",
                 Some("git://example.com/b.git#refs/tags/v1"),
+            ),
+            (
+                "https://example.com/b.git?checksum=abcd1234",
+                Some("git://example.com/b.git"),
             ),
             ("https://example.com/b.tar.gz", None),
             ("./git@example.com:a", None),

@@ -71,14 +71,15 @@ impl GitSource {
     /// Fails if the repository cannot be reached, or lacks the reference.
     pub(crate) async fn find(&self, context: &StepContext) -> Result<String, BuildError> {
         let git = Git::new(context, &self.address, &self.access).await?;
-        self.commit(&git).await
+        Ok(self.commit(&git).await?.0)
     }
 
-    /// Finds the commit that the reference means now.
-    async fn commit(&self, git: &Git) -> Result<String, BuildError> {
+    /// Finds the commit that the reference means now. Also returns the full name of the reference, such as
+    /// `refs/tags/v1`; `None` for a commit and for the default branch.
+    async fn commit(&self, git: &Git) -> Result<(String, Option<String>), BuildError> {
         let reference = &self.address.reference;
-        let commit = if is_commit(reference) {
-            reference.clone()
+        let (commit, name) = if is_commit(reference) {
+            (reference.clone(), None)
         } else {
             let wanted = if reference.is_empty() {
                 "HEAD"
@@ -106,17 +107,20 @@ impl GitSource {
                 self.checksum
             )));
         }
-        Ok(commit)
+        Ok((commit, name))
     }
 }
 
 /// Selects the commit of a reference in the output of `git ls-remote`. A branch comes before a tag, as in
 /// `git checkout`. A tag with a message has an object of its own, and the line with `^{}` names its commit.
-fn find_commit(listed: &str, wanted: &str) -> Option<String> {
+fn find_commit(listed: &str, wanted: &str) -> Option<(String, Option<String>)> {
     let find = |name: &str| {
         let mut lines = listed.lines().filter_map(|line| line.split_once('\t'));
         let found = lines.find(|(_, reference)| *reference == name);
-        found.map(|(commit, _)| commit.to_owned())
+        let full = name
+            .starts_with("refs/")
+            .then(|| name.trim_end_matches("^{}").to_owned());
+        found.map(|(commit, _)| (commit.to_owned(), full))
     };
     let short = wanted.trim_start_matches("refs/");
     [
@@ -129,7 +133,7 @@ fn find_commit(listed: &str, wanted: &str) -> Option<String> {
     ]
     .iter()
     .find_map(|name| find(name))
-    .filter(|commit| is_commit(commit))
+    .filter(|(commit, _)| is_commit(commit))
 }
 
 impl Source for GitSource {
@@ -139,20 +143,22 @@ impl Source for GitSource {
     ) -> BoxFuture<'a, Result<Resolved, BuildError>> {
         Box::pin(async {
             let git = Git::new(context, &self.address, &self.access).await?;
-            let commit = self.commit(&git).await?;
+            let (commit, name) = self.commit(&git).await?;
             let mut key = format!(
                 "git {commit} {:?} {} {}",
                 self.address.folder, self.keeps_git, self.skips_submodules
             );
             if self.keeps_git {
-                // The address is in the configuration of the repository.
+                // The repository contains its address and the reference.
                 key.push_str(&self.address.plain_url());
+                key.extend(name.iter().map(|name| format!(" {name}")));
             }
             Ok(Resolved {
                 key: key.into_bytes(),
                 content: Box::new(Commit {
                     source: self.clone(),
                     commit,
+                    name,
                 }),
             })
         })
@@ -164,6 +170,8 @@ impl Source for GitSource {
 struct Commit {
     source: GitSource,
     commit: String,
+    /// Full name of the branch or tag; `None` if the build names neither.
+    name: Option<String>,
 }
 
 impl Commit {
@@ -171,7 +179,11 @@ impl Commit {
     async fn check_out(&self, git: &Git, directory: &Path) -> Result<i64, BuildError> {
         let address = &self.source.address;
         let run = async |arguments: &[&str]| git.run(directory, arguments).await;
-        run(&["init", "--quiet"]).await?;
+        let format = match self.commit.len() {
+            64 => "--object-format=sha256",
+            _ => "--object-format=sha1",
+        };
+        run(&["init", "--quiet", format]).await?;
         run(&["remote", "add", "--", "origin", &address.plain_url()]).await?;
         let fetch = ["fetch", "--quiet", "--no-tags", "--depth=1", "origin"];
         let by_commit = [&fetch[..], &[&self.commit]].concat();
@@ -182,20 +194,33 @@ impl Commit {
                 "+refs/heads/*:refs/remotes/origin/*",
                 "+refs/tags/*:refs/tags/*",
             ];
-            run(&[&["fetch", "--quiet", "origin"], &all[..]].concat()).await?;
+            // Pull requests are neither branches nor tags.
+            let named = self.name.as_deref();
+            run(&[&["fetch", "--quiet", "origin"], &all[..], named.as_slice()].concat()).await?;
         }
         run(&["checkout", "--quiet", "--detach", &self.commit]).await?;
+        // Builds keep `.git` to ask for their version, as `git describe` does.
+        if let Some(name) = self.name.as_deref().filter(|_| self.source.keeps_git) {
+            if let Some(branch) = name.strip_prefix("refs/heads/") {
+                run(&["checkout", "--quiet", "-B", branch]).await?;
+            } else if run(&["show-ref", "--verify", name]).await.is_err() {
+                run(&[
+                    "fetch",
+                    "--quiet",
+                    "--no-tags",
+                    "origin",
+                    &format!("{name}:{name}"),
+                ])
+                .await?;
+            }
+        }
         let modules = format!("{}:.gitmodules", self.commit);
         if !self.source.skips_submodules && run(&["cat-file", "-e", &modules]).await.is_ok() {
-            let update = [
-                "submodule",
-                "--quiet",
-                "update",
-                "--init",
-                "--recursive",
-                "--depth=1",
-            ];
-            run(&update).await?;
+            let update = ["submodule", "--quiet", "update", "--init", "--recursive"];
+            if let Err(error) = run(&[&update[..], &["--depth=1"]].concat()).await {
+                tracing::debug!(%error, "the server of a submodule does not send single commits");
+                run(&update).await?;
+            }
         }
         let time = run(&["show", "--no-patch", "--format=%ct", &self.commit]).await?;
         time.trim().parse().map_err(|_| {

@@ -57,7 +57,7 @@ pub(crate) struct HttpSource {
     mode: u32,
     owner: (u32, u32),
     headers: HeaderMap,
-    /// Name of the client's secret that is the header `Authorization`; empty if there is none.
+    /// Name of the client's secret that is the header `Authorization`; empty for the secrets of the host.
     authorization: String,
 }
 
@@ -138,6 +138,18 @@ impl HttpSource {
         url.to_string()
     }
 
+    /// Returns the header `Authorization` that the client's secrets give for the server.
+    async fn authorization(&self, context: &StepContext) -> Result<Option<String>, BuildError> {
+        if !self.authorization.is_empty() {
+            return secret(context, &self.authorization).await;
+        }
+        let host = self.url.host_str().unwrap_or_default();
+        match secret(context, &format!("HTTP_AUTH_TOKEN_{host}")).await? {
+            Some(token) => Ok(Some(format!("Bearer {token}"))),
+            None => secret(context, &format!("HTTP_AUTH_HEADER_{host}")).await,
+        }
+    }
+
     /// Asks the server for the file. Returns `None` if `known` is still true.
     async fn request(
         &self,
@@ -154,9 +166,9 @@ impl HttpSource {
             };
         }
         let mut headers = self.headers.clone();
-        if let Some(value) = secret(context, &self.authorization).await? {
+        if let Some(value) = self.authorization(context).await? {
             let value = HeaderValue::from_str(&value).map_err(|_| {
-                let text = format!("the secret {} is no valid header", self.authorization);
+                let text = format!("the secret for {} is no valid header", self.shown());
                 BuildError::invalid(text)
             })?;
             headers.insert(AUTHORIZATION, value);

@@ -65,13 +65,17 @@ impl Address {
 
     /// Returns the host of the repository, without a port.
     pub(crate) fn host(&self) -> &str {
+        self.server().split(':').next().unwrap_or_default()
+    }
+
+    /// Returns the host in a URL with a scheme, and its port if the URL has one.
+    pub(crate) fn server(&self) -> &str {
         let place = self
             .url
             .split_once("://")
             .map_or(&*self.url, |(_, place)| place);
         let place = place.split('/').next().unwrap_or_default();
-        let place = place.rsplit_once('@').map_or(place, |(_, host)| host);
-        place.split(':').next().unwrap_or_default()
+        place.rsplit_once('@').map_or(place, |(_, host)| host)
     }
 
     /// Returns the URL and the reference without a password, for messages.

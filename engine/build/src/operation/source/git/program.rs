@@ -121,9 +121,8 @@ impl Git {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
         if let Some(header) = authorization(context, address, access).await? {
-            let (scheme, rest) = address.url.split_once("://").unwrap_or_default();
-            let server = rest.split('/').next().unwrap_or_default();
-            let server = server.rsplit_once('@').map_or(server, |(_, server)| server);
+            let (scheme, _) = address.url.split_once("://").unwrap_or_default();
+            let server = address.server();
             // Submodules on other servers do not get the secret.
             let name = format!("http.{scheme}://{server}/.extraHeader");
             configuration.push((name, format!("Authorization: {header}")));
@@ -209,6 +208,13 @@ impl Git {
             return Ok(String::from_utf8_lossy(&output).into_owned());
         }
         let errors = String::from_utf8_lossy(&errors);
+        if errors.contains("could not read Username") {
+            return Err(BuildError::invalid(format!(
+                "cannot get the repository {}: its server, or that of a submodule, demands a valid login: \
+                 pass a token with --secret id=GIT_AUTH_TOKEN",
+                self.repository
+            )));
+        }
         let errors: String = errors.trim().chars().take(LONGEST).collect();
         Err(BuildError::invalid(format!(
             "cannot get the repository {}: {errors} (git {} failed, {status})",
@@ -256,9 +262,10 @@ async fn read(source: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Returns the command for SSH, which reads no configuration of the host.
+/// Returns the command for SSH, which reads no configuration and no keys of the host.
 fn ssh(folder: &Path, access: &Access) -> io::Result<String> {
-    let options = "ssh -F /dev/null -o BatchMode=yes";
+    // SSH ignores `HOME`, and would log in with the keys of the daemon's user.
+    let options = "ssh -F /dev/null -o BatchMode=yes -o IdentityFile=none";
     if access.known_hosts.is_empty() {
         return Ok(format!(
             "{options} -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
@@ -281,30 +288,35 @@ async fn authorization(
     if !address.url.starts_with("http") {
         return Ok(None);
     }
-    if let Some(header) = secret(context, &access.header, address.host()).await? {
-        return Ok(Some(header));
+    // Secrets with the name of the server come before those for all servers.
+    let mut endings = vec![
+        format!(".{}", address.server()),
+        format!(".{}", address.host()),
+        String::new(),
+    ];
+    endings.dedup();
+    for ending in endings {
+        if let Some(header) = secret(context, &access.header, &ending).await? {
+            return Ok(Some(header));
+        }
+        if let Some(token) = secret(context, &access.token, &ending).await? {
+            let both = format!("x-access-token:{token}");
+            return Ok(Some(format!("basic {}", STANDARD.encode(both))));
+        }
     }
-    let token = secret(context, &access.token, address.host()).await?;
-    Ok(token.map(|token| {
-        let both = format!("x-access-token:{token}");
-        format!("basic {}", STANDARD.encode(both))
-    }))
+    Ok(None)
 }
 
-/// Returns a secret of the client for a server. One with the name of the server behind its own comes first.
+/// Returns the client's secret whose name consists of `name` and `ending`.
 async fn secret(
     context: &StepContext,
     name: &str,
-    host: &str,
+    ending: &str,
 ) -> Result<Option<String>, BuildError> {
     if name.is_empty() {
         return Ok(None);
     }
-    let own = source::secret(context, &format!("{name}.{host}")).await?;
-    match own {
-        Some(own) => Ok(Some(own)),
-        None => source::secret(context, name).await,
-    }
+    source::secret(context, &format!("{name}{ending}")).await
 }
 
 /// Makes a socket at which SSH reaches an agent of the client.

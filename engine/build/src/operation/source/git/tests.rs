@@ -201,3 +201,41 @@ async fn submodules_come_along_but_run_nothing() {
     assert!(error.to_string().contains("not allowed"), "{error}");
     assert!(!proof.exists());
 }
+
+#[tokio::test]
+async fn a_kept_repository_knows_its_tag_or_branch() {
+    let world = World::new();
+    let context = world.context();
+    let server = Server::new().await;
+    git(&server.repository(), &["tag", "-a", "v1", "-m", "first"]).await;
+    for (name, question) in [
+        ("v1", &["describe"][..]),
+        ("main", &["branch", "--show-current"]),
+    ] {
+        let source = server.source(name, &[("git.keepgitdir", "true")]);
+        let resolved = source.resolve(&context).await.unwrap();
+        let tree = resolved.content.fetch(&context).await.unwrap();
+        let files = world
+            .services
+            .images
+            .layers()
+            .files_path(&tree.layers().unwrap()[0]);
+        assert_eq!(git(&files, question).await, name);
+    }
+}
+
+#[tokio::test]
+async fn commits_can_have_digests_of_sha256() {
+    let server = Server::new().await;
+    std::fs::remove_dir_all(server.repository().join(".git")).unwrap();
+    git(
+        &server.repository(),
+        &["init", "-qb", "main", "--object-format=sha256"],
+    )
+    .await;
+    server.commit("top", "long").await;
+    let (_, files) = get(&World::new(), &server.source("main", &[]))
+        .await
+        .unwrap();
+    assert_eq!(files["top"], "long");
+}
