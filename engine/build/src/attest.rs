@@ -73,6 +73,7 @@ pub(crate) async fn attest(
     }
     let provenance = provenance::Options::parse(&build.request.options)?;
     for target in &mut result.targets {
+        software::add_missing(&build.request.options, target)?;
         for source in std::mem::take(&mut target.attested) {
             target
                 .statements

@@ -1,6 +1,7 @@
 //! [`Job`], one build of a client, and [`start`], which runs it.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
@@ -30,4 +31,21 @@ pub struct Job {
     pub policies: Policies,
     /// Caches outside of this node that the build reads.
     pub caches: Arc<ImportedCaches>,
+    pub versions: Arc<SourceVersions>,
+}
+
+/// The commits of a build's repositories and the digests of its downloads, by the identifier of the source.
+#[derive(Debug, Default)]
+pub struct SourceVersions(Mutex<BTreeMap<String, String>>);
+
+impl SourceVersions {
+    pub(crate) fn set(&self, source: &str, version: String) {
+        let mut versions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        versions.insert(source.to_owned(), version);
+    }
+
+    pub(crate) fn get(&self, source: &str) -> Option<String> {
+        let versions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        versions.get(source).cloned()
+    }
 }

@@ -91,6 +91,11 @@ pub struct Resolved {
 pub trait Fetch: std::fmt::Debug + Send + Sync {
     fn fetch<'a>(&'a self, context: &'a StepContext) -> BoxFuture<'a, Result<Tree, BuildError>>;
 
+    /// Returns the commit of a repository or the digest of a download; `None` for other sources.
+    fn version(&self) -> Option<String> {
+        None
+    }
+
     /// Describes the files for the list of the cache. Returns `None` if the cache shall not keep them,
     /// because somebody else does.
     fn description(&self) -> Option<Description> {

@@ -77,6 +77,7 @@ async fn build(engine: &Engine, text: &str, paths: &[&str]) -> Result<Vec<String
         entitlements: Vec::new(),
         policies: Policies::default(),
         caches: Arc::default(),
+        versions: Arc::default(),
     });
     let inputs = BTreeMap::from([
         ("dockerfile".to_owned(), file("Dockerfile", text)),

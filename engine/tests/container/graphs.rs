@@ -70,6 +70,7 @@ async fn build(engine: &Engine) -> Tree {
         entitlements: Vec::new(),
         policies: Policies::default(),
         caches: Arc::default(),
+        versions: Arc::default(),
     });
     let solution = services.solver.load(services, &job, definition()).unwrap();
     solution.tree(services, &job).await.unwrap()

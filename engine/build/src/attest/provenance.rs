@@ -14,7 +14,7 @@ use super::Statement;
 use super::steps::Steps;
 use crate::cache::Outputs;
 use crate::history::without_credentials;
-use crate::job::Build;
+use crate::job::{Build, SourceVersions};
 use crate::remote_cache::format::EMPTY_LAYER;
 use crate::{BuildError, Services, Tree};
 
@@ -182,7 +182,14 @@ impl Made<'_> {
         };
         let materials: Vec<_> = sources
             .iter()
-            .filter_map(|source| material(source, self.platform, &digest_here))
+            .filter_map(|source| {
+                material(
+                    source,
+                    self.platform,
+                    &digest_here,
+                    &self.build.job.versions,
+                )
+            })
             .collect();
         let is_known = |material: &Value| material.get("digest").is_some();
         let facts = Facts {
@@ -394,9 +401,12 @@ fn material(
     source: &pb::SourceOp,
     platform: &str,
     digest_here: &dyn Fn(&str) -> Option<String>,
+    versions: &SourceVersions,
 ) -> Option<Value> {
     let (kind, name) = source.identifier.split_once("://")?;
-    let checksum = |name: &str| source.attrs.get(name).filter(|value| !value.is_empty());
+    let attribute = |name: &str| source.attrs.get(name).filter(|value| !value.is_empty());
+    let version = versions.get(&source.identifier);
+    let checksum = |name: &str| version.as_ref().or(attribute(name));
     match kind {
         "docker-image" => {
             let (name, digest) = match name.split_once('@') {
@@ -406,7 +416,11 @@ fn material(
             Some(with_digest(package_url(name, platform), digest.as_deref()))
         }
         "git" => {
-            let uri = without_credentials(&format!("https://{name}"));
+            let fragment = name.find('#').map_or("", |start| &name[start..]);
+            let uri = without_credentials(&match attribute("git.fullurl") {
+                Some(url) => format!("{url}{fragment}"),
+                None => format!("https://{name}"),
+            });
             Some(with_digest(
                 uri,
                 checksum("git.checksum").map(String::as_str),
@@ -426,7 +440,10 @@ fn material(
 /// Returns the package URL of an image: `pkg:docker/alpine@3?platform=linux%2Famd64`.
 pub(crate) fn package_url(name: &str, platform: &str) -> String {
     let platform = platform.replace('/', "%2F");
-    format!("pkg:docker/{}?platform={platform}", package(name))
+    format!(
+        "pkg:docker/{}?platform={platform}",
+        package(name).replace(':', "%3A")
+    )
 }
 
 /// Returns the name of an image as package URLs have it: `alpine@3`.
@@ -443,7 +460,8 @@ fn with_digest(uri: String, digest: Option<&str>) -> Value {
     match digest {
         Some(digest) => {
             // Commits of git have no algorithm in front.
-            let (algorithm, hex) = digest.split_once(':').unwrap_or(("sha1", digest));
+            let of_git = if digest.len() == 64 { "sha256" } else { "sha1" };
+            let (algorithm, hex) = digest.split_once(':').unwrap_or((of_git, digest));
             json!({ "uri": uri, "digest": { algorithm: hex } })
         }
         None => json!({ "uri": uri }),
@@ -544,7 +562,14 @@ mod tests {
     #[test]
     fn materials_are_what_others_can_get() {
         let here = |name: &str| name.ends_with("/local").then(|| "sha256:cc".to_owned());
-        let describe = |source: pb::SourceOp| material(&source, "linux/arm/v7", &here);
+        let versions = SourceVersions::default();
+        versions.set("git://example.com/lib#v1", "dd".to_owned());
+        let describe = |source: pb::SourceOp| material(&source, "linux/arm/v7", &here, &versions);
+        let url = Some(("git.fullurl", "git@example.com:lib"));
+        assert_eq!(
+            describe(source("git://example.com/lib#v1", url)),
+            Some(json!({ "uri": "git@example.com:lib#v1", "digest": { "sha1": "dd" } }))
+        );
         let image = "docker-image://docker.io/library/alpine:3@sha256:aa";
         assert_eq!(
             describe(source(image, None)),
@@ -557,7 +582,7 @@ mod tests {
         assert_eq!(
             describe(source(image, None)),
             Some(
-                json!({ "uri": "pkg:docker/example.com:5000/team/app?platform=linux%2Farm%2Fv7" })
+                json!({ "uri": "pkg:docker/example.com%3A5000/team/app?platform=linux%2Farm%2Fv7" })
             )
         );
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Lists of the software in a result (SBOM). The builder makes them itself from the files, or reads what a
 //! generator has written.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +52,37 @@ pub(crate) fn of_frontend(sbom: Sbom) -> Vec<AnswerAttestation> {
             files.into_iter().map(attestation).collect()
         }
     }
+}
+
+/// Lets the builder list the software in a result if the client wants a list, and the frontend has made none.
+///
+/// # Errors
+/// Fails if the client names a generator, which only a frontend can run.
+pub(super) fn add_missing(
+    options: &BTreeMap<String, String>,
+    target: &mut Target,
+) -> Result<(), BuildError> {
+    let Some(option) = options.get("attest:sbom") else {
+        return Ok(());
+    };
+    let has = |beginning: &str| option.split(',').any(|field| field.starts_with(beginning));
+    let mut attested = target.attested.iter();
+    if has("disabled=true") || attested.any(|files| files.message.in_toto_predicate_type == SPDX) {
+        return Ok(());
+    }
+    if has("generator=") {
+        return Err(BuildError::unsupported(
+            "the frontend of this build does not support generators of SBOMs: use --sbom=true",
+        ));
+    }
+
+    let message = gateway::Attestation {
+        metadata: [(SCAN.to_owned(), Bytes::from_static(b"sbom"))].into(),
+        ..gateway::Attestation::default()
+    };
+    let tree = target.tree.clone();
+    target.attested.push(AttestedFiles { message, tree });
+    Ok(())
 }
 
 /// Makes the statements that a frontend wants for a result.

@@ -346,6 +346,7 @@ mod tests {
             entitlements: Vec::new(),
             policies: Policies::default(),
             caches: Arc::default(),
+            versions: Arc::default(),
         });
         let services = world.services();
         let bridge = Bridge::new(services, &job, BTreeMap::new());

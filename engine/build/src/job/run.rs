@@ -100,6 +100,7 @@ pub fn start(services: &Arc<Services>, request: BuildRequest) -> Result<RunningB
         entitlements: request.entitlements.clone(),
         policies: Policies::new(&request.policies)?,
         caches: Arc::new(ImportedCaches::new(sources, !caches.is_empty())),
+        versions: Arc::default(),
     });
     let build = Arc::new(Build {
         bridge: Bridge::new(services, &job, request.inputs.clone()),

@@ -270,6 +270,11 @@ impl Shared {
         let resolved = source.resolve(&context).await;
         let resolved = resolved.map_err(|error| node.blame(error))?;
         node.report.end();
+        if let Some(pb::op::Op::Source(source)) = &node.vertex.op.op
+            && let Some(version) = resolved.content.version()
+        {
+            self.job.versions.set(&source.identifier, version);
+        }
         let key = key::of_source(&resolved.key);
         // Equal keys mean equal files, so `ignore_cache` has no meaning here.
         node.publish(Probe {

@@ -166,6 +166,7 @@ impl Fixture {
                 entitlements: entitlements.iter().map(|&name| name.to_owned()).collect(),
                 policies: Policies::default(),
                 caches: Arc::default(),
+                versions: Arc::default(),
             }),
             vertex: Digest::of(b"step"),
             cancel: CancellationToken::new(),

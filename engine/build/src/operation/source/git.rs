@@ -270,6 +270,10 @@ impl Fetch for Commit {
         })
     }
 
+    fn version(&self) -> Option<String> {
+        Some(self.commit.clone())
+    }
+
     fn description(&self) -> Option<Description> {
         Some(Description {
             kind: "source.git.checkout".to_owned(),

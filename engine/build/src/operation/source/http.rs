@@ -415,8 +415,11 @@ impl Source for HttpSource {
                 None => self.update(context).await?,
             };
             Ok(Resolved {
+                content: Box::new(Download {
+                    source: self.clone(),
+                    key: key.clone(),
+                }),
                 key: key.into_bytes(),
-                content: Box::new(Download(self.clone())),
             })
         })
     }
@@ -424,18 +427,27 @@ impl Source for HttpSource {
 
 /// A file that is not in the cache.
 #[derive(Debug)]
-struct Download(HttpSource);
+struct Download {
+    source: HttpSource,
+    /// See [`HttpSource::key`].
+    key: String,
+}
 
 impl Fetch for Download {
     fn fetch<'a>(&'a self, context: &'a StepContext) -> BoxFuture<'a, Result<Tree, BuildError>> {
         Box::pin(async {
-            let answer = self.0.request(context, None).await?;
-            let answer = answer.ok_or_else(|| self.0.failure("the server sends no file"))?;
-            Ok(self.0.receive(context, answer).await?.0)
+            let answer = self.source.request(context, None).await?;
+            let answer = answer.ok_or_else(|| self.source.failure("the server sends no file"))?;
+            Ok(self.source.receive(context, answer).await?.0)
         })
     }
 
+    fn version(&self) -> Option<String> {
+        // For an unchanged file, the cache only has the key.
+        self.key.split(' ').nth(1).map(str::to_owned)
+    }
+
     fn description(&self) -> Option<Description> {
-        Some(self.0.description())
+        Some(self.source.description())
     }
 }

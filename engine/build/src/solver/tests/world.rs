@@ -91,6 +91,7 @@ impl World {
             entitlements: Vec::new(),
             policies: Policies::default(),
             caches: Arc::default(),
+            versions: Arc::default(),
         })
     }
 
