@@ -25,6 +25,9 @@ mod options;
 mod statements;
 mod steps;
 
+/// Option of an output with the value of `SOURCE_DATE_EPOCH`.
+pub(crate) const EPOCH: &str = "source-date-epoch";
+
 /// Result of a build: the files for each platform, and what describes them.
 #[derive(Debug, Clone, Default)]
 pub struct BuildResult {
@@ -80,6 +83,7 @@ pub async fn export(
     request: &ExportRequest,
     result: &BuildResult,
 ) -> Result<BTreeMap<String, String>, BuildError> {
+    let result = &dated(request, result)?;
     let exporting: BoxFuture<'_, _> = match request.kind.as_str() {
         "moby" | "image" => Box::pin(image::export(services, job, request, result)),
         "local" | "tar" => Box::pin(files::export(services, job, request, result)),
@@ -91,6 +95,34 @@ pub async fn export(
         }
     };
     exporting.await
+}
+
+/// Returns the result with the time that the output or the frontend demands.
+fn dated(request: &ExportRequest, result: &BuildResult) -> Result<BuildResult, BuildError> {
+    let mut dated = result.clone();
+    let text = match (
+        request.attributes.get(EPOCH),
+        result.metadata.get("source.date.epoch"),
+    ) {
+        (Some(text), _) => text.clone(),
+        (None, Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        (None, None) => String::new(),
+    };
+    if text.is_empty() {
+        return Ok(dated);
+    }
+
+    let seconds = text.parse::<u32>().map(i64::from).map_err(|_| {
+        BuildError::invalid(format!(
+            "invalid {EPOCH} {text:?}: it must be the seconds since 1970"
+        ))
+    })?;
+    for target in &mut dated.targets {
+        if epoch(target) != Some(seconds) {
+            config::set_epoch(target, seconds)?;
+        }
+    }
+    Ok(dated)
 }
 
 /// Reads an attribute that is true or false. Without a value, it is true.

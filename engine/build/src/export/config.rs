@@ -43,6 +43,46 @@ pub(crate) fn epoch(target: &Target) -> Option<i64> {
     Some(created.0.div_euclid(1_000_000_000))
 }
 
+/// Gives a result the time `epoch`, in seconds. Earlier entries of its history keep their time.
+///
+/// # Errors
+/// Fails if the frontend has written an invalid configuration.
+pub(super) fn set_epoch(target: &mut Target, epoch: i64) -> Result<(), BuildError> {
+    let time = Timestamp::from_seconds(epoch);
+    // Timestamps have no text for 1970 itself, the usual value.
+    let text = match epoch {
+        0 => json!("1970-01-01T00:00:00Z"),
+        _ => json!(time.to_string()),
+    };
+    let mut config = read(target)?;
+    let history = config.get_mut("history").and_then(Value::as_array_mut);
+    for entry in history
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
+        let created = entry.get("created").and_then(Value::as_str);
+        let created = created.and_then(|text| Timestamp::parse(text).ok());
+        if created.is_none_or(|created| created > time) {
+            entry.insert("created".to_owned(), text.clone());
+        }
+    }
+    config.insert("created".to_owned(), text);
+    target.config = Value::Object(config).to_string().into();
+    Ok(())
+}
+
+fn read(target: &Target) -> Result<Map<String, Value>, BuildError> {
+    if target.config.is_empty() {
+        return Ok(plain(&target.platform));
+    }
+    serde_json::from_slice(&target.config).map_err(|error| {
+        BuildError::invalid(format!(
+            "the frontend wrote an invalid image configuration: {error}"
+        ))
+    })
+}
+
 /// Returns the image for a result that consists of layers.
 ///
 /// # Errors
@@ -52,15 +92,7 @@ pub(crate) fn image(target: &Target) -> Result<BuiltImage, BuildError> {
         return Err(BuildError::invalid("an image must consist of layers"));
     };
     let layers: Vec<_> = pins.iter().map(|pin| Layer::from(&**pin)).collect();
-    let mut config = if target.config.is_empty() {
-        plain(&target.platform)
-    } else {
-        serde_json::from_slice(&target.config).map_err(|error| {
-            BuildError::invalid(format!(
-                "the frontend wrote an invalid image configuration: {error}"
-            ))
-        })?
-    };
+    let mut config = read(target)?;
     config.extend(target.config_fields.clone());
     Ok(complete(config, &layers))
 }

@@ -8,8 +8,9 @@ use shoal_image::pack::{Kept, Packer};
 use shoal_image::{Digest, bridge};
 use tokio_util::io::StreamReader;
 
+use super::epoch::limit_times;
 use super::steps::Steps;
-use super::{BuildResult, ExportRequest, flag, statements};
+use super::{BuildResult, ExportRequest, epoch, flag, statements};
 use crate::operation::file::FileOperation;
 use crate::operation::{Operation, StepContext};
 use crate::session::Session;
@@ -46,6 +47,10 @@ pub(super) async fn export(
             ([target], false) => target.tree.clone(),
             _ => by_platform(services, job, &result, splits).await?,
         };
+        let tree = match result.targets.first().and_then(epoch) {
+            Some(epoch) => with_limited_times(services, tree, epoch).await?,
+            None => tree,
+        };
         let session = client(services, job).await?;
         let metadata = BTreeMap::new();
         if request.kind == "local" {
@@ -72,6 +77,20 @@ pub(super) async fn export(
     part.end();
     steps.end(&sent);
     sent.map(|()| BTreeMap::new())
+}
+
+/// Returns the same files without times after `epoch`, in seconds.
+async fn with_limited_times(
+    services: &Arc<Services>,
+    tree: Tree,
+    epoch: i64,
+) -> Result<Tree, BuildError> {
+    let services = Arc::clone(services);
+    blocking(move || {
+        let tree = tree.into_layers(&services.images)?;
+        limit_times(&services.images, &services.digests, &tree, epoch)
+    })
+    .await
 }
 
 /// Returns the session of the client that gets the output.

@@ -83,9 +83,18 @@ impl RunningBuild {
 ///
 /// # Errors
 /// Fails if the request has no id, an option is invalid, or a build with this id is running.
-pub fn start(services: &Arc<Services>, request: BuildRequest) -> Result<RunningBuild, BuildError> {
+pub fn start(
+    services: &Arc<Services>,
+    mut request: BuildRequest,
+) -> Result<RunningBuild, BuildError> {
     if request.id.is_empty() {
         return Err(BuildError::invalid("the build has no reference"));
+    }
+    if let Some(epoch) = request.options.get("build-arg:SOURCE_DATE_EPOCH") {
+        for output in &mut request.exports {
+            let own = output.attributes.entry(export::EPOCH.to_owned());
+            own.or_insert_with(|| epoch.clone());
+        }
     }
     request.exports.iter().try_for_each(export::check)?;
     let caches = options::exports(&request.cache, &request.options)?;
