@@ -8,7 +8,7 @@
 //! - A step knows the contents of those inputs that are in the cache. If a result in the middle of a graph was
 //!   deleted, the later results are still found by their definitions.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -29,6 +29,7 @@ use crate::operation::source::image;
 use crate::operation::{Fetch, Operation, Source, Step, StepContext};
 use crate::progress::Progress;
 use crate::remote_cache::Hit;
+use crate::tree::blocking;
 use crate::{BuildError, Job, Services, Tree};
 
 /// The steps of one build. Dropping this value ends them.
@@ -96,6 +97,8 @@ struct Shared {
     services: Arc<Services>,
     job: Arc<Job>,
     nodes: Mutex<HashMap<Digest, Arc<Node>>>,
+    /// IDs of the cache mounts that this build has emptied.
+    emptied: tokio::sync::Mutex<HashSet<String>>,
 }
 
 impl Steps {
@@ -105,6 +108,7 @@ impl Steps {
                 services,
                 job,
                 nodes: Mutex::default(),
+                emptied: tokio::sync::Mutex::default(),
             }),
             tasks: Mutex::default(),
         }
@@ -362,6 +366,9 @@ impl Shared {
             return Ok(None);
         }
         node.report.start();
+        if node.ignores_cache() {
+            self.empty_cache_mounts(node).await?;
+        }
         let runs = &self.services.solver.runs;
         let context = self.context(node);
         let running = runs.run(work.run_key(), &context, &node.report, |context| {
@@ -381,6 +388,30 @@ impl Shared {
         node.publish(work.probe(Some(&found)));
         node.report.end();
         Ok(Some(found))
+    }
+
+    /// Deletes the cache mounts of a step, once in a build, as BuildKit does for `--no-cache`. Mounts that
+    /// another step is using stay.
+    async fn empty_cache_mounts(&self, node: &Node) -> Result<(), BuildError> {
+        let Some(pb::op::Op::Exec(exec)) = &node.vertex.op.op else {
+            return Ok(());
+        };
+        let mut emptied = self.emptied.lock().await;
+        for cache in exec
+            .mounts
+            .iter()
+            .filter_map(|mount| mount.cache_opt.as_ref())
+        {
+            if !emptied.insert(cache.id.clone()) {
+                continue;
+            }
+            let known = self.services.cache_mounts.list().into_iter();
+            for old in known.filter(|known| known.record.id == cache.id) {
+                let mounts = self.services.cache_mounts.clone();
+                blocking(move || Ok(mounts.remove(&old.name)?)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Gets a result from a cache elsewhere as soon as another step needs its files. Returns `None` if the cache
