@@ -29,8 +29,10 @@ pub struct FindRequest {
 /// Where an image is.
 #[derive(Debug)]
 pub enum Located {
-    /// This node has the image under this name.
-    Here,
+    /// This node has the image that the registry has under this name.
+    Current,
+    /// The registry is silent, and the image was built or loaded on this node.
+    Own,
     Remote(Arc<RemoteImage>),
 }
 
@@ -66,7 +68,8 @@ pub(crate) async fn locate(shared: Arc<Shared>, request: FindRequest) -> Result<
     let operation = Operation::new(shared, domain, path, request.credentials, true).await?;
     let platform = request.platform.or_host();
     Ok(match find(&operation, &reference, &platform).await? {
-        Found::Current(_) | Found::Own => Located::Here,
+        Found::Current(_) => Located::Current,
+        Found::Own => Located::Own,
         Found::New(new) => Located::Remote(Arc::new(RemoteImage {
             operation,
             new: *new,

@@ -93,7 +93,9 @@ impl Source<'_> {
                 // Without a target, the checks are for all stages.
                 converter.has_all_stages = self.options.target.is_empty();
                 let error = converter.run().await.err();
-                answer::lint(&converter.check(), error.as_ref(), self.request)
+                let findings = converter.check();
+                let error = error.or_else(|| lint::error(&findings, &self.settings));
+                answer::lint(&findings, error.as_ref(), self.request)
             }
         }
     }
@@ -105,24 +107,25 @@ impl Source<'_> {
         };
         let builds = platforms.into_iter().map(|platform| async move {
             let mut converter = Converter::new(self, platform);
-            let target = converter.run().await?;
+            let target = converter.run().await;
             // The findings do not depend on the platform, so one converter is enough.
             let findings = match platform == self.options.platforms.first() {
                 true => converter.check(),
                 false => Vec::new(),
             };
-            if let Some(error) = lint::error(&findings, &self.settings) {
+            let violation = lint::error(&findings, &self.settings);
+            // Findings often explain an error, so the user gets them in any case.
+            findings
+                .into_iter()
+                .for_each(|finding| self.host.warn(finding));
+            let target = target?;
+            if let Some(error) = violation {
                 return Err(error);
             }
             let scanner = converter.scanner().await?;
-            Ok((converter.finish(target, scanner)?, findings))
+            converter.finish(target, scanner)
         });
-        let builds = try_join_all(builds).await?;
-        let (targets, findings): (Vec<_>, Vec<_>) = builds.into_iter().unzip();
-        Ok(Outcome::Build {
-            targets,
-            warnings: findings.into_iter().flatten().collect(),
-        })
+        try_join_all(builds).await.map(Outcome::Build)
     }
 }
 

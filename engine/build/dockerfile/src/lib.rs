@@ -37,6 +37,9 @@ pub trait Host: Send + Sync {
         paths: &'a [String],
         limit: u64,
     ) -> BoxFuture<'a, Result<Vec<Option<Vec<u8>>>, Error>>;
+
+    /// Shows a finding of the build checks. The conversion can still fail afterwards.
+    fn warn(&self, warning: Warning);
 }
 
 /// An image that a Dockerfile or the client names.
@@ -83,10 +86,7 @@ pub struct Request {
 #[derive(Debug, Clone)]
 pub enum Outcome {
     /// Graphs, one for each platform.
-    Build {
-        targets: Vec<Target>,
-        warnings: Vec<Warning>,
-    },
+    Build(Vec<Target>),
     /// Answer to a question about the file (`requestid`): metadata such as `result.json` and `result.txt`.
     Answer(BTreeMap<String, Vec<u8>>),
 }

@@ -33,6 +33,8 @@ pub struct ImageFacts {
     pub variables: BTreeSet<String>,
     /// Whether the image has a shell of its own (`SHELL`).
     pub has_shell: bool,
+    /// The platform of the image and the wanted one; `None` if they fit.
+    pub wrong_platform: Option<(String, String)>,
 }
 
 /// Runs the checks that the settings allow. The findings are in the order of the file.
@@ -100,7 +102,10 @@ impl Report<'_> {
         let warning = Warning {
             rule: rule.name.to_owned(),
             description: rule.description.to_owned(),
-            url: format!("https://docs.docker.com/go/dockerfile/rule/{}/", rule.page),
+            url: match rule.page {
+                "" => String::new(),
+                page => format!("https://docs.docker.com/go/dockerfile/rule/{page}/"),
+            },
             detail,
             ranges: vec![range(first, last)],
         };

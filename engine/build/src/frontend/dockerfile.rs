@@ -59,16 +59,14 @@ pub(super) async fn solve(
     }
 
     let outcome = shoal_dockerfile::convert(request, &host).await;
+    for warning in host.warnings().iter() {
+        job.progress.warn(warning_message(warning, &file));
+    }
     match outcome.map_err(|error| host.explain(error, Some(&file)))? {
-        Outcome::Build { targets, warnings } => {
-            for warning in warnings {
-                job.progress.warn(warning_message(&warning, &file));
-            }
-            Ok(Answer {
-                targets: targets.into_iter().map(answer_target).collect(),
-                metadata: BTreeMap::new(),
-            })
-        }
+        Outcome::Build(targets) => Ok(Answer {
+            targets: targets.into_iter().map(answer_target).collect(),
+            metadata: BTreeMap::new(),
+        }),
         Outcome::Answer(metadata) => Ok(Answer {
             targets: Vec::new(),
             metadata: metadata

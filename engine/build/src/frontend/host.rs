@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use shoal_buildkit::control::Vertex;
 use shoal_buildkit::pb;
-use shoal_dockerfile::{Error, Host, ImageInfo, ImageRequest};
+use shoal_dockerfile::{Error, Host, ImageInfo, ImageRequest, Warning};
 use shoal_engine_sys::fs::Directory;
 use shoal_image::Digest;
 use shoal_proto::error::Failure;
@@ -30,6 +30,7 @@ pub(super) struct BuildHost {
     images: Mutex<BTreeMap<String, Arc<OnceCell<Found>>>>,
     /// The first failure, with more details than the frontend can carry.
     failure: Mutex<Option<BuildError>>,
+    warnings: Mutex<Vec<Warning>>,
 }
 
 type Found = Result<ImageInfo, BuildError>;
@@ -47,6 +48,7 @@ impl BuildHost {
             mode: ResolveMode::parse(mode.unwrap_or_default())?,
             images: Mutex::default(),
             failure: Mutex::default(),
+            warnings: Mutex::default(),
         })
     }
 
@@ -60,6 +62,11 @@ impl BuildHost {
         };
         error.locations.extend(place);
         error
+    }
+
+    /// Returns the findings of the build checks.
+    pub(super) fn warnings(&self) -> MutexGuard<'_, Vec<Warning>> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn remember(&self, error: BuildError) -> Error {
@@ -176,6 +183,10 @@ impl Host for BuildHost {
     ) -> BoxFuture<'a, Result<Vec<Option<Vec<u8>>>, Error>> {
         let files = self.read(definition, paths, limit);
         async move { files.await.map_err(|error| self.remember(error)) }.boxed()
+    }
+
+    fn warn(&self, warning: Warning) {
+        self.warnings().push(warning);
     }
 }
 

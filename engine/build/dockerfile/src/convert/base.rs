@@ -106,19 +106,11 @@ impl Converter<'_> {
         let mut platform = request.platform.clone();
         let info = self.host.image(request).await?;
         let image = Image::parse(&info.config)?;
-        let actual = pb::Platform {
-            architecture: image.architecture.clone(),
-            os: image.os.clone(),
-            variant: image.variant.clone(),
-            ..pb::Platform::default()
-        };
-        let is_known = !image.os.is_empty() && !image.architecture.is_empty();
         if takes_any
-            && is_known
             && !self.is_platform_given
-            && !platform::is_same_machine(&platform, &actual)
+            && let Some(actual) = other_platform(&image, &platform)
         {
-            platform = platform::normal(actual);
+            platform = actual;
         }
         let title = title(&info.reference);
         let mode = &self.options.resolve_mode;
@@ -272,6 +264,11 @@ impl Converter<'_> {
         let stage = &mut self.stages[id];
         stage.is_resolved = true;
         let platform = stage.platform.get_or_insert(target_platform).clone();
+        if let Base::Image { image, .. } = &base
+            && let Some(actual) = other_platform(image, &platform)
+        {
+            stage.wrong_platform = Some((platform::name(&actual), platform::name(&platform)));
+        }
         let empty = Image {
             architecture: platform.architecture,
             os: platform.os,
@@ -357,6 +354,18 @@ impl Converter<'_> {
         stage.commands.splice(0..0, commands);
         Ok(has_sources)
     }
+}
+
+/// Returns the platform of an image if it is known and needs another machine than `wanted`.
+fn other_platform(image: &Image, wanted: &pb::Platform) -> Option<pb::Platform> {
+    let actual = pb::Platform {
+        architecture: image.architecture.clone(),
+        os: image.os.clone(),
+        variant: image.variant.clone(),
+        ..pb::Platform::default()
+    };
+    let is_known = !image.os.is_empty() && !image.architecture.is_empty();
+    (is_known && !platform::is_same_machine(wanted, &actual)).then(|| platform::normal(actual))
 }
 
 /// Reads the configuration in the metadata of another build. Its values are base64, as Go writes bytes.

@@ -53,5 +53,6 @@ fn image(stage: &Stage) -> ImageFacts {
     ImageFacts {
         variables: names.map(str::to_owned).collect(),
         has_shell: image.config.shell.is_some_and(|shell| !shell.is_empty()),
+        wrong_platform: stage.wrong_platform.clone(),
     }
 }

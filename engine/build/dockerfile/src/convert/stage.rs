@@ -46,6 +46,8 @@ pub(super) struct Stage {
     pub(super) from: Option<Arc<Instruction>>,
     /// Platform that the file or the image demands.
     pub(super) platform: Option<pb::Platform>,
+    /// The platform of the base image and the wanted one; `None` if they fit.
+    pub(super) wrong_platform: Option<(String, String)>,
     /// Stage that this one continues.
     pub(super) base: Option<StageId>,
     /// Whether the client replaces the stage by a context with the stage's name.

@@ -24,6 +24,7 @@ struct Fake {
     /// Configurations by the name of the image.
     images: BTreeMap<String, String>,
     files: BTreeMap<String, String>,
+    warnings: std::sync::Mutex<Vec<crate::Warning>>,
 }
 
 impl Host for Fake {
@@ -49,6 +50,10 @@ impl Host for Fake {
         let files = paths.iter().map(|path| self.files.get(path).cloned());
         let files = files.map(|file| file.map(String::into_bytes)).collect();
         async { Ok(files) }.boxed()
+    }
+
+    fn warn(&self, warning: crate::Warning) {
+        self.warnings.lock().unwrap().push(warning);
     }
 }
 
@@ -76,7 +81,7 @@ fn host() -> Fake {
         images.map(|(name, config)| (format!("docker.io/library/{name}:latest"), image(config)));
     Fake {
         images: images.into(),
-        files: BTreeMap::new(),
+        ..Fake::default()
     }
 }
 
@@ -99,7 +104,7 @@ fn run(request: Request, host: &Fake) -> Result<Vec<Target>, Error> {
         .build()
         .unwrap();
     match runtime.block_on(convert(request, host))? {
-        Outcome::Build { targets, .. } => Ok(targets),
+        Outcome::Build(targets) => Ok(targets),
         Outcome::Answer(_) => Err(Error::new("the converter answered a question")),
     }
 }

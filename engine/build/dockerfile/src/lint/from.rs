@@ -47,6 +47,13 @@ pub(super) fn check(file: &Dockerfile, facts: &Facts<'_>, report: &mut Report) {
             );
             report.add(&rules::INVALID_DEFAULT, instruction.lines, detail);
         }
+        let base = facts.images.get(&stages);
+        if let Some((actual, wanted)) = base.and_then(|base| base.wrong_platform.as_ref()) {
+            let detail = format!(
+                "Base image {image} was pulled with platform {actual:?}, expected {wanted:?} for current build"
+            );
+            report.add(&rules::BASE_PLATFORM, instruction.lines, detail);
+        }
         stages += 1;
     }
 }

@@ -116,6 +116,11 @@ pub(super) const CONSTANT_PLATFORM: Rule = rule(
     "from-platform-flag-const-disallowed",
     "FROM --platform flag should not use a constant value",
 );
+pub(super) const BASE_PLATFORM: Rule = rule(
+    "InvalidBaseImagePlatform",
+    "",
+    "Base image platform does not match expected target platform",
+);
 pub(super) const IGNORED_FILE: Rule = experimental(
     "CopyIgnoredFile",
     "copy-ignored-file",

@@ -235,7 +235,7 @@ impl Checker<'_, '_, '_> {
             Kind::Arg(pairs) => pairs.iter().any(|pair| pair.name == first),
             _ => first == name,
         };
-        if !is_description && !is_directive(comment) {
+        if !is_description && !comment.is_empty() && !is_directive(comment) {
             let detail =
                 format!("Comment for {word} should follow the format: `# {name} <description>`");
             self.report

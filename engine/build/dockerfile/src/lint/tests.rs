@@ -182,6 +182,7 @@ fn base_images_bring_variables_and_a_shell() {
     let image = ImageFacts {
         variables: ["LANG".to_owned()].into(),
         has_shell: true,
+        wrong_platform: None,
     };
     let facts = Facts {
         images: [(0, image)].into(),

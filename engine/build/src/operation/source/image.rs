@@ -202,7 +202,7 @@ async fn look_for(
     platform: &Platform,
 ) -> Result<FoundImage, BuildError> {
     if mode == ResolveMode::PreferLocal
-        && let Ok(image) = find_here(services, reference.clone(), platform)
+        && let Ok(image) = find_here(services, reference.clone(), Some(platform))
     {
         return Ok(image);
     }
@@ -212,7 +212,15 @@ async fn look_for(
         platform: platform.clone(),
     });
     Ok(match located.await? {
-        Located::Here => find_here(services, reference, platform)?,
+        Located::Own => find_here(services, reference, Some(platform))?,
+        Located::Current => {
+            // An image for a single platform serves for all, as it does if the build loads it from the registry.
+            let fits = services
+                .images
+                .resolve_for(&reference.to_string(), platform)
+                .is_ok();
+            find_here(services, reference, fits.then_some(platform))?
+        }
         Located::Remote(image) => FoundImage {
             digest: Some(image.digest()),
             config: Bytes::copy_from_slice(image.config()),
@@ -222,14 +230,17 @@ async fn look_for(
     })
 }
 
-/// Finds an image that this node has with all its layers.
+/// Finds an image that this node has with all its layers. Without `platform`, any platform fits.
 fn find_here(
     services: &Services,
     reference: Reference,
-    platform: &Platform,
+    platform: Option<&Platform>,
 ) -> Result<FoundImage, Failure> {
     let images = &services.images;
-    let image = images.resolve_for(&reference.to_string(), platform)?;
+    let image = match platform {
+        Some(platform) => images.resolve_for(&reference.to_string(), platform)?,
+        None => images.resolve(&reference.to_string())?,
+    };
     let mut layers = image.layers.iter();
     if let Some(layer) = layers.find(|layer| !images.layers().is_intact(layer)) {
         let text = format!(

@@ -112,19 +112,7 @@ Dockerfile:11
 #[test]
 fn unused_stages_have_no_unknown_variables() {
     let text = "FROM missing AS unused\nWORKDIR $HOME_OF_IMAGE\nFROM base\nWORKDIR /a$NONE\n";
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    let outcome = runtime
-        .block_on(convert(request(text, &[]), &host()))
-        .unwrap();
-    let Outcome::Build { warnings, .. } = outcome else {
-        panic!("no build");
-    };
-    let details: Vec<_> = warnings
-        .iter()
-        .map(|warning| warning.detail.as_str())
-        .collect();
+    let details = findings(text, &[]);
     assert_eq!(details.len(), 1, "{details:?}");
     assert!(details[0].contains("$NONE"), "{details:?}");
 }
@@ -149,4 +137,37 @@ fn questions_are_described_and_others_refused() {
     );
     let error = run(request(FILE, &[("requestid", "frontend.dance")]), &host()).unwrap_err();
     assert!(error.message.contains("frontend.dance"), "{error}");
+}
+
+/// Returns the findings that a build shows, whether it succeeds or not.
+fn findings(text: &str, options: &[(&str, &str)]) -> Vec<String> {
+    let host = host();
+    drop(run(request(text, options), &host));
+    let warnings = host.warnings.into_inner().unwrap();
+    warnings.into_iter().map(|warning| warning.detail).collect()
+}
+
+#[test]
+fn a_failed_build_shows_its_findings() {
+    for text in [
+        "# check=error=true\nFROM base as one\n",
+        "FROM missing as one\n",
+    ] {
+        assert_eq!(
+            findings(text, &[]),
+            ["'as' and 'FROM' keywords' casing do not match"]
+        );
+    }
+}
+
+#[test]
+fn a_base_image_for_another_platform_is_a_finding() {
+    let text = "FROM base AS one\nFROM one\n";
+    assert!(findings(text, &[("platform", "linux/amd64")]).is_empty());
+    let found = findings(text, &[("platform", "linux/arm64")]);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(
+        found[0].contains(r#""linux/amd64", expected "linux/arm64""#),
+        "{found:?}"
+    );
 }
