@@ -68,7 +68,7 @@ pub(crate) async fn attest(
     result: &mut BuildResult,
     definitions: &BTreeMap<String, pb::Definition>,
 ) -> Result<(), BuildError> {
-    if build.request.exports.is_empty() {
+    if build.request.exports.is_empty() && !build.request.has_late_exports {
         return Ok(());
     }
     let provenance = provenance::Options::parse(&build.request.options)?;

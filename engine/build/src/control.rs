@@ -163,6 +163,7 @@ fn build_request(request: SolveRequest) -> BuildRequest {
             request.exporter_deprecated,
             request.exporter_attrs_deprecated,
         ),
+        has_late_exports: request.enable_session_exporter,
         cache: request.cache.unwrap_or_default(),
         entitlements: request.entitlements,
         policies: request.source_policy.into_iter().collect(),

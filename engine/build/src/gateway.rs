@@ -29,6 +29,7 @@ mod service;
 mod solve;
 
 pub use image::solve as solve_by_image;
+pub(crate) use result::references;
 pub use service::Gateway;
 
 /// A result that a client can name.

@@ -29,6 +29,7 @@ mod folder;
 pub mod given;
 mod kept;
 mod listing;
+mod outputs;
 mod place;
 mod receive;
 mod send;

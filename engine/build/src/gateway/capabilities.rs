@@ -59,6 +59,7 @@ const GRAPH: &[&str] = &[
     "exporter.image.annotations",
     "exporter.image.attestations",
     "exporter.multiple",
+    "exporter.session",
     "exporter.sourcedateepoch",
     "file.base",
     "file.copy.alwaysreplaceexistingdestpaths",

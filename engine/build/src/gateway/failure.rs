@@ -18,7 +18,17 @@ impl Bridge {
         let mut status = to_rpc(error);
         if let Some(step) = &error.failed_step {
             let keep = |tree: &Tree| self.keep(Reference::Tree(tree.clone()));
-            let inputs: Vec<_> = step.inputs.iter().map(keep).collect();
+            // Clients expect one entry for each mount, also for those without an input.
+            let input = |mount: &pb::Mount| step.inputs.get(usize::try_from(mount.input).ok()?);
+            let inputs: Vec<_> = match &step.op.op {
+                Some(pb::op::Op::Exec(exec)) => {
+                    let inputs = exec.mounts.iter().map(input);
+                    inputs
+                        .map(|tree| tree.map(keep).unwrap_or_default())
+                        .collect()
+                }
+                _ => step.inputs.iter().map(keep).collect(),
+            };
             let mounts = step.mounts.iter();
             let mounts: Vec<_> = mounts
                 .map(|tree| tree.as_ref().map(keep).unwrap_or_default())

@@ -33,7 +33,7 @@ struct NamedPlatform {
 }
 
 /// Returns the references of a result by the id of their platform. Without ids, the key is empty.
-pub(super) fn references(result: &gateway::Result) -> BTreeMap<String, String> {
+pub(crate) fn references(result: &gateway::Result) -> BTreeMap<String, String> {
     match &result.result {
         None => BTreeMap::new(),
         Some(Outcome::Ref(reference)) => [(String::new(), reference.id.clone())].into(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use shoal_buildkit::exporter::FindExportersRequest;
 use shoal_buildkit::gateway::result::Result as Outcome;
 use shoal_buildkit::{control, gateway, pb, sourcepolicy};
 use shoal_proto::error::Failure;
@@ -16,7 +17,7 @@ use super::running::Entry;
 use super::{Build, Job};
 use crate::attest::attest;
 use crate::export::{self, ExportRequest, export};
-use crate::gateway::Bridge;
+use crate::gateway::{Bridge, references};
 use crate::progress::Progress;
 use crate::remote_cache::options;
 use crate::remote_cache::{self, ImportedCaches};
@@ -37,6 +38,8 @@ pub struct BuildRequest {
     /// Graphs that the frontend can use, by name.
     pub inputs: BTreeMap<String, pb::Definition>,
     pub exports: Vec<ExportRequest>,
+    /// Whether the client names further exports when it knows the result.
+    pub has_late_exports: bool,
     pub cache: control::CacheOptions,
     pub entitlements: Vec<String>,
     /// Rules for the sources of the build.
@@ -178,9 +181,10 @@ async fn perform(services: &Arc<Services>, build: &Build) -> Result<Finished, Bu
     };
     let is_multi_platform = matches!(&answer.result, Some(Outcome::Refs(_)));
 
+    let late = late_exports(services, request, &answer).await?;
     let (mut result, definitions) = bridge.build_result(answer).await?;
     attest(services, build, &mut result, &definitions).await?;
-    let exports = request.exports.iter();
+    let exports = request.exports.iter().chain(&late);
     let result = remote_cache::inline(services, &build.job, &caches, result);
     let exports = exports.map(|request| export(services, &build.job, request, &result));
     let responses = try_join_all(exports).await?;
@@ -205,4 +209,36 @@ async fn perform(services: &Arc<Services>, build: &Build) -> Result<Finished, Bu
         definitions,
         is_multi_platform,
     })
+}
+
+/// Returns the exports that the client chooses for a result.
+async fn late_exports(
+    services: &Services,
+    request: &BuildRequest,
+    result: &gateway::Result,
+) -> Result<Vec<ExportRequest>, BuildError> {
+    let Some(session) = request
+        .sessions
+        .first()
+        .filter(|_| request.has_late_exports)
+    else {
+        return Ok(Vec::new());
+    };
+    let question = FindExportersRequest {
+        metadata: result.metadata.clone(),
+        refs: references(result).into_values().collect(),
+    };
+    let outputs = services
+        .sessions
+        .get(session)
+        .await?
+        .outputs(question)
+        .await?;
+    let numbered = outputs.into_iter().zip(request.exports.len()..);
+    let exports = numbered.map(|(output, number)| ExportRequest {
+        number,
+        kind: output.r#type,
+        attributes: output.attrs,
+    });
+    Ok(exports.collect())
 }
