@@ -125,7 +125,8 @@ impl Session {
         let order = receive::Transfer {
             key: request.key(shared_key),
             name: request.name.clone(),
-            sends_all: request.sends_all,
+            // A changed list can have the same size, and it has no time.
+            sends_all: request.sends_all || request.lists_except.is_some(),
             listing: request
                 .lists_except
                 .as_deref()

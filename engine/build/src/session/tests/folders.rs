@@ -496,3 +496,26 @@ async fn a_list_replaces_the_files_that_nobody_wants() {
     let whole = receive(&services, &client.session).await.expect("folder");
     assert!(!whole.path.join(".fsutil-metadata").exists());
 }
+
+#[tokio::test]
+async fn a_long_list_shows_a_change_that_keeps_its_size() {
+    let root = tempfile::tempdir().expect("folder");
+    let services = open(root.path());
+    let sender = Sender::default();
+    let client = connect(&services, "a", sender.routes()).await;
+    let request = FolderRequest {
+        lists_except: Some(Vec::new()),
+        ..context()
+    };
+    let mut digests = Vec::new();
+    for letter in ["a", "b"] {
+        let mut many = vec![files().swap_remove(2); 5000];
+        for (number, file) in many.iter_mut().enumerate() {
+            file.stat.path = format!("{letter}{number:0250}").into();
+        }
+        sender.set(&many);
+        let tree = client.session.folder(&services, request.clone(), &|_| ());
+        digests.push(crate::solver::key::of_tree(&tree.await.expect("folder")));
+    }
+    assert_ne!(digests[0], digests[1]);
+}
