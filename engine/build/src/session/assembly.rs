@@ -180,8 +180,8 @@ impl<'a> Assembly<'a> {
             self.request();
         }
 
+        // All files are here, so the build does not wait until the client confirms the end.
         self.send(PacketType::PacketFin, 0);
-        while next(&mut messages)?.r#type() != PacketType::PacketFin {}
         self.finish()
     }
 

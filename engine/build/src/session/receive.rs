@@ -1,12 +1,12 @@
 //! The messages of a transfer from the client. [`Assembly`] makes files of them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use shoal_buildkit::filesync::file_sync_client::FileSyncClient;
 use shoal_buildkit::fsutil::Packet;
-use shoal_buildkit::fsutil::packet::PacketType;
 use shoal_proto::error::Failure;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -18,6 +18,9 @@ use super::caller::{Caller, MAX_MESSAGE, refused};
 use super::kept::{KeptCopy, KeptFolders, KeptKey};
 use super::listing::Listing;
 use crate::BuildError;
+
+/// Time in which a client has to confirm the end of a transfer.
+const CLOSING: Duration = Duration::from_secs(10);
 
 /// Messages that wait for the thread that writes files. Each one has at most [`MAX_MESSAGE`] bytes, and
 /// 32 KiB from usual clients.
@@ -63,12 +66,19 @@ pub(super) async fn receive(
     let answer = begin(caller, request).await;
     let answer = answer.map_err(|status| refused(&what, &status))?;
 
-    let messages = answer.into_inner();
-    carry(messages, to_assembly, transfer.listing, on_bytes)
+    let mut messages = answer.into_inner();
+    carry(&mut messages, to_assembly, transfer.listing, on_bytes)
         .await
         .map_err(|status| refused(&what, &status))?;
     let assembled = assembled.await.map_err(|error| Failure::internal(&error))?;
-    assembled.map_err(|error| error.context(&what))
+    let copy = assembled.map_err(|error| error.context(&what))?;
+    tokio::spawn(tokio::time::timeout(CLOSING, close(messages)));
+    Ok(copy)
+}
+
+/// Reads the end of a complete transfer. Dropping the stream before would be an error for the client.
+async fn close(mut messages: Streaming<Packet>) {
+    while let Ok(Some(_)) = messages.message().await {}
 }
 
 /// Opens the stream of messages. The box tells the compiler that the future can change its thread.
@@ -83,9 +93,9 @@ fn begin(
     })
 }
 
-/// Passes messages on until the client has sent everything, or the assembly has failed.
+/// Passes messages on until the client has sent everything, or the assembly has ended.
 async fn carry(
-    mut answer: Streaming<Packet>,
+    answer: &mut Streaming<Packet>,
     to_assembly: mpsc::Sender<Packet>,
     mut listing: Option<Listing>,
     on_bytes: &(dyn Fn(u64) + Send + Sync),
@@ -101,7 +111,6 @@ async fn carry(
         };
         bytes += prost::Message::encoded_len(&packet) as u64;
         on_bytes(bytes);
-        let is_last = packet.r#type() == PacketType::PacketFin;
         let packets = match &mut listing {
             Some(listing) => listing.take(packet)?,
             None => vec![packet],
@@ -111,11 +120,5 @@ async fn carry(
                 return Ok(());
             }
         }
-        if is_last {
-            break;
-        }
     }
-    // The status at the end of the stream tells whether the client agrees.
-    while answer.message().await?.is_some() {}
-    Ok(())
 }
