@@ -32,6 +32,8 @@ pub struct ClassicRequest {
     pub options: BTreeMap<String, String>,
     pub exports: Vec<ExportRequest>,
     pub entitlements: Vec<String>,
+    /// Network of the steps that choose none; `None` for the default network of containers.
+    pub network: Option<String>,
     /// Images that contain a cache.
     pub cache_from: Vec<String>,
     /// What came with the request.
@@ -74,6 +76,7 @@ pub async fn build(
             options: request.options,
             exports: request.exports,
             entitlements: request.entitlements,
+            network: request.network,
             cache: CacheOptions {
                 import_refs_deprecated: request.cache_from,
                 ..CacheOptions::default()

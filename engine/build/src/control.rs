@@ -166,6 +166,7 @@ fn build_request(request: SolveRequest) -> BuildRequest {
         has_late_exports: request.enable_session_exporter,
         cache: request.cache.unwrap_or_default(),
         entitlements: request.entitlements,
+        network: None,
         policies: request.source_policy.into_iter().collect(),
         is_internal: request.internal,
     }

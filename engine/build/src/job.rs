@@ -27,6 +27,8 @@ pub struct Job {
     pub cancel: CancellationToken,
     /// What the client has allowed: `network.host`, `security.insecure`, `device`.
     pub entitlements: Vec<String>,
+    /// Network of the steps that choose none; `None` for the default network of containers.
+    pub network: Option<String>,
     /// Rules of the client for the sources of the build.
     pub policies: Policies,
     /// Caches outside of this node that the build reads.

@@ -41,6 +41,8 @@ pub struct ContainerRequest {
     /// The root file system is the mount at `/`.
     pub mounts: Vec<ContainerMount>,
     pub network: pb::NetMode,
+    /// Network for the mode `Unset`; `None` for the default one.
+    pub network_name: Option<String>,
     pub security: pb::SecurityMode,
     pub hostname: String,
     pub extra_hosts: Vec<pb::HostIp>,

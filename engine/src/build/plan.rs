@@ -86,7 +86,7 @@ fn host_config(options: &BuildStepOptions, request: &ContainerRequest) -> HostCo
 
     let mut host = HostConfig {
         network_mode: match request.network {
-            pb::NetMode::Unset => "default",
+            pb::NetMode::Unset => request.network_name.as_deref().unwrap_or("default"),
             pb::NetMode::Host => "host",
             pb::NetMode::None => "none",
         }

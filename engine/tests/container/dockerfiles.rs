@@ -78,6 +78,7 @@ async fn build(engine: &Engine, text: &str, paths: &[&str]) -> Result<Vec<String
         policies: Policies::default(),
         caches: Arc::default(),
         versions: Arc::default(),
+        network: None,
     });
     let inputs = BTreeMap::from([
         ("dockerfile".to_owned(), file("Dockerfile", text)),

@@ -71,6 +71,7 @@ async fn build(engine: &Engine) -> Tree {
         policies: Policies::default(),
         caches: Arc::default(),
         versions: Arc::default(),
+        network: None,
     });
     let solution = services.solver.load(services, &job, definition()).unwrap();
     solution.tree(services, &job).await.unwrap()

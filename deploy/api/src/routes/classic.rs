@@ -132,6 +132,16 @@ fn exports(query: &Query) -> Result<Vec<ExportRequest>, ApiError> {
     Ok(outputs.collect())
 }
 
+/// Takes the name of a network out of the options, because frontends only know the modes `host` and `none`.
+fn take_network(options: &mut BTreeMap<String, String>) -> Option<String> {
+    const OPTION: &str = "force-network-mode";
+    let mode = options.get(OPTION)?.as_str();
+    if ["host", "none"].contains(&mode) || mode.starts_with("container:") {
+        return None;
+    }
+    options.remove(OPTION)
+}
+
 /// Returns whether the builder can get a context from a place.
 fn is_address(remote: &str) -> bool {
     const BEGINNINGS: [&str; 6] = [
@@ -168,6 +178,7 @@ pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
         "host" => vec!["network.host".to_owned()],
         _ => Vec::new(),
     };
+    let network = take_network(&mut options);
     let cache_from = json_of(query, "cachefrom")?;
     let (session, exports) = (query.text("session").to_owned(), exports(query)?);
     let is_quiet = query.flag("q");
@@ -191,6 +202,7 @@ pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
             options,
             exports,
             entitlements,
+            network,
             cache_from,
             given,
             wants_trace,

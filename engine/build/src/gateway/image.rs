@@ -347,6 +347,7 @@ mod tests {
             policies: Policies::default(),
             caches: Arc::default(),
             versions: Arc::default(),
+            network: None,
         });
         let services = world.services();
         let bridge = Bridge::new(services, &job, BTreeMap::new());

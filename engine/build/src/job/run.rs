@@ -42,6 +42,8 @@ pub struct BuildRequest {
     pub has_late_exports: bool,
     pub cache: control::CacheOptions,
     pub entitlements: Vec<String>,
+    /// Network of the steps that choose none; `None` for the default network of containers.
+    pub network: Option<String>,
     /// Rules for the sources of the build.
     pub policies: Vec<sourcepolicy::Policy>,
     /// Whether the build leaves no record in the history.
@@ -113,6 +115,7 @@ pub fn start(
         policies: Policies::new(&request.policies)?,
         caches: Arc::new(ImportedCaches::new(sources, !caches.is_empty())),
         versions: Arc::default(),
+        network: request.network.clone(),
     });
     let build = Arc::new(Build {
         bridge: Bridge::new(services, &job, request.inputs.clone()),

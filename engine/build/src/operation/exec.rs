@@ -114,6 +114,7 @@ impl ExecOperation {
         ContainerRequest {
             mounts: mounts.list.clone(),
             network: self.network,
+            network_name: context.job.network.clone(),
             security: self.security,
             hostname: self.meta.hostname.clone(),
             extra_hosts: self.meta.extra_hosts.clone(),

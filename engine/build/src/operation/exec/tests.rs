@@ -167,6 +167,7 @@ impl Fixture {
                 policies: Policies::default(),
                 caches: Arc::default(),
                 versions: Arc::default(),
+                network: None,
             }),
             vertex: Digest::of(b"step"),
             cancel: CancellationToken::new(),

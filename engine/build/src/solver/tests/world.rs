@@ -92,6 +92,7 @@ impl World {
             policies: Policies::default(),
             caches: Arc::default(),
             versions: Arc::default(),
+            network: None,
         })
     }
 
