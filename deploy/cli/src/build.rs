@@ -9,6 +9,7 @@ mod cache;
 mod context;
 pub(crate) mod daemon;
 mod flags;
+mod layout;
 mod origin;
 mod outputs;
 mod private;
@@ -40,6 +41,7 @@ use cache::Caches;
 use context::Inputs;
 use daemon::Api;
 pub(crate) use flags::BuildArgs;
+use layout::Layout;
 use result::Question;
 use settings::Surroundings;
 use shell::Shell;
@@ -71,6 +73,7 @@ impl BuildArgs {
         let secrets = Secrets::new(private::secrets(&self.secret, &variable)?)?;
         let agents = private::agents(&self.ssh, &self.context, &variable)?;
         let entitlements = settings::entitlements(&self)?;
+        let layout = Layout::create(&mut exports)?;
         let targets: Vec<_> = exports.iter().map(|export| export.target.clone()).collect();
         for target in targets.iter().flatten() {
             target.check()?;
@@ -97,6 +100,7 @@ impl BuildArgs {
         };
         let mut stores = caches.stores.clone();
         stores.extend(inputs.stores);
+        stores.extend(layout.as_ref().map(Layout::store));
         let services = Services {
             folders: inputs.folders,
             upload: inputs.upload,
@@ -120,6 +124,9 @@ impl BuildArgs {
         )
         .await?;
         caches.finish(&outcome.response)?;
+        if let Some(layout) = layout {
+            layout.finish(&outcome.response)?;
+        }
         for name in pushes {
             push_built(context, &name).await?;
         }
