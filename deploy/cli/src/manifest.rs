@@ -362,7 +362,7 @@ impl InspectArgs {
         }
         let children = found.manifest.items("manifests").to_vec();
         if children.is_empty() {
-            let described = describe(name.full(), found.descriptor, found.manifest);
+            let described = entry(name.full(), found);
             return output::line(output::indented(&described)?);
         }
         let mut all = Vec::new();
