@@ -204,7 +204,7 @@ impl RegistryConfig {
             access: self.access_files(),
             quota: self.quota.and_then(|quota| u64::try_from(quota).ok()),
             cache: CacheOptions {
-                registries: self.cache_of,
+                registries: upstreams(self.cache_of)?,
                 client: RegistryOptions {
                     credential_helpers: helpers(&self.credential_helper)?,
                     ..client_options()
@@ -267,6 +267,14 @@ fn helpers(options: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
         })
     });
     parsed.collect()
+}
+
+/// Refuses URLs and paths as values of `--cache-of`, with which every request would fail.
+fn upstreams(names: Vec<String>) -> anyhow::Result<Vec<String>> {
+    if let Some(wrong) = names.iter().find(|name| name.contains('/')) {
+        anyhow::bail!("invalid --cache-of {wrong}: expected HOST or HOST:PORT, such as docker.io");
+    }
+    Ok(names)
 }
 
 /// Returns how this registry reaches others: through the proxy in the environment, and on loopback also
@@ -471,5 +479,11 @@ mod tests {
             .expect_err("accepted")
             .to_string();
         assert!(said.contains("expected REGISTRY=NAME"), "{said}");
+    }
+
+    #[test]
+    fn the_original_of_a_cache_is_no_url() {
+        assert!(upstreams(vec!["reg.test:5000".to_owned()]).is_ok());
+        assert!(upstreams(vec!["https://reg.test".to_owned()]).is_err());
     }
 }
