@@ -10,6 +10,7 @@ mod api;
 mod attach;
 mod attest;
 mod build;
+mod build_sources;
 mod cache;
 mod cache_mounts;
 mod chaos;
