@@ -23,6 +23,15 @@ impl Bridge {
         &self,
         request: gateway::SolveRequest,
     ) -> Result<gateway::Result, BuildError> {
+        if request
+            .source_policies
+            .iter()
+            .any(|policy| !policy.rules.is_empty())
+        {
+            return Err(BuildError::unsupported(
+                "source policies for a single graph are not supported: set them for the whole build",
+            ));
+        }
         let imports = request.cache_imports.into_iter();
         let imports = imports.map(|gateway::CacheOptionsEntry { r#type, attrs }| {
             control::CacheOptionsEntry { r#type, attrs }
