@@ -205,7 +205,9 @@ impl Teller {
             return Vec::new();
         };
         if self.wants_trace {
-            return vec![json!({ "id": "moby.image.id", "aux": { "ID": id } })];
+            let image = json!({ "id": "moby.image.id", "aux": { "ID": id } });
+            let printed = self.is_quiet.then(|| text(&format!("{id}\n")));
+            return [image].into_iter().chain(printed).collect();
         }
         if self.is_quiet {
             return vec![text(&format!("{id}\n"))];
@@ -375,6 +377,10 @@ mod tests {
         assert_eq!(lines[2]["stream"], "Successfully tagged app:1\n");
         assert_eq!(
             teller(false, true).end(response())[0]["stream"],
+            format!("{id}\n")
+        );
+        assert_eq!(
+            teller(true, true).end(response())[1]["stream"],
             format!("{id}\n")
         );
         let failed = BuildError {
