@@ -43,7 +43,7 @@ const KEPT: [&str; 8] = [
 ];
 
 /// Configuration that counts instead of all files.
-const CONFIGURATION: [(&str, &str); 10] = [
+const CONFIGURATION: [(&str, &str); 12] = [
     ("core.hooksPath", "/dev/null"),
     ("core.fsmonitor", "false"),
     ("core.protectHFS", "true"),
@@ -55,6 +55,9 @@ const CONFIGURATION: [(&str, &str); 10] = [
     ("http.lowSpeedTime", "300"),
     ("init.defaultBranch", "main"),
     ("safe.directory", "*"),
+    // Without a user, `git` asks DNS for the name of the host whenever it writes a reference.
+    ("user.email", "builder@localhost"),
+    ("user.name", "builder"),
 ];
 
 /// How the client gets access to a repository: names of its secrets and of its SSH agent, and the public keys

@@ -221,6 +221,8 @@ async fn a_kept_repository_knows_its_tag_or_branch() {
             .layers()
             .files_path(&tree.layers().unwrap()[0]);
         assert_eq!(git(&files, question).await, name);
+        let author = git(&files, &["reflog", "-1", "--format=%ge"]).await;
+        assert_eq!(author, "builder@localhost");
     }
 }
 
