@@ -415,6 +415,11 @@ fn material(
             };
             Some(with_digest(package_url(name, platform), digest.as_deref()))
         }
+        "oci-layout" => {
+            let (name, digest) = name.split_once('@')?;
+            let uri = package_url(name, platform).replacen("pkg:docker", "pkg:oci", 1);
+            Some(with_digest(uri, Some(digest)))
+        }
         "git" => {
             let fragment = name.find('#').map_or("", |start| &name[start..]);
             let uri = without_credentials(&match attribute("git.fullurl") {
@@ -598,6 +603,16 @@ mod tests {
             Some(json!({
                 "uri": "https://xxxxx@example.com/app.git#main",
                 "digest": { "sha1": "bb" },
+            }))
+        );
+        assert_eq!(
+            describe(source(
+                "oci-layout://docker.io/library/base@sha256:ee",
+                None
+            )),
+            Some(json!({
+                "uri": "pkg:oci/base?platform=linux%2Farm%2Fv7",
+                "digest": { "sha256": "ee" },
             }))
         );
         assert_eq!(describe(source("local://context", None)), None);
