@@ -157,9 +157,11 @@ impl LlbBridge for Gateway {
 
     async fn inputs(&self, request: Request<InputsRequest>) -> Answer<InputsResponse> {
         self.answer(request, |bridge, _| async move {
-            Ok(InputsResponse {
-                definitions: bridge.inputs.clone(),
-            })
+            let mut definitions = bridge.inputs.clone();
+            definitions
+                .values_mut()
+                .for_each(super::solve::drop_empty_locations);
+            Ok(InputsResponse { definitions })
         })
         .await
     }

@@ -87,7 +87,8 @@ impl Bridge {
     fn load(&self, definition: pb::Definition) -> Result<gateway::Ref, BuildError> {
         let services = self.services()?;
         let solution = services.solver.load(&services, &self.job, definition)?;
-        let def = solution.definition.clone();
+        let mut def = solution.definition.clone();
+        drop_empty_locations(&mut def);
         Ok(gateway::Ref {
             id: self.keep(Reference::Solution(Box::new(solution))),
             def: Some(def),
@@ -155,4 +156,46 @@ fn platforms_json(targets: &[AnswerTarget]) -> Bytes {
         .map(|target| json!({ "ID": target.id, "Platform": target.platform }))
         .collect();
     json!({ "Platforms": platforms }).to_string().into()
+}
+
+/// Prepares a graph for a client. The encoder leaves out empty values of maps, and BuildKit's library crashes on
+/// a location without a value.
+pub(super) fn drop_empty_locations(graph: &mut pb::Definition) {
+    let Some(source) = &mut graph.source else {
+        return;
+    };
+    source
+        .locations
+        .retain(|_, lines| !lines.locations.is_empty());
+    let origins = source
+        .infos
+        .iter_mut()
+        .filter_map(|info| info.definition.as_mut());
+    origins.for_each(drop_empty_locations);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_no_empty_locations() {
+        let lines = |count| pb::Locations {
+            locations: vec![pb::Location::default(); count],
+        };
+        let source = pb::Source {
+            locations: [
+                ("empty".to_owned(), lines(0)),
+                ("known".to_owned(), lines(1)),
+            ]
+            .into(),
+            infos: Vec::new(),
+        };
+        let mut graph = pb::Definition {
+            source: Some(source),
+            ..pb::Definition::default()
+        };
+        drop_empty_locations(&mut graph);
+        assert!(graph.source.unwrap().locations.keys().eq(["known"]));
+    }
 }
