@@ -307,13 +307,33 @@ async fn check_periodically(
             (changed, state.status)
         };
         if changed {
-            container.record().health = status;
-            container.store().await;
+            store_status(inner, container);
             container.notify_health();
             let word = status.as_str();
             crate::container::tell(inner, container, &format!("health_status: {word}"), &[]);
         }
     }
+}
+
+/// Stores the health status in the container's record. Works in the background, so that neither the
+/// event nor the next check waits for the disk.
+fn store_status(inner: &Inner, container: &Arc<Container>) {
+    let container = Arc::clone(container);
+    let stopping = inner.stopping.clone();
+    inner.tasks.spawn(async move {
+        // Without the lock, the write could bring back a record that a removal has just deleted.
+        let _turn = tokio::select! {
+            biased;
+            turn = container.operation.lock() => turn,
+            () = stopping.cancelled() => return,
+        };
+
+        if container.phase().has_process() {
+            let status = status(&container);
+            container.record().health = status;
+            container.store().await;
+        }
+    });
 }
 
 async fn probe(inner: &Arc<Inner>, container: &Arc<Container>, check: &Check) -> CheckResult {
