@@ -93,6 +93,18 @@ pub fn resolve_at(
     resolve(&directory, user, group_add)
 }
 
+/// Returns the home directory of a user in a file of the host that is mounted at `/etc/passwd`. As in
+/// runc, such a file decides `HOME`, but not the ids. Returns `None` if the path is no readable file or
+/// names no home directory for the user.
+pub fn home_in(passwd: &Path, uid: u32) -> Option<String> {
+    let host = Directory::open(Path::new("/")).ok()?;
+    let text = read_text(host.open_file(passwd).ok()?).ok()?;
+    let entry = parse_passwd(&text)
+        .into_iter()
+        .find(|entry| entry.uid == uid)?;
+    Some(entry.home).filter(|home| !home.is_empty())
+}
+
 fn resolve_in(
     passwd: &[PasswdEntry],
     groups: &[GroupEntry],
@@ -181,11 +193,12 @@ fn read(rootfs: &Directory, file: &'static str) -> Result<String, UserError> {
         Err(error) if matches!(error.raw_os_error(), Some(2 | 20)) => return Ok(String::new()),
         Err(source) => return Err(UserError::Read { file, source }),
     };
+    read_text(opened).map_err(|source| UserError::Read { file, source })
+}
+
+fn read_text(file: impl Read) -> std::io::Result<String> {
     let mut bytes = Vec::new();
-    opened
-        .take(MAX_FILE_BYTES)
-        .read_to_end(&mut bytes)
-        .map_err(|source| UserError::Read { file, source })?;
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -16,6 +16,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -163,6 +164,7 @@ pub(crate) async fn extract(
 ) -> Result<(), Failure> {
     let path = AskedPath::new(path)?;
     let files = file_access::open(inner, container).await?;
+    container.is_pristine.store(false, Ordering::SeqCst);
     let record = container.record().clone();
     let named = named.to_owned();
     let source = Source::new(source);

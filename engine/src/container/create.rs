@@ -4,6 +4,7 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
@@ -319,7 +320,10 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
         .map_err(|error| Failure::internal(&error))?;
     undo.armed = false;
     drop(undo);
-    Ok(Container::new(record, folder))
+
+    let container = Container::new(record, folder);
+    container.is_pristine.store(true, Ordering::SeqCst);
+    Ok(container)
 }
 
 /// Undoes the steps of a failed creation when dropped, unless `armed` is false.

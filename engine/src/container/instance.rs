@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use shoal_engine_sys::mount_tree::MountTree;
@@ -69,6 +69,9 @@ pub(crate) struct Container {
     pub(crate) oom_told: AtomicU64,
     /// Number of processes that the kernel killed in a run that has ended.
     pub(crate) oom_kills: AtomicU64,
+    /// Whether the container's files are known to equal those of its image: this daemon has created the
+    /// container, and has neither started it nor copied files into it.
+    pub(crate) is_pristine: AtomicBool,
 }
 
 /// Prevents the automatic removal of a container after its exit, until dropped. The option `--rm`
@@ -154,6 +157,7 @@ impl Container {
             kept: AtomicU32::new(0),
             oom_told: AtomicU64::new(0),
             oom_kills: AtomicU64::new(0),
+            is_pristine: AtomicBool::new(false),
         })
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::environment::Environment;
 use super::instance::Container;
-use super::lifecycle::Phase;
 use super::record::{MountKind, MountRecord, Record};
 use super::{files, log_source, signal, spec_input};
 use crate::engine::Inner;
@@ -138,6 +138,7 @@ pub(crate) fn prepare_disk(
         rootfs: Some(rootfs),
         ..Disk::default()
     };
+    container.is_pristine.store(false, Ordering::SeqCst);
 
     for mount in &record.mounts {
         let source = match mount.kind {
@@ -152,6 +153,12 @@ pub(crate) fn prepare_disk(
                 target
             }
         };
+        if mount.kind == MountKind::Bind
+            && mount.destination == "/etc/passwd"
+            && let Some(home) = user::home_in(&source, disk.user.uid)
+        {
+            disk.user.home = home;
+        }
         disk.mounts.push(ResolvedMount {
             source,
             record: mount.clone(),
@@ -351,16 +358,16 @@ fn oci_size(size: WindowSize) -> Option<oci_spec::runtime::Box> {
 
 /// Resolves the user of the container's process in the container's `/etc/passwd` and `/etc/group`.
 /// The result is cached for other new containers of the same image. A container that has run before
-/// may have changed these files, so the cache is not used for it.
+/// or has received files may have other users, so the cache is not used for it.
 fn user_of(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     record: &Record,
 ) -> Result<ContainerUser, Failure> {
     let groups = record.host_config.group_add.clone().unwrap_or_default();
-    let fresh = record.state.started_at.0 == 0 && container.phase() == Phase::Created;
+    let is_pristine = || container.is_pristine.load(Ordering::SeqCst);
     let key = (record.image, record.config.user.clone(), groups);
-    if fresh
+    if is_pristine()
         && let Some(known) = inner
             .users
             .lock()
@@ -372,7 +379,8 @@ fn user_of(
     let root = Directory::from(inner.snapshots.open_root(&record.id)?);
     let found =
         user::resolve(&root, &key.1, &key.2).map_err(|error| Failure::invalid(chain(&error)))?;
-    if fresh {
+    // Ask again, because a copy may have begun meanwhile.
+    if is_pristine() {
         let mut users = inner.users.lock().unwrap_or_else(PoisonError::into_inner);
         if users.len() >= USERS_KEPT {
             users.clear();

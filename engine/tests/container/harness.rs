@@ -75,6 +75,8 @@ const TESTS: &[(&str, Test)] = tests![
     fields::every_field_is_heard,
     options::terminals_have_their_size_from_the_start,
     options::working_directories_are_made_in_read_only_roots,
+    options::copied_users_belong_to_one_container,
+    options::a_mounted_passwd_file_names_the_home,
     options::shareable_memory_is_shared,
     options::binds_of_the_engines_folder_follow_its_mounts,
     options::cgroups_are_writable_on_request,

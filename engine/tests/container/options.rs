@@ -64,6 +64,40 @@ pub(crate) async fn working_directories_are_made_in_read_only_roots(host: Host) 
     host
 }
 
+/// A `passwd` file that is copied into a new container counts for this container, and for no other one.
+pub(crate) async fn copied_users_belong_to_one_container(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let source = host.start("", &["sleep", "1000"]).await;
+    host.exec(&source, "echo ann:x:0:0::/: >/tmp/passwd").await;
+
+    for (copies, uid) in [(true, "0\n"), (false, "1000\n"), (true, "0\n")] {
+        let mut wanted = request(&["id", "-u"], HostConfig::default());
+        wanted.config.user = "ann".to_owned();
+        let id = containers.create(None, wanted).await.unwrap().id;
+        if copies {
+            let (_, packed) = containers.archive(&source, "/tmp/passwd").await.unwrap();
+            let copy = containers.extract(&id, "/etc", ExtractOptions::default(), packed);
+            copy.await.unwrap();
+        }
+
+        containers.start(&id).await.unwrap();
+        host.until_status(&id, "exited").await;
+        assert_eq!(host.output(&id).await, uid);
+    }
+    host
+}
+
+pub(crate) async fn a_mounted_passwd_file_names_the_home(host: Host) -> Host {
+    let passwd = host.folder.path().join("passwd");
+    std::fs::write(&passwd, "root:x:0:0::/mounted:/bin/sh\n").unwrap();
+    let bind = format!("{}:/etc/passwd:ro", passwd.display());
+    let options = host_config(|host| host.binds = Some(vec![bind]));
+
+    let (_, output) = host.run(&["sh", "-c", "echo $HOME"], options).await;
+    assert_eq!(output, "/mounted\n");
+    host
+}
+
 fn ipc(mode: &str) -> HostConfig {
     host_config(|host| mode.clone_into(&mut host.ipc_mode))
 }
