@@ -206,8 +206,49 @@ fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<MountTr
         return Ok(tree);
     }
     let tree = Arc::new(mount_stopped(inner, container)?);
+    if container.phase() == Phase::Created {
+        // The start tries again and reports the error. The other files are accessible nevertheless.
+        let _ = make_working_directory(inner, container, tree.root());
+    }
     *shared = Arc::downgrade(&tree);
     Ok(tree)
+}
+
+/// Creates a missing working directory. dockerd creates it with the container, so clients copy files
+/// into it before the first start.
+fn make_working_directory(
+    inner: &Inner,
+    container: &Container,
+    root: &Directory,
+) -> std::io::Result<()> {
+    let path = PathBuf::from(&container.record().config.working_dir);
+    let (uid, gid) = inner
+        .snapshots
+        .id_map(&container.id)
+        .map_or((0, 0), |map| map.root());
+    let is_missing = |path: &&Path| path.is_absolute() && root.open_dir(path).is_err();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+
+    for path in missing.into_iter().rev() {
+        // With `..` or a link, the path can lead to an existing directory by now, which keeps its owner.
+        if !is_missing(&path) {
+            continue;
+        }
+        let directory = root.make_path(path, 0o755)?;
+        std::os::unix::fs::fchown(&directory, Some(uid), Some(gid))?;
+        rustix::fs::fchmod(&directory, Mode::from_raw_mode(0o755))?;
+    }
+    Ok(())
+}
+
+/// Opens the source of a bind mount without access to its contents: a socket cannot be opened for
+/// reading, and a named pipe would block.
+fn open_source(path: &Path) -> std::io::Result<OwnedFd> {
+    Ok(rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)
 }
 
 fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<MountTree, Failure> {
@@ -229,11 +270,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
         let handle = match record.kind {
             MountKind::Volume => Some(volumes.open(&record, &container.id)?),
             MountKind::Image => None,
-            _ => Some(
-                std::fs::File::open(launch::bind_source(&record)?)
-                    .map_err(&failed)?
-                    .into(),
-            ),
+            _ => Some(open_source(&launch::bind_source(&record)?).map_err(&failed)?),
         };
         let tree = match handle {
             Some(handle) => {

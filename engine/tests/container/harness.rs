@@ -77,6 +77,7 @@ const TESTS: &[(&str, Test)] = tests![
     options::working_directories_are_made_in_read_only_roots,
     options::copied_users_belong_to_one_container,
     options::a_mounted_passwd_file_names_the_home,
+    options::files_are_copied_before_the_first_start,
     options::shareable_memory_is_shared,
     options::binds_of_the_engines_folder_follow_its_mounts,
     options::cgroups_are_writable_on_request,

@@ -98,6 +98,28 @@ pub(crate) async fn a_mounted_passwd_file_names_the_home(host: Host) -> Host {
     host
 }
 
+/// CI runners create a container with a new working directory and the daemon's socket, and copy the
+/// sources into it.
+pub(crate) async fn files_are_copied_before_the_first_start(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let socket = host.folder.path().join("api.sock");
+    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let bind = format!("{}:/run/api.sock", socket.display());
+    let options = host_config(|host| host.binds = Some(vec![bind]));
+    let mut wanted = request(&["cat", "content"], options);
+    wanted.config.working_dir = "/job/sources".to_owned();
+    let id = containers.create(None, wanted).await.unwrap().id;
+
+    let (_, packed) = containers.archive(&id, "/srv/content").await.unwrap();
+    let copy = containers.extract(&id, "/job/sources", ExtractOptions::default(), packed);
+    copy.await.unwrap();
+
+    containers.start(&id).await.unwrap();
+    host.until_status(&id, "exited").await;
+    assert_eq!(host.output(&id).await, "from the image\n");
+    host
+}
+
 fn ipc(mode: &str) -> HostConfig {
     host_config(|host| mode.clone_into(&mut host.ipc_mode))
 }
