@@ -225,7 +225,20 @@ impl Launch {
 
         self.run_hooks()?;
         let path = self.find()?;
-        Err(self.cannot_execute(&process::execute(&path, &self.args, &self.env)))
+        let error = process::execute(&path, &self.args, &self.env);
+        if error.kind() != io::ErrorKind::NotFound {
+            return Err(self.cannot_execute(&error));
+        }
+
+        Err(RuntimeFailure::new(
+            FailureKind::CommandNotFound,
+            format!(
+                "unable to start container process: exec: {:?}: no such file or directory: the \
+                 file exists, but its interpreter does not; check the #! line and the line endings \
+                 of a script, or the C library of a binary",
+                self.program
+            ),
+        ))
     }
 
     /// Runs the `startContainer` hooks. They are programs of the image and have only the rights of

@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use shoal_engine::container::{ExtractOptions, StopOptions};
@@ -61,6 +62,28 @@ pub(crate) async fn working_directories_are_made_in_read_only_roots(host: Host) 
     let output = host.output(&id).await;
     assert!(output.starts_with("/srv/new/place\n"), "{output}");
     assert!(output.contains("Read-only file system"), "{output}");
+    host
+}
+
+/// The kernel's own errors for these common mistakes mislead.
+pub(crate) async fn failed_starts_name_their_cause(host: Host) -> Host {
+    let folder = host.folder.path().join("scripts");
+    let script = folder.join("run");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(&script, "#!/bin/sh\r\ntrue\r\n").unwrap();
+    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();
+
+    for (source, target, cause) in [
+        (&script, "/srv", r#"scripts/run" at "/srv": a file cannot"#),
+        (&folder, "/srv/content", "cannot be mounted onto a file"),
+        (&folder, "/scripts", "its interpreter does not"),
+    ] {
+        let bind = format!("{}:{target}", source.display());
+        let options = host_config(|host| host.binds = Some(vec![bind]));
+        let id = host.create("", &["/scripts/run"], options).await;
+        let failure = host.engine.containers().start(&id).await.unwrap_err();
+        assert!(failure.message.contains(cause), "{failure}");
+    }
     host
 }
 

@@ -57,6 +57,23 @@ pub(super) fn detached_root(
     }
 }
 
+/// Checks that a mount point is of the same kind as its source. The kernel would only answer "invalid
+/// argument".
+fn check_kind(target: &OwnedFd, source_is_directory: bool) -> io::Result<()> {
+    let target_is_directory = fs::metadata(target)?.kind == FileKind::Directory;
+    match (source_is_directory, target_is_directory) {
+        (true, false) => Err(io::Error::other(
+            "a directory cannot be mounted onto a file; check the path on the host, because -v \
+             creates a missing path as a directory",
+        )),
+        (false, true) => Err(io::Error::other(
+            "a file cannot be mounted onto a directory; add the file's name to the path in the \
+             container",
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl Root {
     /// Returns the root file system of a container in a user namespace. It was mounted on the
     /// staging tmpfs before the process entered the user namespace.
@@ -103,12 +120,13 @@ impl Root {
     ) -> Result<(), RuntimeFailure> {
         let mounts = spec.mounts().as_deref().unwrap_or_default();
         for (index, mount) in mounts.iter().enumerate() {
-            self.add(config, linux, mount, index).map_err(|error| {
-                cannot(
-                    &format!("mount {:?} at {:?}", kind(mount), mount.destination()),
-                    &error,
-                )
-            })?;
+            let source = match mount.source() {
+                Some(source) if kind(mount) == "bind" => source.as_path(),
+                _ => Path::new(kind(mount)),
+            };
+            let target = mount.destination();
+            self.add(config, linux, mount, index)
+                .map_err(|error| cannot(&format!("mount {source:?} at {target:?}"), &error))?;
         }
 
         // As in runc, no devices are created in a `/dev` that is a bind mount.
@@ -160,7 +178,9 @@ impl Root {
                     Some(stage) => stage.take_mount(index)?,
                 };
                 let is_directory = fs::metadata(&tree)?.kind == FileKind::Directory;
-                attach(&tree, self.target(mount.destination(), is_directory)?)
+                let target = self.target(mount.destination(), is_directory)?;
+                check_kind(&target, is_directory)?;
+                attach(&tree, target)
             }
             "cgroup" | "cgroup2" => {
                 cgroups::add(self, config, linux, mount.destination(), &options)
