@@ -1,6 +1,8 @@
 //! Writes the files that the engine mounts into a container: host name, hosts file, resolver
 //! configuration, secrets and configs.
 
+mod edits;
+
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -10,6 +12,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::text::decode;
 
+use self::edits::Edited;
 use super::instance::Container;
 use super::network::{self, Mode};
 use super::record::{PlacedFile, Record};
@@ -83,15 +86,24 @@ pub(crate) fn fill(inner: &Inner, container: &Container) -> Result<(), Failure> 
 
 /// Writes the files of [`fill`] to a folder.
 pub(crate) fn fill_folder(inner: &Inner, record: &Record, folder: &Path) -> Result<(), Failure> {
+    let Some((hosts, resolver)) = generate(inner, record) else {
+        return Ok(());
+    };
+    edits::reset(&folder.join("hosts"), &hosts)?;
+    edits::reset(&folder.join("resolv.conf"), &resolver)
+}
+
+/// Returns the hosts file and the resolver configuration; `None` if the container uses the files of
+/// another container.
+fn generate(inner: &Inner, record: &Record) -> Option<(String, String)> {
     let mode = network::mode(record);
     if matches!(mode, Mode::Shared(_)) {
-        return Ok(());
+        return None;
     }
-    write(&folder.join("hosts"), &hosts(inner, record, &mode))?;
     let resolver = inner
         .networks
         .resolv_conf(&record.id, &network::sandbox_options(inner, record));
-    write(&folder.join("resolv.conf"), &resolver)
+    Some((hosts(inner, record, &mode), resolver))
 }
 
 fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
@@ -124,9 +136,18 @@ fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
     text
 }
 
-/// Updates the hosts file after a running container has joined or left a network. Logs a failure.
+/// Updates the hosts file and the resolver configuration after a running container has joined or left
+/// a network. Keeps the container's own changes to them. Logs a failure.
 pub(crate) fn rewrite_hosts(inner: &Inner, container: &Container) {
-    if let Err(failure) = fill(inner, container) {
+    let record = container.record().clone();
+    let Some((hosts, resolver)) = generate(inner, &record) else {
+        return;
+    };
+
+    let folder = &container.folder;
+    let updated = edits::update(&folder.join("hosts"), &hosts, Edited::Merge)
+        .and_then(|()| edits::update(&folder.join("resolv.conf"), &resolver, Edited::Keep));
+    if let Err(failure) = updated {
         tracing::warn!(
             container = %container.id,
             error = failure.message,

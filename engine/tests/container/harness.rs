@@ -76,6 +76,7 @@ const TESTS: &[(&str, Test)] = tests![
     options::terminals_have_their_size_from_the_start,
     options::working_directories_are_made_in_read_only_roots,
     options::failed_starts_name_their_cause,
+    options::edited_network_files_survive_a_change_of_networks,
     options::copied_users_belong_to_one_container,
     options::a_mounted_passwd_file_names_the_home,
     options::files_are_copied_before_the_first_start,

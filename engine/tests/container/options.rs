@@ -87,6 +87,51 @@ pub(crate) async fn failed_starts_name_their_cause(host: Host) -> Host {
     host
 }
 
+/// Returns the request for an internal network with the subnet `10.NUMBER.0.0/24`.
+fn internal_network(name: &str, number: u8) -> NetworkCreate {
+    let pool = IpamPool {
+        subnet: format!("10.{number}.0.0/24"),
+        ..IpamPool::default()
+    };
+    NetworkCreate {
+        name: name.to_owned(),
+        internal: true,
+        ipam: Some(Ipam {
+            config: Some(vec![pool]),
+            ..Ipam::default()
+        }),
+        ..NetworkCreate::default()
+    }
+}
+
+async fn start_on(host: &Host, network: &str) -> String {
+    let options = host_config(|host| network.clone_into(&mut host.network_mode));
+    let id = host.create("", &["sleep", "1000"], options).await;
+    host.engine.containers().start(&id).await.unwrap();
+    id
+}
+
+pub(crate) async fn edited_network_files_survive_a_change_of_networks(host: Host) -> Host {
+    let networks = host.engine.networks();
+    networks.create(internal_network("old", 81)).await.unwrap();
+    networks.create(internal_network("new", 82)).await.unwrap();
+    let id = start_on(&host, "old").await;
+    let edit = "echo 192.0.2.7 mine >>/etc/hosts; echo nameserver 127.0.0.9 >/etc/resolv.conf";
+    host.exec(&id, edit).await;
+
+    networks.connect("new", &id, None).await.unwrap();
+    networks.disconnect("old", &id, false).await.unwrap();
+
+    let hosts = host.exec(&id, "cat /etc/hosts").await;
+    for part in ["127.0.0.1", "192.0.2.7 mine", "10.82.0.2"] {
+        assert_eq!(hosts.matches(part).count(), 1, "{part} in {hosts}");
+    }
+    assert!(!hosts.contains("10.81.0.2"), "{hosts}");
+    let resolver = host.exec(&id, "cat /etc/resolv.conf").await;
+    assert_eq!(resolver.trim(), "nameserver 127.0.0.9");
+    host
+}
+
 /// A `passwd` file that is copied into a new container counts for this container, and for no other one.
 pub(crate) async fn copied_users_belong_to_one_container(host: Host) -> Host {
     let containers = host.engine.containers();
