@@ -226,10 +226,9 @@ impl Core {
             let mut state = lock(&self.state);
             let network = state.network(network)?.clone();
             if network.bridge.is_none() {
-                return Ok((
-                    add_plain_endpoint(&mut state, id, &network, endpoint_id)?,
-                    None,
-                ));
+                let endpoint = add_plain_endpoint(&mut state, id, &network, endpoint_id)?;
+                state.keep_waiting(id, options.ports.clone());
+                return Ok((endpoint, None));
             }
 
             let endpoint = add_endpoint(&mut state, id, &network, options, link, endpoint_id)?;
@@ -389,7 +388,10 @@ impl Core {
         let (idle, lacks_way) = {
             let mut state = lock(&self.state);
             state.keep_waiting(id, info.ports.iter().map(PortPublish::from).collect());
-            (state.idle_gateway(id), state.lacks_way_out(id))
+            (
+                state.idle_gateway(id, &info.network_id),
+                state.lacks_way_out(id),
+            )
         };
 
         if let Some(idle) = idle {

@@ -343,14 +343,23 @@ impl State {
     }
 
     /// Returns the id of the sandbox's endpoint on the gateway network if the sandbox no longer
-    /// needs this endpoint. That is the case if it is the only endpoint and publishes no ports.
-    pub(super) fn idle_gateway(&self, id: &str) -> Option<String> {
-        let [only] = self.records.get(id)?.endpoints.as_slice() else {
-            return None;
-        };
+    /// needs this endpoint after it has left the network with the id `left`. That is the case if the
+    /// endpoint publishes no ports, and is the only one or has served only the overlay network `left`.
+    pub(super) fn idle_gateway(&self, id: &str, left: &str) -> Option<String> {
+        let endpoints = &self.records.get(id)?.endpoints;
+        let gateway = endpoints
+            .iter()
+            .find(|endpoint| endpoint.info.network_name == GATEWAY_NETWORK)?;
 
-        let idle = only.info.network_name == GATEWAY_NETWORK && only.info.ports.is_empty();
-        idle.then(|| only.info.endpoint_id.clone())
+        let may_lead_out = |endpoint: &Endpoint| match endpoint.target {
+            Target::Cluster { network, .. } => self
+                .cluster_network(network)
+                .is_none_or(|network| !network.record.internal),
+            Target::Local(_) => false,
+        };
+        let left_overlay = self.network(left).is_err();
+        let unused = endpoints.len() == 1 || left_overlay && !endpoints.iter().any(may_lead_out);
+        (unused && gateway.info.ports.is_empty()).then(|| gateway.info.endpoint_id.clone())
     }
 
     /// Returns whether a sandbox needs an endpoint on the gateway network: it has no default route,

@@ -383,8 +383,7 @@ pub(crate) async fn attach_one(
         options.mac = Some(record.config.mac_address.clone());
     }
     options.hostname.clone_from(&record.config.hostname);
-    // The network `none` gives the container no address, so no port can be published there.
-    options.ports = if name == "none" { Vec::new() } else { publish };
+    options.ports = publish;
     inner.networks.attach(&record.id, name, options).await
 }
 
@@ -611,6 +610,7 @@ fn check_alone(record: &Record, network: &str) -> Result<(), Failure> {
         "host" => Err(Failure::invalid(
             "container cannot be disconnected from host network or connected to host network",
         )),
+        _ if record.networks.is_empty() => Ok(()),
         _ if network == "none" || has_none => Err(Failure::invalid(
             "container cannot be connected to multiple networks with one of the networks in \
              private (none) mode",

@@ -272,6 +272,28 @@ pub(crate) async fn published_ports_follow_the_default_route(host: Host) -> Host
     host
 }
 
+/// A container can change between the network `none` and other networks while it runs.
+pub(crate) async fn ports_are_published_after_leaving_none(host: Host) -> Host {
+    output("ip", "link set lo up");
+    network(&host).await;
+    let options = HostConfig {
+        network_mode: "none".to_owned(),
+        ..publish(&[("80/tcp", "8094")])
+    };
+    start(&host, "web", options).await;
+
+    let networks = host.engine.networks();
+    networks.disconnect("none", "web", false).await.unwrap();
+    networks.connect("lan", "web", None).await.unwrap();
+    let answers = async || page("127.0.0.1:8094").contains("from the image");
+    host.until("the port answers", answers).await;
+
+    networks.connect("none", "web", None).await.unwrap_err();
+    networks.disconnect("lan", "web", false).await.unwrap();
+    networks.connect("none", "web", None).await.unwrap();
+    host
+}
+
 /// A companion that was killed is replaced by one that serves the same names and ports.
 pub(crate) async fn a_killed_companion_comes_back(host: Host) -> Host {
     network(&host).await;

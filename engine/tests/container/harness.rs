@@ -138,6 +138,7 @@ const TESTS: &[(&str, Test)] = tests![
     companion::names_resolve_without_the_daemon,
     companion::published_ports_have_sockets,
     companion::published_ports_follow_the_default_route,
+    companion::ports_are_published_after_leaving_none,
     companion::a_killed_companion_comes_back,
     companion::a_newer_companion_takes_over,
     companion::a_range_of_ports_is_published,

@@ -209,6 +209,25 @@ fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Re
 }
 
 #[test]
+fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("gateway", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "network create -d overlay --attachable app")?;
+    lab.ok("m1", "network create --internal back")?;
+    run(&lab, "m1", "one", "--network back")?;
+
+    for (change, leads_out) in [("connect", true), ("disconnect", false)] {
+        lab.ok("m1", &format!("network {change} app one"))?;
+        let routes = inside(&lab, "m1", "one", "ip route")?;
+        ensure!(routes.contains("default") == leads_out, "{routes}");
+    }
+    lab.down()
+}
+
+#[test]
 fn attachments_survive_daemons_and_end_with_their_containers() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
