@@ -272,6 +272,7 @@ impl Core {
             link: bridge.link.clone(),
             subnet: bridge.subnet,
             internal: network.internal,
+            isolated: network.is_isolated(),
             icc: bridge.icc,
             masquerade: bridge.masquerade,
         });
@@ -290,6 +291,7 @@ impl Core {
             bridges: bridges.collect(),
             published: published.collect(),
             rotation: rotation(&self.owner),
+            bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             ..HostRules::default()
         };
 

@@ -18,6 +18,7 @@ const OPTION_BRIDGE: &str = "com.docker.network.bridge.name";
 const OPTION_ICC: &str = "com.docker.network.bridge.enable_icc";
 const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const OPTION_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+const OPTION_GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
 const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
 /// Driver of a local network.
@@ -103,6 +104,11 @@ impl LocalNetwork {
         matches!(self.name.as_str(), "bridge" | "host" | "none")
     }
 
+    /// Returns whether the network is also cut off from the host.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.internal && asks_for_isolation(&self.options)
+    }
+
     /// Checks that containers may choose the address `wanted` on this network. Another container may
     /// still have it.
     ///
@@ -168,6 +174,12 @@ pub(super) struct RequestedBridge {
     pub binding: Option<Ipv4Addr>,
 }
 
+fn asks_for_isolation(options: &BTreeMap<String, String>) -> bool {
+    options
+        .get(OPTION_GATEWAY_MODE)
+        .is_some_and(|mode| mode == "isolated")
+}
+
 fn invalid(message: impl Into<String>) -> Failure {
     Failure::invalid(message)
 }
@@ -214,6 +226,12 @@ pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, F
         return Err(Failure::new(
             ErrorKind::NotImplemented,
             "networks with IPv6 or without IPv4 are not supported yet",
+        ));
+    }
+
+    if !request.internal && request.options.as_ref().is_some_and(asks_for_isolation) {
+        return Err(invalid(
+            "gateway mode 'isolated' can only be used for an internal network",
         ));
     }
 

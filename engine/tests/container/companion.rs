@@ -294,6 +294,30 @@ pub(crate) async fn ports_are_published_after_leaving_none(host: Host) -> Host {
     host
 }
 
+/// Containers that cannot reach each other, such as tasks on the gateway network, still reach each other's
+/// published ports at the host's address.
+pub(crate) async fn separated_neighbours_reach_published_ports(host: Host) -> Host {
+    let icc = "com.docker.network.bridge.enable_icc";
+    let lan = NetworkCreate {
+        name: "lan".to_owned(),
+        options: Some([(icc.to_owned(), "false".to_owned())].into()),
+        ..NetworkCreate::default()
+    };
+    host.engine.networks().create(lan).await.unwrap();
+    let (id, server) = start(&host, "web", publish(&[("80/tcp", "8095")])).await;
+    let (_, neighbour) = start(&host, "client", publish(&[])).await;
+
+    let routes = host.exec(&id, "ip route").await;
+    let gateway = routes.split(' ').nth(2).unwrap();
+    let address = format!("{gateway}:8095");
+    for inside in [neighbour, server] {
+        let ask = || inside.enter(|| page(&address)).unwrap();
+        host.until(&address, async || ask().contains("from the image"))
+            .await;
+    }
+    host
+}
+
 /// A companion that was killed is replaced by one that serves the same names and ports.
 pub(crate) async fn a_killed_companion_comes_back(host: Host) -> Host {
     network(&host).await;

@@ -132,6 +132,35 @@ pub(crate) async fn edited_network_files_survive_a_change_of_networks(host: Host
     host
 }
 
+pub(crate) async fn isolated_networks_do_not_reach_the_host(host: Host) -> Host {
+    let mode = "com.docker.network.bridge.gateway_mode_ipv4";
+    let isolated = |internal| NetworkCreate {
+        internal,
+        options: Some([(mode.to_owned(), "isolated".to_owned())].into()),
+        ..internal_network("isolated", 83)
+    };
+    let networks = host.engine.networks();
+    networks
+        .create(internal_network("plain", 84))
+        .await
+        .unwrap();
+    networks.create(isolated(false)).await.unwrap_err();
+    networks.create(isolated(true)).await.unwrap();
+
+    start_on(&host, "isolated").await;
+    let id = start_on(&host, "isolated").await;
+    networks.connect("plain", &id, None).await.unwrap();
+    let reaches = async |address: &str| {
+        let output = host.exec(&id, &format!("ping -c 1 -W 1 {address}")).await;
+        output.contains("1 packets received")
+    };
+    for address in ["10.83.0.2", "10.84.0.1"] {
+        host.until(address, async || reaches(address).await).await;
+    }
+    assert!(!reaches("10.83.0.1").await);
+    host
+}
+
 /// A `passwd` file that is copied into a new container counts for this container, and for no other one.
 pub(crate) async fn copied_users_belong_to_one_container(host: Host) -> Host {
     let containers = host.engine.containers();

@@ -29,6 +29,8 @@ pub struct HostRules {
     pub mesh: Vec<MeshPort>,
     /// Number that selects the first backend of each port of the routing mesh.
     pub rotation: u64,
+    /// Whether the kernel has loaded `br_netfilter`, which applies the rules inside of bridges, too.
+    pub bridge_netfilter: bool,
 }
 
 /// Settings of a local network's bridge that affect the rules.
@@ -39,6 +41,8 @@ pub struct BridgeRules {
     pub subnet: Ipv4Net,
     /// Whether the network is cut off from the outside.
     pub internal: bool,
+    /// Whether the network is cut off from the host.
+    pub isolated: bool,
     /// Whether containers on the network can reach each other.
     pub icc: bool,
     /// Whether packets that leave the network carry the host's address instead of the container's.
@@ -118,7 +122,24 @@ impl HostRules {
         self.mesh(&mut ruleset);
         self.translation(&mut ruleset);
         self.forwarding(&mut ruleset);
+        self.isolation(&mut ruleset);
         ruleset
+    }
+
+    /// Drops the packets that isolated networks send to the host.
+    fn isolation(&self, ruleset: &mut Ruleset) {
+        let isolated = self.bridges.iter().filter(|bridge| bridge.isolated);
+        let links: Vec<_> = isolated.map(|bridge| vec![link(&bridge.link)]).collect();
+        if links.is_empty() {
+            return;
+        }
+
+        ruleset.set("isolated", Set::of(&[Kind::Interface], links));
+        let rule = discard([Match::In(vec![Field::Input], "isolated".to_owned())]);
+        ruleset.chain(
+            "from_isolated",
+            Chain::base(Purpose::Filter, Hook::Input, PRIORITY_FILTER, vec![rule]),
+        );
     }
 
     fn ports(&self, ruleset: &mut Ruleset) {
@@ -159,17 +180,44 @@ impl HostRules {
         let key = [Kind::Address, Kind::Protocol, Kind::Port];
         ruleset.set("published_at", Set::map(&key, &ENDPOINT_KIND, somewhere));
         let at = vec![Field::Destination, Field::Protocol, Field::Port];
-        ruleset.chain(
-            "ports",
-            Chain::regular(vec![
-                Rule::new([], Action::RedirectBy(at, "published_at".to_owned())),
-                Rule::new(
-                    [],
-                    Action::RedirectBy(SERVICE.to_vec(), "published".to_owned()),
-                ),
-                Rule::new([], Action::Lookup(SERVICE.to_vec(), "mesh".to_owned())),
-            ]),
-        );
+        let mut rules = Vec::from_iter(self.relayed(ruleset));
+        rules.extend([
+            Rule::new([], Action::RedirectBy(at, "published_at".to_owned())),
+            Rule::new(
+                [],
+                Action::RedirectBy(SERVICE.to_vec(), "published".to_owned()),
+            ),
+            Rule::new([], Action::Lookup(SERVICE.to_vec(), "mesh".to_owned())),
+        ]);
+        ruleset.chain("ports", Chain::regular(rules));
+    }
+
+    /// Returns the rule that leaves a connection to the companion if it comes from the network of the
+    /// published container, and the containers of this network cannot reach each other. With
+    /// `br_netfilter`, the translated packets would stay in the bridge, which drops them.
+    fn relayed(&self, ruleset: &mut Ruleset) -> Option<Rule> {
+        if !self.bridge_netfilter {
+            return None;
+        }
+
+        let mut keys = Vec::new();
+        for bridge in self.bridges.iter().filter(|bridge| !bridge.icc) {
+            for (port, addr) in &self.published {
+                if port.host_ip.is_ipv4() && bridge.subnet.contains(addr) {
+                    let mut key = vec![link(&bridge.link)];
+                    key.extend(service_key(port.protocol, port.host_port));
+                    keys.push(key);
+                }
+            }
+        }
+        if keys.is_empty() {
+            return None;
+        }
+
+        let kinds = [Kind::Interface, Kind::Protocol, Kind::Port];
+        ruleset.set("relayed", Set::of(&kinds, keys));
+        let fields = vec![Field::Input, Field::Protocol, Field::Port];
+        Some(accept([Match::In(fields, "relayed".to_owned())]))
     }
 
     fn mesh(&self, ruleset: &mut Ruleset) {
@@ -391,6 +439,7 @@ mod tests {
             link: link.to_owned(),
             subnet,
             internal: false,
+            isolated: false,
             icc: true,
             masquerade: true,
         }
