@@ -10,7 +10,7 @@ use super::inner::Inner;
 use super::packed;
 use super::platform::Platform;
 use super::remove::{self, Step};
-use super::show::{matches_reference, until};
+use super::show::matches_reference;
 use super::types::{ImageEvent, ImageRemoveOptions};
 use shoal_model::{Filters, ImageDeleteItem, ImagesPruneReport};
 
@@ -126,8 +126,8 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let by_name = filters.contains("reference");
     let dangling_only = filters.boolean("dangling")?.unwrap_or(!by_name);
     let now = inner.options.clock.now();
-    let until = until(filters, "until", now)?;
-    let unused_since = self::until(filters, "unused-for", now)?;
+    let until = filters.instant("until", now)?;
+    let unused_since = filters.instant("unused-for", now)?;
     let catalog = inner.catalog.load_full();
 
     let mut names = Vec::new();

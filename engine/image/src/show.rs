@@ -17,7 +17,6 @@ use shoal_model::{
     Filters, GraphDriver, ImageHistoryItem, ImageInspect, ImageListOptions, ImageMetadata,
     ImageSummary, RootFs,
 };
-use shoal_syntax::values::duration;
 
 /// Filters that `docker images` supports.
 const LIST_FILTERS: [&str; 6] = ["dangling", "label", "before", "since", "reference", "until"];
@@ -33,50 +32,6 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Parses the filter `until`. The value is a time, a number of seconds since 1970, or a duration
-/// before `now`.
-///
-/// # Errors
-/// Fails if the value has none of these forms.
-pub(super) fn until(
-    filters: &Filters,
-    name: &str,
-    now: Timestamp,
-) -> Result<Option<Timestamp>, Failure> {
-    let mut values = filters.get(name);
-    let Some(value) = values.next() else {
-        return Ok(None);
-    };
-    if values.next().is_some() {
-        return Err(Failure::invalid(format!(
-            "more than one {name} filter specified"
-        )));
-    }
-    if let Ok(nanos) = duration(value) {
-        return Ok(Some(Timestamp(now.0.saturating_sub(nanos))));
-    }
-    if let Ok(seconds) = value.parse::<f64>() {
-        #[expect(clippy::cast_possible_truncation, reason = "saturates")]
-        return Ok(Some(Timestamp((seconds * 1e9) as i64)));
-    }
-
-    let with_zone = if value.contains('T') {
-        format!("{value}Z")
-    } else {
-        format!("{value}T00:00:00Z")
-    };
-
-    Timestamp::parse(value)
-        .or_else(|_| Timestamp::parse(&with_zone))
-        .map(Some)
-        .map_err(|_| {
-            Failure::invalid(format!(
-                "invalid filter '{name}={value}': expected a duration such as 240h, or a time such as \
-                 2026-01-31T12:00:00"
-            ))
-        })
-}
-
 /// Implements `docker images`.
 pub(super) fn list(
     inner: &Inner,
@@ -86,7 +41,7 @@ pub(super) fn list(
     let filters = &options.filters;
     filters.check(&LIST_FILTERS)?;
     let dangling = filters.boolean("dangling")?;
-    let until = until(filters, "until", inner.options.clock.now())?;
+    let until = filters.instant("until", inner.options.clock.now())?;
     let created = |name: &str| -> Result<Option<Timestamp>, Failure> {
         filters
             .get(name)

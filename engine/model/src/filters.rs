@@ -1,6 +1,8 @@
 //! The `filters` parameter of the API: a map from filter names to allowed values. An object passes
 //! if it matches at least one value of every filter.
 
+mod instant;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -128,10 +128,8 @@ pub(super) fn prunable(
     now: Timestamp,
 ) -> Result<bool, Failure> {
     filters.check(&["label", "label!", "until"])?;
-    let mut old_enough = true;
-    for until in filters.get("until") {
-        old_enough &= network.created <= parse_until(until, now)?;
-    }
+    let until = filters.instant("until", now)?;
+    let old_enough = until.is_none_or(|until| network.created <= until);
 
     let excluded = filters.contains("label!") && filters.matches_labels("label!", &network.labels);
     Ok(!network.is_predefined()
@@ -140,57 +138,6 @@ pub(super) fn prunable(
         && old_enough
         && !excluded
         && filters.matches_labels("label", &network.labels))
-}
-
-/// Parses a point in time: RFC 3339, seconds since 1970, or a duration before `now` such as `24h`,
-/// `10m` or `90s`.
-fn parse_until(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
-    if let Ok(instant) = Timestamp::parse(text) {
-        return Ok(instant);
-    }
-
-    if let Ok(seconds) = text.parse::<f64>() {
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "the cast saturates, so out-of-range times are clamped"
-        )]
-        return Ok(Timestamp((seconds * 1e9) as i64));
-    }
-
-    let invalid = || Failure::invalid(format!("failed to parse value {text:?} of filter until"));
-    let mut nanos = 0f64;
-    let mut number = String::new();
-    let mut letters = text.chars().peekable();
-    while let Some(letter) = letters.next() {
-        if letter.is_ascii_digit() || letter == '.' {
-            number.push(letter);
-            continue;
-        }
-
-        let unit = match (letter, letters.peek()) {
-            ('m', Some('s')) => {
-                letters.next();
-                1e6
-            }
-            ('h', _) => 3600e9,
-            ('m', _) => 60e9,
-            ('s', _) => 1e9,
-            _ => return Err(invalid()),
-        };
-
-        nanos += number.parse::<f64>().map_err(|_| invalid())? * unit;
-        number.clear();
-    }
-
-    if !number.is_empty() || text.is_empty() {
-        return Err(invalid());
-    }
-
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "the cast saturates, so out-of-range times are clamped"
-    )]
-    Ok(Timestamp(now.0.saturating_sub(nanos as i64)))
 }
 
 /// Returns the containers of this node on an overlay network, by container id.
@@ -232,42 +179,4 @@ fn mesh_endpoint(record: &NetworkRecord) -> Option<(String, NetworkContainer)> {
     };
 
     Some((format!("{}-sbox", record.name), endpoint))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn instants_are_read_in_all_forms() {
-        let now = Timestamp::from_seconds(100_000);
-        assert_eq!(
-            parse_until("1h30m", now).unwrap(),
-            Timestamp::from_seconds(100_000 - 5400)
-        );
-
-        assert_eq!(
-            parse_until("1.5s", now).unwrap(),
-            Timestamp(100_000_000_000_000 - 1_500_000_000)
-        );
-
-        assert_eq!(
-            parse_until("500ms", now).unwrap(),
-            Timestamp(100_000_000_000_000 - 500_000_000)
-        );
-
-        assert_eq!(
-            parse_until("1000", now).unwrap(),
-            Timestamp::from_seconds(1000)
-        );
-
-        assert_eq!(
-            parse_until("1970-01-01T00:00:10Z", now).unwrap(),
-            Timestamp::from_seconds(10)
-        );
-
-        for text in ["", "h", "5", "5x", "1h5"] {
-            assert_eq!(parse_until(text, now).is_ok(), text == "5", "{text:?}");
-        }
-    }
 }

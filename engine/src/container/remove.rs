@@ -285,7 +285,7 @@ pub(crate) async fn prune(
     filters: &Filters,
 ) -> Result<ContainersPruneReport, Failure> {
     filters.check(&["until", "label", "label!"])?;
-    let until = super::until_of(filters, inner.now())?;
+    let until = filters.instant("until", inner.now())?;
     let mut report = ContainersPruneReport::default();
     for container in inner.containers.all() {
         let chosen = {
