@@ -430,7 +430,8 @@ impl VolumeStore {
     }
 
     /// Removes volumes that no container refers to. Only anonymous volumes are removed, unless the
-    /// filter `all=true` is given.
+    /// filter `all=true` is given. As in dockerd, volumes that mount a file system stay: their removal
+    /// frees no space, and the next container would get an empty local volume of the same name.
     pub fn prune(&self, filters: &Filters) -> Result<VolumesPruneReport, Failure> {
         filters.check(&["label", "label!", "all"])?;
         let all = filters.boolean("all")?.unwrap_or(false);
@@ -447,6 +448,7 @@ impl VolumeStore {
         for (name, known) in candidates {
             let labels = known.record.labels.clone().unwrap_or_default();
             let chosen = (all || labels.contains_key(ANONYMOUS))
+                && known.source.is_none()
                 && filters.matches_labels("label", &labels)
                 && !(filters.contains("label!") && filters.matches_labels("label!", &labels));
             if !chosen || !self.inner.users(&name).is_empty() {

@@ -112,13 +112,21 @@ impl<'a> Selection<'a> {
         })
     }
 
+    /// As in dockerd, an empty id selects no container. Otherwise `docker rm $(docker ps -qf id=$ID)`
+    /// would remove all containers if the variable is not set.
+    fn id_matches(&self, id: &str) -> bool {
+        let mut prefixes = self.filters.get("id").peekable();
+        prefixes.peek().is_none()
+            || prefixes.any(|prefix| !prefix.is_empty() && id.starts_with(prefix))
+    }
+
     /// Returns whether the list includes this container. `health` is empty for a container without
     /// a health check. If `limited` is true, the client has limited the length of the list, and the
     /// list also includes stopped containers.
     pub fn includes(&self, record: &Record, health: &str, limited: bool) -> bool {
         let state = &record.state;
         (self.all || limited || state.phase.is_running())
-            && self.filters.matches_prefix("id", &record.id)
+            && self.id_matches(&record.id)
             && self.name_matches(&record.name)
             && self.filters.matches_labels("label", &record.config.labels)
             && self.filters.matches_exactly("status", state.phase.as_str())
@@ -329,6 +337,7 @@ mod tests {
         let filter = |name: &str, value: &str| Filters::default().with(name, value);
         for (name, yes, no) in [
             ("id", "555", "4"),
+            ("id", "5", ""),
             ("name", "web", "db"),
             ("name", "^/web-1$", "^web$"),
             ("label", "tier=front", "tier=back"),

@@ -239,6 +239,17 @@ fn what_containers_refer_to_stays() {
 }
 
 #[test]
+fn volumes_that_mount_a_file_system_are_not_pruned() {
+    let fixture = Fixture::new();
+    let options = [("type", "tmpfs"), ("device", "tmpfs")];
+    fixture.store.create(request("shared", &options)).unwrap();
+
+    let all = Filters::default().with("all", "true");
+    fixture.store.prune(&all).unwrap();
+    assert_eq!(fixture.names(&Filters::default()), ["shared"]);
+}
+
+#[test]
 fn subpaths_stay_inside() {
     let fixture = Fixture::new();
     let volume = fixture.store.create(request("data", &[])).unwrap();
