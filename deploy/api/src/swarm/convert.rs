@@ -17,6 +17,8 @@ mod task;
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
 
 pub(crate) use self::cluster::{cluster_info, cluster_spec, init_request, join_request};
@@ -42,6 +44,11 @@ pub(crate) trait Resolve {
 /// Returns the error for an option that the API has but Shoal does not support.
 pub(crate) fn unsupported(member: &str) -> ApiError {
     ApiError::not_implemented(format!("Shoal does not support {member}: leave it out"))
+}
+
+/// Decodes base64 as Go does, which skips line ends. The program `base64` writes one after 76 letters.
+fn decode_base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    STANDARD.decode(text.replace(['\r', '\n'], ""))
 }
 
 pub(crate) fn duration(member: &str, nanoseconds: i64) -> Result<Duration, ApiError> {

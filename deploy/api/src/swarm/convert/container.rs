@@ -125,8 +125,7 @@ fn seccomp(seccomp: &model::Seccomp) -> Result<SeccompMode, ApiError> {
         "" | "default" => Ok(SeccompMode::Default),
         "unconfined" => Ok(SeccompMode::Unconfined),
         "custom" => {
-            let profile = STANDARD
-                .decode(&seccomp.profile)
+            let profile = super::decode_base64(&seccomp.profile)
                 .ok()
                 .and_then(|bytes| String::from_utf8(bytes).ok());
             profile

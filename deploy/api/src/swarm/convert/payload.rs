@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use shoal_proto::object::{Config, Secret};
 use shoal_proto::spec::ConfigSpec;
 
-use super::unsupported;
+use super::{decode_base64, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model::{Driver, Payload, PayloadSpec};
 
@@ -37,8 +37,7 @@ pub(crate) fn payload_spec(kind: &str, body: PayloadSpec) -> Result<ConfigSpec, 
         }
     }
 
-    let data = STANDARD
-        .decode(body.data.unwrap_or_default())
+    let data = decode_base64(&body.data.unwrap_or_default())
         .map_err(|error| ApiError::invalid(format!("{kind}.Data is not base64: {error}")))?;
     Ok(ConfigSpec {
         name: body.name,
@@ -73,5 +72,19 @@ pub(crate) fn config(config: &Config) -> Payload {
             data: Some(STANDARD.encode(&config.spec.data)),
             ..PayloadSpec::default()
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_may_have_line_ends() {
+        let body = PayloadSpec {
+            data: Some("YWJj\r\nZA==\n".to_owned()),
+            ..PayloadSpec::default()
+        };
+        assert_eq!(payload_spec("SecretSpec", body).unwrap().data, b"abcd");
     }
 }
