@@ -548,7 +548,8 @@ fn unknown_driver(driver: &str) -> Failure {
              to connect this node to swarm and try again.",
         ),
         other => Failure::not_found(format!(
-            "could not find plugin {other} in v1 plugin registry: plugin not found"
+            "could not find plugin {other} in v1 plugin registry: plugin not found; Shoal supports \
+             the network drivers bridge and overlay, and --network host"
         )),
     }
 }
