@@ -64,6 +64,9 @@ pub struct Life {
     observed: bool,
     /// Whether the node has the task's image.
     fetched: bool,
+    /// Whether the container was found created, and is not started yet. An earlier agent may have reported
+    /// `STARTING` for it just before a crash.
+    unstarted: bool,
 }
 
 impl Life {
@@ -87,6 +90,7 @@ impl Life {
             desired,
             observed: state.is_terminal(),
             fetched: false,
+            unstarted: false,
         }
     }
 
@@ -104,6 +108,7 @@ impl Life {
         match self.state {
             TaskState::Ready if self.desired < TaskState::Running => Operation::Idle,
             TaskState::Ready => Operation::Start,
+            TaskState::Starting if self.unstarted => Operation::Start,
             TaskState::Starting => Operation::Healthy,
             TaskState::Running => Operation::Wait,
             _ if !self.fetched => Operation::Fetch,
@@ -142,6 +147,7 @@ impl Life {
                 self.enter(TaskState::Ready, "prepared")
             }
             Outcome::Started(container) => {
+                self.unstarted = false;
                 self.container = Some(container);
                 self.state = self.state.max(TaskState::Starting);
                 true
@@ -170,6 +176,7 @@ impl Life {
             }
             Observed::Absent => self.enter(TaskState::Accepted, "accepted"),
             Observed::Created(container) => {
+                self.unstarted = true;
                 self.container = Some(container);
                 self.enter(TaskState::Ready, "prepared")
             }
@@ -270,6 +277,19 @@ mod tests {
         step(&mut life, Operation::Healthy, Outcome::Healthy);
         assert_eq!(life.state, TaskState::Running);
         life
+    }
+
+    #[test]
+    fn a_start_that_a_crash_interrupted_is_repeated() {
+        let container = ContainerStatus::default();
+        let mut life = Life::assigned(TaskState::Starting, TaskState::Running, None);
+        life.finish(
+            Operation::Observe,
+            Outcome::Observed(Observed::Created(container.clone())),
+        );
+        assert_eq!(life.next(), Operation::Start);
+        life.finish(Operation::Start, Outcome::Started(container));
+        assert_eq!(life.next(), Operation::Healthy);
     }
 
     #[test]
