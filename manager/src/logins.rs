@@ -5,6 +5,7 @@
 
 use futures::future::BoxFuture;
 use shoal_proto::id::NodeId;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::wire::RegistryLoginResponse;
 use tonic::Status;
 
@@ -33,7 +34,9 @@ impl Inner {
             let mut tasks = store.tasks_of_node(node);
             let has_task = tasks.any(|task| {
                 let container = &task.spec.container;
-                container.image == image && !container.registry_auth.is_empty()
+                let is_wanted =
+                    task.desired_state <= TaskState::Running && !task.status.state.is_terminal();
+                is_wanted && container.image == image && !container.registry_auth.is_empty()
             });
             has_task && store.node(node).is_some()
         };

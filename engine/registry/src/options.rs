@@ -21,6 +21,8 @@ pub struct RegistryOptions {
     /// Programs that know the credentials for registries, by the address of the registry: the `NAME` of
     /// `docker-credential-NAME`, or a path. They count for operations without other credentials.
     pub credential_helpers: BTreeMap<String, String>,
+    /// Whether other nodes may get the logins of these programs for their tasks.
+    pub shares_helper_logins: bool,
     /// URL of the proxy for HTTP; empty without a proxy.
     pub http_proxy: String,
     /// URL of the proxy for HTTPS; empty without a proxy.
@@ -53,6 +55,7 @@ impl Default for RegistryOptions {
             insecure_subnets: Vec::new(),
             certificates: vec![PathBuf::from("/etc/docker/certs.d")],
             credential_helpers: BTreeMap::new(),
+            shares_helper_logins: false,
             http_proxy: String::new(),
             https_proxy: String::new(),
             no_proxy: String::new(),

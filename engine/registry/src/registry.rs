@@ -151,9 +151,13 @@ impl Registry {
     }
 
     /// Returns new credentials for the registry of an image as the header `X-Registry-Auth`, if a program on
-    /// this node knows them.
+    /// this node knows them and the node may share them.
     pub async fn helper_login(&self, image: &str) -> Option<String> {
         let settings = self.0.settings.load_full();
+        if !settings.options.shares_helper_logins {
+            return None;
+        }
+
         let image = Reference::parse(image).ok()?;
         let found = helper::ask(&settings.options, image.domain()).await;
         let account = found

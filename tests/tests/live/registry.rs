@@ -499,7 +499,9 @@ echo '{"Username": "renewed", "Secret": "right"}'
 "#;
     std::fs::write(&helper, script)?;
     std::fs::set_permissions(&helper, Permissions::from_mode(0o755))?;
-    let config = format!(r#"{{"credential-helpers": {{"{address}": "{helper}"}}}}"#);
+    let config = format!(
+        r#"{{"credential-helpers": {{"{address}": "{helper}"}}, "share-helper-logins": true}}"#
+    );
     std::fs::write(file, config)?;
     for command in ["kill", "start"] {
         run(&binary(), &["lab", command, "--name", &lab.name, "m1"])?.ok()?;

@@ -289,6 +289,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("host-gateway-ip", Text, Start, "").in_file_only(),
     directive("registry", Any, Start, "").in_file_only(),
     directive("credential-helpers", Pairs, Reload, "").in_file_only(),
+    directive("share-helper-logins", Switch, Reload, "").in_file_only(),
     directive("keep-packed-layers", Switch, Reload, "").in_file_only(),
     directive("image-check-days", Number, Reload, "").in_file_only(),
     directive("image-send-limit", Number, Reload, "").in_file_only(),

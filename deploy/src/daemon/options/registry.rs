@@ -18,6 +18,8 @@ pub(crate) struct Registries {
     pub(crate) insecure: Vec<String>,
     /// Programs that know the credentials for registries, by the address of the registry.
     pub(crate) helpers: BTreeMap<String, String>,
+    /// Whether a manager gives the logins of these programs to the nodes that run a service.
+    pub(crate) shares_helper_logins: bool,
     /// Whether to keep the packed layers of pulled images.
     pub(crate) keep_packed: bool,
     /// Time in which all packed content of images is checked once; `None` for no checks.
@@ -63,6 +65,7 @@ impl Registries {
                 .collect::<Result<_, _>>()?,
             insecure,
             helpers: reader.pairs("credential-helpers"),
+            shares_helper_logins: reader.switch("share-helper-logins").unwrap_or(false),
             keep_packed: reader.switch("keep-packed-layers").unwrap_or(true),
             check_period: check_period(reader.number("image-check-days"))?,
             send_rate: send_rate(reader.number("image-send-limit"))?,
@@ -99,6 +102,7 @@ impl Registries {
                 .filter_map(|subnet| subnet.parse().ok())
                 .collect(),
             credential_helpers: self.helpers.clone(),
+            shares_helper_logins: self.shares_helper_logins,
             http_proxy: proxies.http.clone(),
             https_proxy: proxies.https.clone(),
             no_proxy: proxies.none.clone(),

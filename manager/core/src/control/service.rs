@@ -4,14 +4,28 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, ServiceId};
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::change::Change;
 use crate::store::Store;
 use crate::validate;
+
+/// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
+/// first level would drop registry credentials, and the stores would differ.
+fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
+    let mut spec = spec.clone();
+    let mut warnings = validate::service_warnings(&spec);
+    if store.level() == FIRST_LEVEL && !spec.task.container.registry_auth.is_empty() {
+        Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
+        warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
+             --with-registry-auth then".to_owned());
+    }
+    (spec, warnings)
+}
 
 pub(super) fn create(
     store: &Store,
@@ -23,17 +37,15 @@ pub(super) fn create(
         return Err(name_conflict("service", &spec.name));
     }
 
+    let (spec, warnings) = storable(store, spec);
     let id = ServiceId::generate(ids);
     let service = Service {
         id,
-        spec: spec.clone(),
+        spec,
         spec_version: 1,
         ..Service::default()
     };
-    Ok(one(
-        Change::create(service),
-        Reply::Service(id, validate::service_warnings(spec)),
-    ))
+    Ok(one(Change::create(service), Reply::Service(id, warnings)))
 }
 
 fn find(store: &Store, id: ServiceId) -> Result<&Arc<Service>, Failure> {
@@ -60,25 +72,23 @@ pub(super) fn update(
     let service = find(store, id)?;
     check_version(&service.meta, version)?;
     validate::service_update(service, spec, store)?;
+    let (spec, warnings) = storable(store, spec);
     let mut updated = Service::clone(service);
-    if changes_tasks(&service.spec, spec) {
+    if changes_tasks(&service.spec, &spec) {
         updated.spec_version = next_spec_version(service);
     }
 
     // After an update that changes nothing, a rollback still leads to the spec before.
-    if service.spec != *spec {
+    if service.spec != spec {
         updated.previous_spec = Some(Arc::new(service.spec.clone()));
         updated.previous_spec_version = service.spec_version;
-        updated.spec = spec.clone();
+        updated.spec = spec;
     }
 
     // Clearing the status also ends a paused update. The updater starts again if tasks have to
     // change.
     updated.update_status = None;
-    Ok(one(
-        Change::update(updated),
-        Reply::Service(id, validate::service_warnings(spec)),
-    ))
+    Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }
 
 pub(super) fn roll_back(

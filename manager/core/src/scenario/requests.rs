@@ -1,14 +1,16 @@
 //! Invalid requests: each fails with a clear message and the right kind of error, and changes
 //! nothing.
 
+use std::sync::Arc;
+
 use std::time::Duration;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
 use shoal_proto::spec::{
-    EndpointMode, FailureAction, IpamConfig, Mount, NetworkSpec, PublishMode, SecretReference,
-    ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
+    EndpointMode, FailureAction, IpamConfig, Mount, NetworkSpec, PublishMode, RegistryAuth,
+    SecretReference, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 use crate::testing::{World, on, overlay, port, replicated, with_task};
@@ -431,4 +433,16 @@ fn cluster_settings() {
             .map(|cluster| cluster.unlock_key.clone()),
         Some(String::new())
     );
+}
+
+#[test]
+fn registry_credentials_are_stored_only_if_all_managers_know_them() {
+    for (level, is_dropped) in [(1, true), (2, false)] {
+        let mut world = World::with_level(1, level);
+        let mut spec = replicated("web", 1);
+        Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::new("login");
+        let id = world.create(spec);
+        let stored = &world.store.service(id).unwrap().spec.task.container;
+        assert_eq!(stored.registry_auth.is_empty(), is_dropped);
+    }
 }
