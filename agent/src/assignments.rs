@@ -7,6 +7,7 @@ use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord, NetworkRecord,
     PublishedRecord, ServiceRecord,
 };
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
 
@@ -116,6 +117,9 @@ impl Assignments {
                 .filter(|key| !kept.contains(key))
                 .copied()
                 .collect();
+            if Flaw::StaleEndpoints.is_planted() {
+                removed.retain(|key| !matches!(key, AssignmentKey::Endpoint(..)));
+            }
             changed.networks = true;
         }
 

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NetworkId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +67,7 @@ pub(crate) async fn run<E: Executor>(
 ) {
     let mut failed = false;
     loop {
-        let retry = if failed {
+        let retry = if failed && !Flaw::NoNetworkRepair.is_planted() {
             backoff.next_delay()
         } else {
             Duration::MAX

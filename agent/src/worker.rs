@@ -9,6 +9,7 @@ use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::assignment::AssignmentSet;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 use tokio::sync::watch;
@@ -200,7 +201,7 @@ impl<E: Executor> Worker<E> {
     /// Removes the containers of tasks that the cluster deleted while the agent was not running.
     /// Does so only once per agent process.
     fn sweep(&mut self) {
-        if std::mem::replace(&mut self.swept, true) {
+        if std::mem::replace(&mut self.swept, true) || Flaw::OrphanedContainers.is_planted() {
             return;
         }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use shoal_kit::backoff::Backoff;
 use shoal_proto::id::NodeId;
 use shoal_proto::wire::{AnnounceRequest, AnnounceResponse, Member};
+use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use crate::inner::Inner;
@@ -24,7 +25,7 @@ use crate::peers::Lane;
 const ANSWER: Duration = Duration::from_secs(3);
 /// Longest pause before a manager that did not answer is called again.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The same for the time in which the raft group does not know the present address.
+/// Interval of the calls while the raft group has no leader, or does not know the present address.
 const URGENT_PAUSE: Duration = Duration::from_secs(2);
 
 impl Inner {
@@ -55,6 +56,11 @@ impl Inner {
             let addr = *advertised.borrow_and_update();
             let others = self.others();
             told.retain(|node, known| others.contains_key(node) && *known == addr);
+            // A manager that was starting has not stored the address, and one that restarts forgets it.
+            if self.is_misplaced() || !self.has_leader() {
+                told.clear();
+            }
+
             let mut calls = tokio::task::JoinSet::new();
             for (node, recorded) in others {
                 if !told.contains_key(&node) {
@@ -74,10 +80,10 @@ impl Inner {
             let answered: Vec<NodeId> = answered.into_iter().flatten().collect();
             let is_complete = answered.len() == called;
             told.extend(answered.into_iter().map(|node| (node, addr)));
-            let pause = match (is_complete, self.is_misplaced()) {
+            let pause = match (is_complete, self.is_misplaced() || !self.has_leader()) {
                 (true, _) => {
                     backoff.reset();
-                    Duration::MAX
+                    self.raft.pace.next(URGENT_PAUSE) - Instant::now()
                 }
                 (false, true) => backoff.next_delay().min(URGENT_PAUSE),
                 (false, false) => backoff.next_delay(),

@@ -26,6 +26,7 @@ use shoal_kit::identity::{
     IdentityError, LastCertificate, Material, NodeIdentity, generate_request, role_name,
 };
 use shoal_kit::join_token::JoinToken;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{ClusterId, NodeId};
 use shoal_proto::object::RootCa;
 use shoal_proto::spec::NodeRole;
@@ -195,6 +196,9 @@ impl Authority {
         // lifetime, whichever is shorter. A longer time would make nodes renew it too early,
         // because they schedule the renewal by the whole validity period.
         params.not_before = date(before(now, BACKDATE.min(grant.life / 10)))?;
+        if Flaw::NoBackdating.is_planted() {
+            params.not_before = date(now)?;
+        }
         params.not_after = date(now.after(grant.life))?;
         let certificate = params
             .signed_by(&request.0.public_key, &self.issuer)

@@ -147,7 +147,9 @@ impl Inner {
                 self.control_here(&forwarded).await
             } else {
                 let body = encoded.get_or_insert_with(|| bytes_of(&forwarded)).clone();
-                self.control_there(body).await
+                self.while_same_leader(self.control_there(body))
+                    .await
+                    .unwrap_or_else(Try::Again)
             };
             let reason = match tried {
                 Try::Done(result) => return result,
@@ -168,6 +170,19 @@ impl Inner {
     pub(crate) async fn wait_for_leader_change(&self, at_most: Duration) {
         let mut views = self.raft.views();
         let _ = tokio::time::timeout(at_most, views.changed()).await;
+    }
+
+    /// Waits for an answer of the leader, but only until another one is elected. A host without power closes
+    /// no connection, so the question itself would fail only seconds later.
+    async fn while_same_leader<T>(&self, question: impl Future<Output = T>) -> Result<T, String> {
+        let mut views = self.raft.views();
+        let asked = views.borrow().leader;
+        let replaced = views.wait_for(|view| view.leader.is_some() && view.leader != asked);
+        tokio::select! {
+            biased;
+            answer = question => Ok(answer),
+            _ = replaced => Err("the leader changed".to_owned()),
+        }
     }
 
     /// Executes a request that another manager forwarded.
@@ -309,7 +324,9 @@ impl Inner {
                     .await
                     .map_err(|error| error.to_string())
             } else {
-                self.read_index_there().await
+                self.while_same_leader(self.read_index_there())
+                    .await
+                    .flatten()
             };
             let reason = match read {
                 Ok(index) => {

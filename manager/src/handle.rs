@@ -8,6 +8,7 @@ use futures::future::join_all;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;
@@ -62,7 +63,9 @@ impl ManagerHandle {
     /// Returns a snapshot that contains every write that was answered before this call. Fails if no
     /// leader confirms the current state.
     pub async fn read(&self) -> Result<Store, Failure> {
-        self.inner.linearize().await?;
+        if !Flaw::StaleReads.is_planted() {
+            self.inner.linearize().await?;
+        }
         Ok(self.inner.store())
     }
 
@@ -182,7 +185,7 @@ impl ManagerHandle {
         self.inner.raft.view().failure
     }
 
-    /// Waits until this manager has stopped because the cluster was recovered without it. Returns the
+    /// Waits until this manager has stopped because it is no member of the raft group any more. Returns the
     /// reason. The caller then calls [`Manager::set_aside`](crate::Manager::set_aside).
     pub async fn retired(&self) -> String {
         let mut retired = self.inner.retired.subscribe();
@@ -243,6 +246,12 @@ impl ManagerHandle {
             *known = addr;
             is_new
         });
+    }
+
+    /// Sets the addresses of the managers that the session of this node's agent names; none while the agent
+    /// has no session. A manager that has lost its raft group finds the leader among them.
+    pub fn set_session_managers(&self, addrs: &[String]) {
+        self.inner.session_managers.send_replace(addrs.to_vec());
     }
 
     /// Leaves the raft group for good. The caller then stops the manager and deletes its files.

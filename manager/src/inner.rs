@@ -14,6 +14,7 @@ use shoal_kit::tls::PeerInfo;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::TOLERANCE;
 use shoal_proto::error::Failure;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::LEVEL;
 use shoal_proto::spec::NodeRole;
@@ -25,11 +26,11 @@ use tonic::{Request, Status};
 use crate::ca::AuthorityCache;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
-use crate::dispatcher::{Dispatcher, standing};
+use crate::dispatcher::Dispatcher;
 use crate::level::RewriteFiles;
 use crate::logins::FindLogin;
 use crate::peers::{Lane, PeerClient, Peers};
-use crate::raft::log_store::{OpenDatabase, open_file};
+use crate::raft::database::{OpenDatabase, open_file};
 use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
 use crate::seal::KeyEncryption;
@@ -128,6 +129,8 @@ pub(crate) struct Inner {
     pub(crate) health: watch::Sender<Health>,
     /// The reason why this manager is no member of its cluster any more; see `revive::fence`.
     pub(crate) retired: watch::Sender<Option<String>>,
+    /// See [`crate::ManagerHandle::set_session_managers`].
+    pub(crate) session_managers: watch::Sender<Vec<String>>,
     last_time: Mutex<Timestamp>,
     /// Address under which other nodes reach the cluster port at present.
     pub(crate) advertised: watch::Sender<SocketAddr>,
@@ -152,6 +155,7 @@ impl Inner {
             stop: CancellationToken::new(),
             health: watch::Sender::new(Health::default()),
             retired: watch::Sender::new(None),
+            session_managers: watch::Sender::default(),
             last_time: Mutex::new(Timestamp::ZERO),
             changing_members: tokio::sync::Mutex::default(),
             confirmations: Confirmations::default(),
@@ -179,7 +183,7 @@ impl Inner {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let now = self.options.clock.now();
-        if last.since(now) > TOLERANCE {
+        if last.since(now) > TOLERANCE && !Flaw::TimeStaysAhead.is_planted() {
             *last = now;
         }
 
@@ -210,8 +214,16 @@ impl Inner {
 
     /// Returns whether this manager recently had contact with a leader that has a majority.
     pub(crate) fn in_contact(&self, period: Duration) -> bool {
-        let limit = standing::limit(period, self.raft.pace.lease());
+        // An election takes less time than this.
+        let limit = period.max(self.raft.pace.silence());
         self.raft.contact().is_some_and(|at| at.elapsed() < limit)
+    }
+
+    /// Returns whether a leader would count this manager as reachable.
+    pub(crate) fn has_leader(&self) -> bool {
+        let silence = self.raft.pace.silence();
+        let contact = self.raft.contact();
+        contact.is_some_and(|at| at.elapsed() < silence)
     }
 
     /// Returns a client for the leader, if it is another manager.

@@ -32,6 +32,7 @@ use crate::inner::{Inner, ManagerOptions};
 use crate::member_file::MemberFile;
 use crate::peer_service::PeerService;
 use crate::peers::{MESSAGE_LIMIT, Peers, client_over};
+use crate::raft::database;
 use crate::raft::node::{RaftNode, RaftOptions};
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
 use crate::revive::{dropped, fence};
@@ -193,6 +194,7 @@ impl Manager {
 
         let directory = options.raft_dir();
         let file_directory = directory.clone();
+        let open = Arc::clone(&options.open_database);
         let kek = options.key_encryption.clone();
         let entropy = options.entropy.clone();
         let member = MemberFile {
@@ -222,7 +224,12 @@ impl Manager {
                     .map_err(|error| internal(&error))?;
             }
 
-            Keyring::open(&file_directory, &kek, entropy).map_err(|error| internal(&error))
+            let keyring =
+                Keyring::open(&file_directory, &kek, entropy).map_err(|error| internal(&error))?;
+            if fresh {
+                database::create(&file_directory, &open).map_err(|error| internal(&error))?;
+            }
+            Ok(keyring)
         });
         let keyring = Arc::new(prepared.await.map_err(|error| internal(&error))??);
         let raft_options = RaftOptions {

@@ -22,6 +22,7 @@ use shoal_kit::reason::describe;
 use shoal_manager_core::change::{Change, Expect, NodePatch};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{Failure, chain};
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{ManagerMember, Node};
 use shoal_proto::spec::{NodeRole, NodeSpec};
@@ -87,7 +88,7 @@ pub(crate) fn plan(group: &Group, store: &Store) -> Vec<Step> {
     let unwanted = group
         .members
         .iter()
-        .find(|(_, member)| !wanted(member))
+        .find(|(_, member)| !wanted(member) && !Flaw::DemotedMemberCounts.is_planted())
         .map(|(id, _)| *id);
     match unwanted {
         // The last voter is never removed, because the cluster would stop working.

@@ -161,13 +161,14 @@ impl ManagerPeer for PeerService {
         self.check_sender(node, &rpc.vote)?;
         let vote = rpc.vote;
 
-        // The answer has to wait for the disk, but the message of the known leader counts at once.
+        // The answer has to wait for the disk, but the message of the known leader prevents an election at
+        // once. It is no contact yet: the leader gives up the agents of a manager that does not answer.
         if self
             .0
             .raft
             .follows(vote.leader_id.term, vote.leader_id.voted_for)
         {
-            self.0.raft.heard_of_leader(node);
+            self.0.raft.postpone_election();
         }
 
         let result = raft

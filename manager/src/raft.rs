@@ -1,5 +1,6 @@
 //! The replicated log of the store.
 
+pub mod database;
 mod elections;
 pub mod log_store;
 pub mod network;

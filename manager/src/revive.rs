@@ -41,6 +41,7 @@ use crate::handle::ManagerHandle;
 use crate::inner::ManagerOptions;
 use crate::manager::Manager;
 use crate::member_file::MemberFile;
+use crate::raft::database;
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::{State, StateCell};
@@ -296,6 +297,7 @@ fn write_files(
     folder
         .write(&meta, records)
         .map_err(|error| internal(&error))?;
+    database::create(directory, &options.open_database).map_err(|error| internal(&error))?;
     member.store(directory).map_err(|error| internal(&error))
 }
 

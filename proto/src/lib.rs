@@ -8,6 +8,7 @@ pub mod assignment;
 pub mod codec;
 pub mod control;
 pub mod error;
+pub mod flaw;
 pub mod go_template;
 pub mod id;
 pub mod level;

@@ -396,7 +396,7 @@ impl Core {
         }
     }
 
-    /// Waits until the manager has stopped because the cluster was recovered without it. Returns the
+    /// Waits until the manager has stopped because it is no member of the raft group any more. Returns the
     /// reason.
     async fn retired(&self) -> String {
         match self.manager() {
@@ -406,7 +406,7 @@ impl Core {
     }
 
     /// Keeps the files of a manager that is no member of its cluster any more under another name. The
-    /// node continues as a worker.
+    /// node then continues as a worker, or joins the raft group again.
     async fn dismiss_manager(&self, reason: &str) {
         let _changing = self.changing_manager.lock().await;
         if let Some(manager) = self.set_manager(None) {
@@ -504,6 +504,10 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
         core.remember_managers(&info.managers);
         core.adopt_level(info.level).await;
         let followed = follow(&core, &agent, &info).await;
+        if let Some(manager) = core.manager() {
+            manager.set_session_managers(if info.connected { &info.managers } else { &[] });
+        }
+
         let pause = match followed {
             Ok(()) => {
                 backoff.reset();

@@ -30,6 +30,7 @@ use shoal_kit::transport::Transport;
 use shoal_manager::backup::Backup;
 use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::time::Timestamp;
@@ -118,6 +119,9 @@ impl Node {
         }
         let directory = NodeIdentity::directory(&options.data_dir);
         if let Some(missing) = lost_identity(&directory, &options.data_dir) {
+            if Flaw::MissingFileErases.is_planted() {
+                return self.erase().await;
+            }
             return Err(missing);
         }
         let identity = NodeIdentity::load(&directory, Arc::clone(&options.clock))

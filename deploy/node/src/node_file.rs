@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use shoal_kit::folder_format;
 use shoal_kit::identity::write_private;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::flaw::Flaw;
 
 use super::address::{self, Interfaces, Source};
 use super::machine::Machine;
@@ -153,6 +154,10 @@ impl NodeFile {
         interfaces: &Interfaces,
         elsewhere: bool,
     ) -> Result<bool, Failure> {
+        if Flaw::FixedAddress.is_planted() {
+            return Ok(false);
+        }
+
         let sources = self
             .sources
             .clone()

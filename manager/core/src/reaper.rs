@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NetworkId, ServiceId};
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ClusterSpec;
@@ -65,7 +66,7 @@ pub(crate) fn reap_slot(
         .flatten()
         .map(|task| task.id);
     for task in history {
-        if kept <= limit {
+        if kept <= limit || Flaw::EndlessHistory.is_planted() {
             break;
         }
         if Some(task.id) != evidence {

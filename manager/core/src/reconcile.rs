@@ -15,6 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId};
 use shoal_proto::object::Task;
 use shoal_proto::spec::ServiceMode;
@@ -175,6 +176,9 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
         }
     }
 
+    if Flaw::MissedWakeUp.is_planted() {
+        groups.retain(|id| draft.store.tasks_unallocated().any(|new| new.0 == *id));
+    }
     for service in &groups {
         allocator::allocate_tasks(draft, *service);
     }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::{Cluster, ManagerMember, Node, NodeState, NodeStatus, Recovery};
 use shoal_proto::spec::{NodeRole, NodeSpec};
@@ -38,6 +39,10 @@ pub struct Survivor {
 
 /// Returns the version with which a store continues after a recovery.
 pub fn next_version(store: &Store, now: Timestamp) -> u64 {
+    if Flaw::RestoredVersion.is_planted() {
+        return store.version() + 1;
+    }
+
     let seconds = now.since(Timestamp::ZERO).as_secs();
     seconds
         .saturating_mul(VERSIONS_PER_SECOND)

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
 use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceMode};
@@ -41,7 +42,7 @@ pub(crate) fn is_gone(node: Option<&Node>) -> bool {
 pub(crate) fn is_lost(store: &Store, task: &Task) -> bool {
     let Some(id) = task.node_id else { return false };
     let node = store.node(id);
-    is_gone(node.map(|node| &**node))
+    (is_gone(node.map(|node| &**node)) && !Flaw::LostTasks.is_planted())
         || node.is_some_and(|node| node.spec.availability == Availability::Drain)
 }
 
@@ -173,7 +174,9 @@ pub(crate) fn restart(
     replacement: Replacement,
 ) {
     let lost = !task.status.state.is_terminal() || task.status.state == TaskState::Orphaned;
-    draft.set_desired(task, TaskState::Shutdown);
+    if !(lost && Flaw::DoubledTasks.is_planted()) {
+        draft.set_desired(task, TaskState::Shutdown);
+    }
     let (by_update, (restart, delay, message)) = match replacement {
         Replacement::Update => (
             true,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use shoal_kit::identity::{Material, generate_request};
 use shoal_proto::error::chain;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::spec::NodeRole;
 
 use super::service::due_role;
@@ -30,7 +31,7 @@ impl Inner {
         while !self.stop.is_cancelled() {
             states.borrow_and_update();
             let is_valid = self.identity().is_valid();
-            if !is_valid {
+            if !is_valid && !Flaw::ExpiredManager.is_planted() {
                 let renewed = self.renew_own_certificate();
                 let error = renewed.err().map(|error| chain(&error));
                 if let Some(error) = error.filter(|error| *error != problem) {

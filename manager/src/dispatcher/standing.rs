@@ -54,12 +54,6 @@ impl Standing {
     }
 }
 
-/// Returns how long the contact may be lost before a manager closes its sessions. An election takes
-/// less time than this.
-pub(crate) fn limit(period: Duration, election_max: Duration) -> Duration {
-    period.max(election_max * 3)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,14 +85,5 @@ mod tests {
         assert_eq!(grace(PERIOD), PERIOD.mul_f64(MISSED));
         assert_eq!(grace(PERIOD * 3), PERIOD * 6);
         assert_eq!(grace(PERIOD * 60), RETURN);
-    }
-
-    #[test]
-    fn an_election_does_not_end_sessions() {
-        assert_eq!(
-            limit(PERIOD, Duration::from_millis(450)),
-            Duration::from_millis(1350)
-        );
-        assert_eq!(limit(PERIOD * 5, Duration::from_millis(450)), PERIOD * 5);
     }
 }

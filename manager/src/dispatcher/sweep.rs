@@ -166,10 +166,16 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     }
 }
 
+/// Returns whether the node has to be reported now, and records this. The time of a recent report stays, so
+/// that a report without effect is repeated.
+fn is_due(reported: &mut HashMap<NodeId, Instant>, node: NodeId, now: Instant) -> bool {
+    *reported.entry(node).or_insert(now) == now
+}
+
 async fn act(inner: &Inner, found: Found, reported: &mut HashMap<NodeId, Instant>, now: Instant) {
     let mut gone = Vec::new();
     for (id, message) in found.gone {
-        if reported.insert(id, now).is_none() {
+        if is_due(reported, id, now) {
             let session_manager = inner.raft.id();
             gone.push(Report::NodeGone {
                 id,
@@ -186,7 +192,7 @@ async fn act(inner: &Inner, found: Found, reported: &mut HashMap<NodeId, Instant
 
     for node in found.unready {
         if let Some(session) = inner.dispatcher.session(node)
-            && reported.insert(node, now).is_none()
+            && is_due(reported, node, now)
         {
             report_ready(inner, node, &session).await;
         }
@@ -271,6 +277,16 @@ mod tests {
             Some((began, RETURN)),
             began + waited,
         )
+    }
+
+    #[test]
+    fn a_skipped_report_does_not_postpone_the_next_one() {
+        let mut reported = HashMap::new();
+        let node = NodeId::from_bits(1);
+        let start = Instant::now();
+        assert!(is_due(&mut reported, node, start));
+        assert!(!is_due(&mut reported, node, start + Duration::from_secs(1)));
+        assert_eq!(reported[&node], start);
     }
 
     #[test]

@@ -21,10 +21,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_kit::blocking;
+use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::raft::database::{OpenDatabase, io_error};
 use crate::raft::pace::DiskDelays;
 use crate::raft::record::{self, Stored};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
@@ -39,6 +41,8 @@ const PURGED: &str = "purged";
 const QUEUE: usize = 1024;
 /// Largest number of commands in one transaction.
 const GROUP_LIMIT: usize = 512;
+/// The limit in a simulation, whose few clients would never reach the real one.
+const SIMULATED_GROUP_LIMIT: usize = 8;
 /// Limits for the durable entries that are kept in memory for followers and the state machine:
 /// their number, and their total size in bytes.
 const CACHED_ENTRIES: usize = 8192;
@@ -46,19 +50,12 @@ const CACHED_BYTES: usize = 32 << 20;
 /// Largest size in bytes of one read for replication. A larger entry is read alone.
 const READ_LIMIT: usize = 2 << 20;
 
-/// Function that opens the database file. Tests replace it to simulate a full disk.
-pub type OpenDatabase = Arc<dyn Fn(&Path) -> Result<Database, DatabaseError> + Send + Sync>;
-
-pub fn open_file() -> OpenDatabase {
-    Arc::new(|path| Database::builder().set_cache_size(16 << 20).create(path))
-}
-
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open the raft log {}", path.display())]
 pub struct OpenError {
     path: PathBuf,
     #[source]
-    source: io::Error,
+    pub(super) source: io::Error,
 }
 
 #[derive(Debug)]
@@ -212,15 +209,6 @@ fn entry_place(index: u64) -> String {
     format!("log/{index}")
 }
 
-/// Converts an error of redb. The kind of an I/O error is preserved, so that callers recognise a
-/// full disk.
-fn io_error(error: impl Into<redb::Error>) -> io::Error {
-    match error.into() {
-        redb::Error::Io(error) => error,
-        other => io::Error::other(other),
-    }
-}
-
 /// The log. Clones share it; dropping the last one stops the thread and closes the file.
 #[derive(Clone)]
 pub struct LogStore {
@@ -363,7 +351,7 @@ fn recover(shared: &Shared) -> io::Result<Memory> {
     // Release 485eb5d could store the position of entries that were still waiting for the disk.
     // They are committed, but only the other managers have them. The leader tells the position
     // again.
-    if memory.committed > memory.last {
+    if memory.committed > memory.last && !Flaw::CommitBeyondLog.is_planted() {
         tracing::warn!("the commit position is beyond the end of the raft log and is ignored");
         memory.committed = None;
     }
@@ -393,7 +381,7 @@ impl Writer {
     /// Writes until the last [`LogStore`] is dropped.
     fn run(mut self) {
         while let Some(first) = self.queue.blocking_recv() {
-            let group = self.write(first);
+            let group = self.write(first, GROUP_LIMIT);
             self.finish(group);
         }
 
@@ -403,7 +391,7 @@ impl Writer {
     /// Works like [`Writer::run`], as a task of a simulation.
     async fn simulate(mut self) {
         while let Some(first) = self.queue.recv().await {
-            let group = self.write(first);
+            let group = self.write(first, SIMULATED_GROUP_LIMIT);
             blocking::settle().await;
             self.finish(group);
         }
@@ -411,10 +399,10 @@ impl Writer {
         self.close();
     }
 
-    /// Writes `first` and all other waiting commands.
-    fn write(&mut self, first: Command) -> Vec<Command> {
+    /// Writes `first` and other waiting commands, at most `limit` in all.
+    fn write(&mut self, first: Command, limit: usize) -> Vec<Command> {
         let mut group = vec![first];
-        while group.len() < GROUP_LIMIT {
+        while group.len() < limit {
             match self.queue.try_recv() {
                 Ok(command) => group.push(command),
                 Err(_) => break,
@@ -462,7 +450,8 @@ fn new_commit_position(memory: &Memory, group: &[Command]) -> Option<LogId> {
     }
 
     memory.committed.filter(|committed| {
-        committed.index < durable_next && memory.committed_on_disk.as_ref() != Some(committed)
+        let is_durable = committed.index < durable_next || Flaw::CommitBeyondLog.is_planted();
+        is_durable && memory.committed_on_disk.as_ref() != Some(committed)
     })
 }
 
@@ -472,7 +461,12 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
         return Ok(());
     }
 
-    let transaction = shared.database.begin_write().map_err(io_error)?;
+    let mut transaction = shared.database.begin_write().map_err(io_error)?;
+    if Flaw::UnsyncedLog.is_planted() {
+        transaction
+            .set_durability(redb::Durability::None)
+            .map_err(io_error)?;
+    }
     let mut appended_to = None;
     {
         let mut entries = transaction.open_table(ENTRIES).map_err(io_error)?;

@@ -32,7 +32,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::peers::Peers;
-use crate::raft::log_store::{LogStore, OpenDatabase};
+use crate::raft::database::{self, OpenDatabase};
+use crate::raft::log_store::{LogStore, OpenError};
 use crate::raft::network::Network;
 use crate::raft::pace::{Pace, Timing};
 use crate::raft::snapshot_file::SnapshotFolder;
@@ -83,6 +84,8 @@ pub struct View {
     pub committed: Arc<StoredMembership>,
     /// The reason why the core is not running; `None` if it is running.
     pub failure: Option<String>,
+    /// Whether the core could not start because of the contents of its files.
+    pub is_damaged: bool,
 }
 
 impl View {
@@ -149,14 +152,32 @@ impl View {
 
 #[derive(Debug, thiserror::Error)]
 enum StartError {
+    #[error("the raft log {} is missing or empty", .0.display())]
+    LostLog(PathBuf),
     #[error(transparent)]
-    Log(#[from] crate::raft::log_store::OpenError),
+    Log(#[from] OpenError),
     #[error("cannot open the snapshots")]
     Snapshots(#[source] io::Error),
     #[error("invalid raft timing")]
     Config(#[source] ConfigError),
     #[error("cannot start the raft core")]
     Core(#[source] Box<Fatal<TypeConfig>>),
+}
+
+impl StartError {
+    /// Returns whether the contents of the files are the cause, and not the state of the disk.
+    fn is_damage(&self) -> bool {
+        match self {
+            Self::Log(OpenError { source, .. }) | Self::Snapshots(source) => matches!(
+                source.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+            ),
+            // The core keeps only the text of an I/O error.
+            Self::Core(error) => !chain(error).contains("os error"),
+            Self::LostLog(_) => true,
+            Self::Config(_) => false,
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -289,11 +310,15 @@ impl RaftNode {
         view.follows && view.term == term && view.leader == Some(leader)
     }
 
+    /// Records that the leader is alive.
+    pub(crate) fn postpone_election(&self) {
+        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
     /// Records that the leader, which runs on `node`, sent a valid message.
     pub(crate) fn heard_of_leader(&self, node: NodeId) {
-        let now = Instant::now();
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = now;
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        self.postpone_election();
+        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         *self.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
     }
 
@@ -414,7 +439,10 @@ impl RaftNode {
         let entropy = self.options.entropy.clone();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5), entropy);
         while !stop.is_cancelled() {
-            let reason = match self.start().await {
+            let started = self.start().await;
+            let is_damaged = started.as_ref().is_err_and(StartError::is_damage);
+            let reason = match started {
+                Err(error) if is_damaged => format!("{DAMAGED} ({})", chain(&error)),
                 Err(error) => explain(chain(&error)),
                 Ok(running) => {
                     let running = Arc::new(running);
@@ -444,7 +472,10 @@ impl RaftNode {
                 reason,
                 "the raft core stopped and will be started again from disk"
             );
-            self.view.send_modify(|view| view.failure = Some(reason));
+            self.view.send_modify(|view| {
+                view.failure = Some(reason);
+                view.is_damaged = is_damaged;
+            });
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -461,11 +492,12 @@ impl RaftNode {
         let options = self.options.clone();
         let cell = Arc::clone(&self.cell);
         let opened = blocking::run(move || {
-            let log = LogStore::open(
-                &options.directory.join("log"),
-                Arc::clone(&options.keyring),
-                &options.open_database,
-            )?;
+            let path = options.directory.join("log");
+            if database::is_lost(&path) {
+                return Err(StartError::LostLog(path));
+            }
+
+            let log = LogStore::open(&path, Arc::clone(&options.keyring), &options.open_database)?;
             let folder =
                 SnapshotFolder::open(&options.directory.join("snapshots"), options.keyring, 0)
                     .map_err(StartError::Snapshots)?;
@@ -518,6 +550,7 @@ impl RaftNode {
                     membership: Arc::clone(&now.membership_config),
                     committed: Arc::clone(&now.committed_membership_config),
                     failure: None,
+                    is_damaged: false,
                 };
 
                 // Notify the subscribers of the view only when the raft group has changed.
@@ -553,6 +586,9 @@ fn stop_reason(raft: &Raft) -> String {
         Err(error) => chain(error),
     }
 }
+
+const DAMAGED: &str = "the files of this manager are damaged: it replaces them when the other managers \
+    have a leader. Without other managers, run `swarm restore --force` with a backup";
 
 /// Appends advice for the operator to the reason.
 fn explain(reason: String) -> String {
@@ -628,6 +664,9 @@ fn config(timing: &Timing, is_alone: bool) -> Config {
         // continued in the same term, it would write other entries with the same ids. A manager
         // without others continues, so that it can be read while its disk is full.
         enable_leader_restore: Some(is_alone),
+        // The database cannot tell a damaged last transaction from an interrupted one, and drops both. The
+        // leader then has to send these entries again, although the follower has confirmed them.
+        allow_log_reversion: Some(true),
         // Disable the automatic snapshots and purges of the raft core. The function `compact` does
         // both, because the settings for them can change while the cluster is running.
         snapshot_policy: SnapshotPolicy::Never,

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shoal_kit::blocking;
+use shoal_proto::flaw::Flaw;
 use shoal_proto::spec::RaftSpec;
 use shoal_proto::wire::RaftMessage;
 use tokio::time::Instant;
@@ -89,7 +90,8 @@ impl Delays {
     fn recent(&self, now: Instant) -> impl Iterator<Item = Duration> {
         self.0
             .iter()
-            .filter(move |(at, _)| now.duration_since(*at) < MEMORY)
+            // A simulated sync is recorded before its end.
+            .filter(move |(at, _)| *at <= now && now.duration_since(*at) < MEMORY)
             .map(|(_, delay)| *delay)
     }
 
@@ -247,6 +249,9 @@ impl Pace {
 
     /// Returns the time limit for the answer to a heartbeat.
     pub(crate) fn answer(&self) -> Duration {
+        if Flaw::HastyHeartbeat.is_planted() {
+            return Duration::from_millis(50);
+        }
         self.messages.apply(self.timing.answer)
     }
 
@@ -268,6 +273,9 @@ impl Pace {
     /// Returns the time limit for the answer to a vote. It is shorter than that of the core, so that
     /// the network can report a silent member.
     pub(crate) fn vote_answer(&self) -> Duration {
+        if Flaw::HastyVote.is_planted() {
+            return Duration::from_millis(150);
+        }
         self.election().mul_f64(0.9)
     }
 

@@ -9,7 +9,8 @@ use openraft::{RaftLogReader, StorageError};
 use shoal_kit::entropy::Entropy;
 use tempfile::TempDir;
 
-use crate::raft::log_store::{LogStore, OpenDatabase, open_file};
+use crate::raft::database::{OpenDatabase, open_file};
+use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::StateCell;
 use crate::raft::state_machine::StateMachine;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
-use shoal_manager::raft::log_store::OpenDatabase;
+use shoal_manager::raft::database::OpenDatabase;
 use shoal_proto::error::ErrorKind;
 
 use crate::harness::{Cluster, eventually, has_secret, test_spec, write};

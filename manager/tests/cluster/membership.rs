@@ -236,6 +236,7 @@ async fn a_manager_that_missed_its_demotion_joins_again() {
     set_role(&cluster, id, NodeRole::Manager).await.unwrap();
 
     let retired = cluster.members[lost].handle();
+    retired.set_session_managers(&cluster.addrs());
     let reason = tokio::time::timeout(Duration::from_secs(60), retired.retired()).await;
     let reason = reason.expect("the manager stops");
     assert!(reason.contains("demoted"), "{reason}");

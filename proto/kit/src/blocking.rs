@@ -36,6 +36,11 @@ pub fn spent() -> Duration {
     SPENT.get()
 }
 
+/// Forgets the simulated time for which nobody has waited, before another host uses this thread.
+pub fn forget_spent() {
+    SPENT.take();
+}
+
 /// Waits as long as the simulated work since the last call has taken.
 pub async fn settle() {
     let spent = SPENT.take();
@@ -52,9 +57,13 @@ pub async fn run<T: Send + 'static>(
         return tokio::task::spawn_blocking(work).await;
     }
 
-    let result = work();
-    settle().await;
-    Ok(result)
+    // As on a thread, the work goes on without its caller, and a panic becomes an error.
+    let working = tokio::spawn(async move {
+        let result = work();
+        settle().await;
+        result
+    });
+    working.await
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{AddressPools, Availability, NodeRole};
 use shoal_proto::time::Timestamp;
@@ -156,7 +157,7 @@ pub async fn renew(
     remotes: &[String],
     timeout: Duration,
 ) -> Result<NodeRole, CaError> {
-    if !identity.is_valid() {
+    if !identity.is_valid() && !Flaw::ExpiredWorker.is_planted() {
         let material = identity.current().material.clone();
         let message = IssueCertificateRequest {
             csr_pem: request_for_key(&material.key_pem).map_err(CaError::Identity)?,

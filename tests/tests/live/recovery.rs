@@ -139,3 +139,26 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     until_shown(&lab, "m1", "m2", "Ready,")?;
     lab.down()
 }
+
+#[test]
+fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("damaged", 3, 0)?;
+    lab.ok("m1", "network create -d overlay before")?;
+    kill(&lab, &["m3"])?;
+
+    let folder = format!("{}/m3/data/cluster", lab.dir());
+    let log = format!("{folder}/raft/log");
+    let mut content = std::fs::read(&log)?;
+    content[4096..].fill(0x55);
+    std::fs::write(&log, content)?;
+
+    lab.shoal(&["start", "m3"])?.ok()?;
+    until_shown(&lab, "m3", "m3", "Ready,Reachable")?;
+    lab.ok("m3", "network rm before")?;
+    let kept = run("find", &[&folder, "-name", "raft.former-*"])?.ok()?;
+    ensure!(!kept.is_empty(), "the damaged files are deleted");
+    lab.down()
+}

@@ -124,7 +124,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let lists = Lists::new(folder.path());
         let list = Name::parse("reg.test:5000/team/app:1").or_latest();
-        let [one, two] = ["reg.test:5000/team/app:b", "busybox"].map(|name| Name::parse(name));
+        let [one, two] = ["reg.test:5000/team/app:b", "busybox"].map(Name::parse);
         let two = two.or_latest();
         assert!(!lists.has(&list) && lists.images(&list).is_err() && lists.remove(&list).is_err());
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use shoal_proto::assignment::{
     AssignmentItem, EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Attachment, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
@@ -142,9 +143,10 @@ pub(super) fn task_endpoint(
         .addr();
     let id = task.node_id?;
     let node = store.node(id);
-    let serving = task.status.state == TaskState::Running
-        && task.desired_state <= TaskState::Running
-        && node.is_some_and(|node| is_reachable(node));
+    let is_wanted =
+        task.desired_state <= TaskState::Running && node.is_some_and(|node| is_reachable(node));
+    let serving =
+        task.status.state == TaskState::Running && (is_wanted || Flaw::DeadBackends.is_planted());
     // The short id is the default host name of a container, and programs pass their host name to
     // others as an address. So other containers must be able to resolve it.
     let container = task.status.container.as_ref().filter(|_| serving);

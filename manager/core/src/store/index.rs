@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{Attachment, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::{EndpointMode, Protocol, PublishMode};
@@ -402,6 +403,9 @@ impl Index {
             self.network_services.insert((network, id));
         }
 
+        if Flaw::ForgottenVips.is_planted() {
+            return Ok(());
+        }
         for vip in &service.endpoint.virtual_ips {
             let fresh = !known.is_some_and(|known| known.virtual_ips.contains(vip));
             self.take_address(vip.network, vip.addr, fresh)?;

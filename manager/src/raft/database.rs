@@ -1,0 +1,64 @@
+//! Opens the database file of the log.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use redb::{Builder, Database, DatabaseError};
+use rustix::fs::{Advice, fadvise};
+
+/// Function that opens the database file. Tests replace it to simulate a disk.
+pub type OpenDatabase = Arc<dyn Fn(&Path) -> Result<Database, DatabaseError> + Send + Sync>;
+
+/// Returns the settings of the database.
+pub fn builder() -> Builder {
+    let mut builder = Database::builder();
+    // Without the check, a damaged page would show only when another manager needs it, or as a panic.
+    builder
+        .set_cache_size(16 << 20)
+        .set_check_integrity_on_open(true);
+    builder
+}
+
+pub fn open_file() -> OpenDatabase {
+    Arc::new(|path| {
+        drop_cached_pages(path)?;
+        builder().create(path)
+    })
+}
+
+/// Creates the empty log of a new member in its directory.
+pub(crate) fn create(directory: &Path, open: &OpenDatabase) -> io::Result<()> {
+    open(&directory.join("log")).map(drop).map_err(io_error)
+}
+
+/// Returns whether the log of a member is missing or empty. The member must not continue with a new one,
+/// because it would vote although it has forgotten its votes and entries.
+pub(super) fn is_lost(path: &Path) -> bool {
+    match path.metadata() {
+        Ok(file) => file.len() == 0,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Makes the next reads come from the disk. After a failed sync, Linux keeps pages in its cache that it
+/// never writes. New entries would build on these pages, and the next power cut would destroy the log.
+fn drop_cached_pages(path: &Path) -> io::Result<()> {
+    match File::open(path) {
+        Ok(file) => Ok(fadvise(&file, 0, None, Advice::DontNeed)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Converts an error of redb. Its kind tells a full disk from a damaged file (`InvalidData`).
+pub(super) fn io_error(error: impl Into<redb::Error>) -> io::Error {
+    match error.into() {
+        redb::Error::Io(error) => error,
+        damage @ (redb::Error::Corrupted(_) | redb::Error::UpgradeRequired(_)) => {
+            io::Error::new(io::ErrorKind::InvalidData, damage)
+        }
+        other => io::Error::other(other),
+    }
+}
