@@ -146,6 +146,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-lab",
         ],
     ),
+    (
+        "shoal-simulation",
+        &[
+            "shoal-proto",
+            "shoal-kit",
+            "shoal-manager",
+            "shoal-manager-core",
+            "shoal-agent",
+            "shoal-node",
+        ],
+    ),
     ("shoal-tests", &["shoal-engine-sys"]),
     (
         "shoal-fuzz",

@@ -1,7 +1,7 @@
 //! Benchmarks of Shoal relative to Debian's dockerd. Both are measured alternately on the same
 //! machine.
 //!
-//! Usage: `shoal-bench [start] [deploy] [failover] [memory] [agents] [steps]
+//! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
 //! [images] [spread] [builds]`. The default is to run all benchmarks.
 
 mod agents;
@@ -9,6 +9,7 @@ mod builds;
 mod deploy;
 mod failover;
 mod figures;
+mod idle;
 mod images;
 mod memory;
 mod spread;
@@ -18,10 +19,11 @@ mod steps;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 9] = [
+const GROUPS: [Group; 10] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
+    ("idle", idle::measure),
     ("memory", memory::measure),
     ("agents", agents::measure),
     ("steps", steps::measure),

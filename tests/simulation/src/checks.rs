@@ -1,0 +1,66 @@
+//! The rules that hold throughout a run, one file for each.
+//!
+//! [`Checks`] looks at the store of each manager whenever it changes. [`settled`] tells whether a cluster
+//! without faults has reached the state that its users want.
+
+mod containers;
+mod memory;
+mod replicas;
+mod settled;
+mod slots;
+mod unique;
+
+use std::collections::BTreeMap;
+
+use shoal_manager_core::store::Store;
+
+pub(crate) use containers::Overlaps;
+pub(crate) use memory::check_daemons;
+pub(crate) use settled::{Expected, settled};
+
+/// A broken rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{rule}: {text}")]
+pub(crate) struct Violation {
+    /// Name of the rule.
+    pub(crate) rule: &'static str,
+    pub(crate) text: String,
+}
+
+impl Violation {
+    pub(crate) fn new(rule: &'static str, text: impl Into<String>) -> Self {
+        let text = text.into();
+        Self { rule, text }
+    }
+}
+
+/// The checks of the replicated store.
+#[derive(Debug, Default)]
+pub(crate) struct Checks {
+    /// By the version of the last recovery, because each recovery starts a history of its own.
+    replicas: BTreeMap<u64, replicas::Replicas>,
+}
+
+impl Checks {
+    /// Checks the present store of a manager. `host` is the number of the manager's host.
+    pub(crate) fn observe(&mut self, host: usize, store: &Store) -> Result<(), Violation> {
+        let Some(cluster) = store.cluster() else {
+            return Ok(());
+        };
+        let recovery = cluster.recovery.as_ref().map_or(0, |one| one.version);
+        let is_new = self
+            .replicas
+            .entry(recovery)
+            .or_default()
+            .observe(host, store)?;
+
+        // The other managers have the same store later.
+        if is_new {
+            slots::check(store)?;
+            unique::check(store)?;
+            memory::check(store)?;
+        }
+
+        Ok(())
+    }
+}

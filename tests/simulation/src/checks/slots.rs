@@ -1,0 +1,101 @@
+//! No slot has more tasks than its service allows.
+
+use std::collections::BTreeMap;
+
+use shoal_manager_core::store::Store;
+use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::object::Service;
+use shoal_proto::spec::UpdateOrder;
+use shoal_proto::task_state::TaskState;
+
+use crate::checks::Violation;
+
+/// The tasks of a slot that shall run now or later.
+#[derive(Debug, Default)]
+struct Slot {
+    all: u32,
+    started: u32,
+}
+
+/// Number of tasks in one slot that may run at the same time.
+pub(super) fn surge(service: &Service) -> u32 {
+    let previous = service.previous_spec.as_deref();
+    let specs = [Some(&service.spec), previous];
+    let configs = specs
+        .iter()
+        .flatten()
+        .flat_map(|spec| [&spec.update, &spec.rollback]);
+    let starts_first = configs
+        .flatten()
+        .any(|config| config.order == UpdateOrder::StartFirst);
+    if starts_first { 2 } else { 1 }
+}
+
+/// Checks that at most one task of each slot shall run, or two during an update that starts the new task
+/// first. One further task may be prepared.
+pub(super) fn check(store: &Store) -> Result<(), Violation> {
+    let mut slots: BTreeMap<(ServiceId, u64, Option<NodeId>), Slot> = BTreeMap::new();
+    for task in store
+        .tasks()
+        .filter(|task| task.desired_state <= TaskState::Running)
+    {
+        let node = task.node_id.filter(|_| task.slot == 0);
+        let slot = slots.entry((task.service_id, task.slot, node)).or_default();
+        slot.all += 1;
+        slot.started += u32::from(task.desired_state == TaskState::Running);
+    }
+
+    for ((id, number, node), slot) in slots {
+        let Some(service) = store.service(id) else {
+            continue;
+        };
+        let most = surge(service);
+        if slot.all > 2 || slot.started > most {
+            return Err(Violation::new(
+                "slots",
+                format!(
+                    "slot {number} of service {} (node {node:?}) has {} tasks that shall run and {} \
+                     in all; {most} may run",
+                    service.spec.name, slot.started, slot.all
+                ),
+            ));
+        }
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::spec::UpdateConfig;
+
+    use super::*;
+    use crate::checks::unique::tests::{Built, task};
+
+    fn with_order(order: UpdateOrder, tasks: u128) -> Result<(), Violation> {
+        let mut built = Built::default();
+        let mut service = Service {
+            id: ServiceId::from_bits(1),
+            ..Service::default()
+        };
+        service.spec.name = "web".to_owned();
+        service.spec.update = Some(UpdateConfig {
+            order,
+            ..UpdateConfig::default()
+        });
+        built.add(service);
+        for id in 0..tasks {
+            built.add(task(id, 1, 1, TaskState::Running));
+        }
+
+        check(&built.store)
+    }
+
+    #[test]
+    fn the_order_of_the_update_decides() {
+        with_order(UpdateOrder::StopFirst, 1).unwrap();
+        with_order(UpdateOrder::StartFirst, 2).unwrap();
+        assert!(with_order(UpdateOrder::StopFirst, 2).is_err());
+        assert!(with_order(UpdateOrder::StartFirst, 3).is_err());
+    }
+}

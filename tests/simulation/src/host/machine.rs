@@ -1,0 +1,82 @@
+//! Connects the real node with the devices of a simulated host.
+
+use std::future::ready;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use futures::future::BoxFuture;
+use shoal_agent::{Agent, AgentHandle};
+use shoal_manager::ManagerOptions;
+use shoal_node::address::Interfaces;
+use shoal_node::machine::{AgentStart, Machine, Overlays};
+use shoal_proto::error::Failure;
+
+use crate::containers::Engine;
+use crate::disk::Disk;
+use crate::lock;
+use crate::network::Interface;
+
+#[derive(Debug)]
+pub(super) struct SimulatedMachine {
+    pub(super) interface: Interface,
+    pub(super) disk: Disk,
+    pub(super) engine: Engine,
+    /// Level of the daemon's release.
+    pub(super) level: u32,
+    /// The agent that was started last.
+    pub(super) agent: Mutex<Option<AgentHandle>>,
+}
+
+impl SimulatedMachine {
+    pub(super) fn has_session(&self) -> bool {
+        lock(&self.agent)
+            .as_ref()
+            .is_some_and(|agent| agent.session().borrow().connected)
+    }
+}
+
+impl Machine for SimulatedMachine {
+    fn interfaces(&self) -> Result<Interfaces, Failure> {
+        Ok([("eth0".to_owned(), vec![self.interface.address()])].into())
+    }
+
+    fn has_address(&self, addr: IpAddr) -> bool {
+        addr.is_unspecified() || addr == self.interface.address()
+    }
+
+    fn configure_manager(&self, options: &mut ManagerOptions) {
+        options.open_database = self.disk.open_database();
+    }
+
+    fn level(&self) -> u32 {
+        self.level
+    }
+
+    fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {
+        let engine = Arc::new(self.engine.clone());
+        engine.set_address(start.data_path_addr);
+        let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));
+        start.tracker.spawn(agent.run(start.stop));
+        *lock(&self.agent) = Some(handle.clone());
+        (handle, engine)
+    }
+
+    /// Does nothing, because simulated hosts have no containers outside of tasks.
+    fn stay_outside(&self) {}
+
+    fn remove_tasks(&self) -> BoxFuture<'_, ()> {
+        self.engine.remove_all();
+        Box::pin(ready(()))
+    }
+}
+
+impl Overlays for Engine {
+    fn set_data_path_addr(&self, addr: IpAddr) -> BoxFuture<'_, Result<(), Failure>> {
+        self.set_address(addr);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn release_addresses(&self) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
+    }
+}

@@ -1,0 +1,75 @@
+//! Runs whole clusters in one process: the real code of nodes, managers and agents, with TLS and gRPC,
+//! on simulated networks, disks, clocks and containers. One seed decides everything that happens.
+//!
+//! `tests/run simulate` builds and starts this program; `deploy/docs/simulation.md` describes it.
+
+mod batch;
+mod checks;
+mod clock;
+mod containers;
+mod disk;
+mod history;
+mod host;
+mod network;
+mod plan;
+mod single;
+mod system;
+mod workload;
+mod world;
+
+use std::process::ExitCode;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use shoal_proto::flaw::Flaw;
+
+const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | flaws [FLAW...]]";
+/// Number of seeds in the usual check.
+const SEEDS: u64 = 200;
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    match run(&words) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            println!("{reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(words: &[&str]) -> Result<(), String> {
+    match words {
+        [] => batch::seeds(0..SEEDS),
+        ["flaws"] => batch::flaws(Flaw::ALL),
+        ["flaws", names @ ..] => batch::flaws(&flaws(names)?),
+        ["seed", seed, names @ ..] => batch::show(number(seed)?, flaws(names)?.pop()),
+        [single::COMMAND, seed, names @ ..] => single::run(number(seed)?, flaws(names)?.pop()),
+        [count] => batch::seeds(0..number(count)?),
+        [count, first] => {
+            let first = number(first)?;
+            batch::seeds(first..first.saturating_add(number(count)?))
+        }
+        _ => Err(USAGE.to_owned()),
+    }
+}
+
+fn number(word: &str) -> Result<u64, String> {
+    word.parse()
+        .map_err(|_| format!("{word:?} is not a number\n{USAGE}"))
+}
+
+fn flaws(names: &[&str]) -> Result<Vec<Flaw>, String> {
+    names.iter().map(|name| flaw(name)).collect()
+}
+
+fn flaw(name: &str) -> Result<Flaw, String> {
+    let mut all = Flaw::ALL.iter().copied();
+    all.find(|flaw| format!("{flaw:?}").eq_ignore_ascii_case(name))
+        .ok_or_else(|| format!("{name:?} is none of the flaws {:?}", Flaw::ALL))
+}
+
+/// Locks a mutex. A panic is reported as a violation, so a poisoned mutex needs no second report.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

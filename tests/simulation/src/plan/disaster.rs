@@ -1,0 +1,152 @@
+//! Lets a disaster happen, and does what the manual tells the operator to do.
+
+use std::io;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::IndexedMutRandom;
+use shoal_manager::backup::Backup;
+use shoal_node::control::{InitRequest, NodeControl, RestoreRequest};
+use tokio::time::sleep;
+
+use super::run::Run;
+use super::{Disaster, millis, pick};
+use crate::host::Host;
+
+/// One day more than certificates are valid.
+const ABSENCE_SECONDS: i64 = 91 * 24 * 3600;
+/// Time in which a recovered cluster has to answer.
+const RECOVERY: Duration = Duration::from_secs(10);
+/// Time in which agents have to find the only manager that is left.
+const RECONNECTION: Duration = Duration::from_secs(45);
+
+impl Run {
+    /// `backup` is from the beginning of the run, and was made on the first host.
+    pub(super) async fn suffer(&self, disaster: Disaster, backup: Backup) -> Result<(), String> {
+        let mut random = self.world.random("disaster");
+        let hosts = self.world.hosts();
+        let host = &hosts[random.random_range(0..self.plan.managers)];
+        self.world.event(format!(
+            "{disaster:?}; the chosen manager is {}",
+            host.name()
+        ));
+        match disaster {
+            Disaster::Absence => {
+                hosts.iter().for_each(Host::cut_power);
+                for host in &hosts {
+                    host.clock().shift(ABSENCE_SECONDS);
+                    host.start();
+                    sleep(millis(&mut random, 5_000)).await;
+                }
+            }
+            Disaster::MissingFile(name) => {
+                let restored = start_without(host, name).await;
+                restored.map_err(|error| format!("cannot put {name} back: {error}"))?;
+            }
+            Disaster::FlippedBits => {
+                let flipped = flip_bits(host, &mut random).await;
+                flipped.map_err(|error| format!("cannot damage a snapshot: {error}"))?;
+            }
+            Disaster::LostHost => host.cut_power(),
+            Disaster::LostMajority => self.recover(host, None).await?,
+            Disaster::Restore => self.recover(&hosts[0], Some(backup)).await?,
+        }
+
+        Ok(())
+    }
+
+    async fn has_sessions(&self) -> Result<(), String> {
+        match self.living().iter().find(|host| !host.is_connected()) {
+            Some(host) => Err(format!("{}: {}", host.name(), host.status().error)),
+            None => Ok(()),
+        }
+    }
+
+    /// Continues the cluster on one manager while the others are off. Then they come back.
+    async fn recover(&self, survivor: &Host, backup: Option<Backup>) -> Result<(), String> {
+        let mut others = self.world.hosts();
+        others.truncate(self.plan.managers);
+        others.remove(survivor.number());
+        others.iter().for_each(Host::cut_power);
+        let is_restore = backup.is_some();
+        if is_restore {
+            self.workload.forget_writes();
+        }
+
+        let recovering = survivor.ask(|node| async move {
+            let alone = InitRequest {
+                force_new_cluster: true,
+                ..InitRequest::default()
+            };
+            let replace = RestoreRequest {
+                force: true,
+                ..RestoreRequest::default()
+            };
+            match backup {
+                Some(backup) => node.restore(replace, backup).await,
+                None => node.init(alone).await,
+            }
+        });
+        let recovered = tokio::time::timeout(RECOVERY, recovering).await;
+        recovered.map_err(|_| format!("the recovery takes more than {RECOVERY:?}"))??;
+
+        // Clients have written this register since the backup.
+        let register = |host: &Host| host.manager()?.local().configs().next().cloned();
+        if is_restore
+            && register(survivor).is_none_or(|one| one.meta.updated_at != one.meta.created_at)
+        {
+            return Err("the restored cluster does not have the state of the backup".to_owned());
+        }
+        self.expect("keep its agents after the recovery", RECONNECTION, || {
+            self.has_sessions()
+        })
+        .await?;
+
+        sleep(millis(&mut self.world.random("return"), 15_000)).await;
+        others.iter().for_each(Host::start);
+        Ok(())
+    }
+}
+
+async fn start_without(host: &Host, name: &str) -> io::Result<()> {
+    let path = host.data_dir().join(name);
+    host.kill();
+    let content = std::fs::read(&path)?;
+    std::fs::remove_file(&path)?;
+    host.start();
+    sleep(Duration::from_secs(5)).await;
+
+    host.stop().await;
+    std::fs::write(&path, content)?;
+    host.start();
+    Ok(())
+}
+
+async fn flip_bits(host: &Host, random: &mut StdRng) -> io::Result<()> {
+    // The database opens its file in another way after a crash.
+    if random.random() {
+        host.stop().await;
+    }
+    host.cut_power();
+
+    let flips = pick(random, &[0, 0, 1, 5, 50]);
+    for _ in 0..flips {
+        host.disk().flip_bit();
+    }
+    if flips == 0 && random.random() {
+        std::fs::remove_file(host.data_dir().join("raft/log"))?;
+    } else if flips == 0 {
+        for snapshot in std::fs::read_dir(host.data_dir().join("raft/snapshots"))? {
+            let path = snapshot?.path();
+            let mut content = std::fs::read(&path)?;
+            if let Some(byte) = content.choose_mut(random) {
+                *byte ^= 1;
+            }
+            std::fs::write(&path, content)?;
+        }
+    }
+
+    host.start();
+    Ok(())
+}

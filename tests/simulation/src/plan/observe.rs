@@ -1,0 +1,77 @@
+//! Applies the checks to the stores, containers and daemons during the whole run.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use shoal_manager_core::store::Store;
+use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
+use tokio::time::{sleep, timeout};
+
+use crate::checks::{Checks, Overlaps, Violation, check_daemons};
+use crate::host::Host;
+use crate::world::World;
+use crate::{clock, lock};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the observers. A violation ends the run.
+pub(super) fn start(world: &World) {
+    let checks = Arc::new(Mutex::new(Checks::default()));
+    for host in world.hosts() {
+        spawn(world.clone(), watch_store(host, Arc::clone(&checks)));
+    }
+    spawn(world.clone(), watch_hosts(world.clone()));
+}
+
+fn spawn(world: World, observer: impl Future<Output = Result<(), Violation>> + Send + 'static) {
+    tokio::spawn(async move { observer.await.map_err(|violation| world.fail(violation)) });
+}
+
+async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Violation> {
+    loop {
+        let Some(manager) = host.manager() else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        let store = manager.local();
+        check_level(&host, &store)?;
+        let mut changes = manager.changes();
+        lock(&checks).observe(host.number(), &store)?;
+
+        // The handle would keep the files and connections of a stopped manager open.
+        drop(manager);
+        let _ = timeout(INTERVAL, changes.changed()).await;
+    }
+}
+
+/// Checks that no manager has applied entries of a newer level than its release.
+fn check_level(host: &Host, store: &Store) -> Result<(), Violation> {
+    if host.level().is_some_and(|level| level < store.level()) {
+        let text = format!("{} is too old for level {}", host.name(), store.level());
+        return Err(Violation::new("level", text));
+    }
+    Ok(())
+}
+
+async fn watch_hosts(world: World) -> Result<(), Violation> {
+    let mut overlaps = Overlaps::default();
+    loop {
+        let hosts = world.hosts();
+        check_daemons(&hosts)?;
+        match world.leader().and_then(|host| host.manager()) {
+            Some(leader) => overlaps.check(clock::elapsed(), &leader.local(), &running(&hosts))?,
+            None => overlaps.excuse(),
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns the running containers of all hosts whose agents have a session.
+fn running(hosts: &[Host]) -> Vec<(NodeId, Arc<Task>)> {
+    let connected = hosts.iter().filter(|host| host.is_connected());
+    let tasks = connected.flat_map(|host| host.containers().running());
+    tasks
+        .filter_map(|task| Some((task.node_id?, task)))
+        .collect()
+}

@@ -1,0 +1,420 @@
+//! Clients that use a cluster through its managers, and record what they were told.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::{RngExt, SeedableRng};
+use shoal_manager::ManagerHandle;
+use shoal_manager_core::change::ObjectKey;
+use shoal_manager_core::store::Store;
+use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::object::{Config, Node, Service, UpdateState};
+use shoal_proto::spec::{
+    Availability, ConfigSpec, ContainerSpec, FailureAction, NetworkAttachmentSpec, NetworkSpec,
+    PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::checks::Violation;
+use crate::containers::Fate;
+use crate::history::{History, VALUE, value_of};
+use crate::lock;
+use crate::world::World;
+
+/// Number of registers that the clients read and write: one for each manager of the largest cluster.
+const REGISTERS: u64 = 5;
+/// Name of the network that some of the services use.
+const NETWORK: &str = "net";
+/// Time after which a client gives up. A suspended manager does not answer.
+const GIVE_UP: Duration = Duration::from_secs(3);
+
+/// Images by the behaviour of their containers, see [`Fate`].
+const IMAGES: [&str; 8] = [
+    "web:1",
+    "web:2",
+    "web:3",
+    "slow:1",
+    "crash:1",
+    "broken:1",
+    "missing:1",
+    "job:1",
+];
+
+/// What the clients share.
+#[derive(Debug, Clone)]
+pub(crate) struct Workload {
+    world: World,
+    history: Arc<Mutex<History>>,
+}
+
+fn labels(name: &str, value: u64) -> std::collections::BTreeMap<String, String> {
+    [(name.to_owned(), value.to_string())].into()
+}
+
+impl Workload {
+    pub(crate) fn new(world: World) -> Self {
+        Self {
+            world,
+            history: Arc::default(),
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
+    }
+
+    /// Number of answered reads and writes.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        self.history().counts()
+    }
+
+    pub(crate) fn forget_writes(&self) {
+        self.history().forget_writes();
+    }
+
+    fn judge(&self, result: Result<(), Violation>) {
+        if let Err(violation) = result {
+            self.world.fail(violation);
+        }
+    }
+
+    /// Creates the registers, the network and the first services.
+    pub(crate) async fn prepare(&self, manager: &ManagerHandle) -> Result<(), Failure> {
+        for number in 0..REGISTERS {
+            let value = self.history().new_value();
+            let spec = ConfigSpec {
+                name: format!("register-{number}"),
+                labels: labels(VALUE, value),
+                data: vec![1],
+                ..ConfigSpec::default()
+            };
+            manager.control(ControlRequest::CreateConfig(spec)).await?;
+        }
+
+        let network = NetworkSpec {
+            name: NETWORK.to_owned(),
+            driver: "overlay".to_owned(),
+            attachable: true,
+            ..NetworkSpec::default()
+        };
+        let request = ControlRequest::CreateNetwork(Box::new(network));
+        manager.control(request).await?;
+
+        let mut random = self.world.random("first services");
+        for _ in 0..2 {
+            self.create_service(manager, &mut random).await;
+        }
+        Ok(())
+    }
+
+    /// Sends requests to any of the managers until `stop` is cancelled.
+    pub(crate) async fn run_client(&self, number: usize, stop: &CancellationToken) {
+        let mut random = self.world.random(&format!("client {number}"));
+        while !stop.is_cancelled() {
+            let pause = Duration::from_secs_f64(random.random_range(0.0..1.0));
+            tokio::time::sleep(pause).await;
+            let hosts = self.world.hosts().into_iter();
+            let Some(host) = hosts
+                .filter(|host| host.manager().is_some())
+                .choose(&mut random)
+            else {
+                continue;
+            };
+
+            let client = self.clone();
+            let mut random = StdRng::from_rng(&mut random);
+            let request = host.ask_manager(|manager| async move {
+                client.act(&manager, &mut random).await;
+                Ok(())
+            });
+            let _ = tokio::time::timeout(GIVE_UP, request).await;
+        }
+    }
+
+    async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        match random.random_range(0..22) {
+            0..7 => {
+                let _ = self.read(manager).await;
+            }
+            7..14 => self.write(manager, random).await,
+            14 => self.create_secret(manager, random).await,
+            15 => self.remove_secret(manager, random).await,
+            16 => self.create_service(manager, random).await,
+            17..20 => self.change_service(manager, random).await,
+            20 => self.remove_service(manager, random).await,
+            _ => self.change_node(manager, random).await,
+        }
+    }
+
+    /// Reads the store, and writes the register with this number.
+    pub(crate) async fn probe(
+        &self,
+        manager: &ManagerHandle,
+        number: usize,
+    ) -> Result<(), Failure> {
+        let store = self.read(manager).await?;
+        let register = store
+            .configs()
+            .nth(number)
+            .ok_or_else(|| Failure::not_found("a register is missing"))?;
+        self.write_register(manager, register).await
+    }
+
+    async fn read(&self, manager: &ManagerHandle) -> Result<Store, Failure> {
+        let began = self.history().moment();
+        let store = manager.read().await?;
+        let result = self.history().read(began, &store);
+        self.judge(result);
+        Ok(store)
+    }
+
+    /// Writes a register, based on what this manager knows, which may be outdated.
+    async fn write(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let store = manager.local();
+        let registers = store.configs().filter(|one| value_of(one).is_some());
+        if let Some(config) = registers.choose(random) {
+            let _ = self.write_register(manager, config).await;
+        }
+    }
+
+    /// Writes a new value to a register. Fails if another client has changed the register, or if the cluster
+    /// cannot answer.
+    async fn write_register(
+        &self,
+        manager: &ManagerHandle,
+        config: &Config,
+    ) -> Result<(), Failure> {
+        let (began, value) = {
+            let mut history = self.history();
+            (history.moment(), history.new_value())
+        };
+        let base = config.meta.version;
+        let request = ControlRequest::UpdateConfig {
+            id: config.id,
+            version: base,
+            labels: labels(VALUE, value),
+        };
+        match manager.control(request).await {
+            Ok(ControlResponse::Config(after)) => {
+                let result = self.history().write(began, base, value, &after);
+                self.judge(result);
+                Ok(())
+            }
+            Ok(other) => {
+                self.world.fail(format!("unexpected answer: {other:?}"));
+                Ok(())
+            }
+            Err(failure) => {
+                if failure.kind == ErrorKind::StaleVersion {
+                    self.history().refuse(value);
+                }
+
+                Err(failure)
+            }
+        }
+    }
+
+    async fn create_secret(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let spec = SecretSpec {
+            name: format!("secret-{}", random.random_range(0..20)),
+            data: vec![1],
+            ..SecretSpec::default()
+        };
+        let request = ControlRequest::CreateSecret(spec);
+        if let Ok(ControlResponse::Secret(made)) = manager.control(request).await {
+            let key = ObjectKey::Secret(made.id);
+            self.history().created(key, made.meta.version);
+        }
+    }
+
+    async fn remove_secret(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let store = manager.local();
+        if let Some(secret) = store.secrets().choose(random) {
+            let request = ControlRequest::RemoveSecret(secret.id);
+            self.remove(manager, ObjectKey::Secret(secret.id), request)
+                .await;
+        }
+    }
+
+    async fn remove(&self, manager: &ManagerHandle, key: ObjectKey, request: ControlRequest) {
+        self.history().removing(key);
+        if manager.control(request).await.is_ok() {
+            self.history().removed(key);
+        }
+    }
+
+    async fn create_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let spec = service(&manager.local(), random);
+        let request = ControlRequest::CreateService(Box::new(spec));
+        if let Ok(ControlResponse::Service(made, _)) = manager.control(request).await {
+            let key = ObjectKey::Service(made.id);
+            self.history().created(key, made.meta.version);
+        }
+    }
+
+    async fn remove_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let store = manager.local();
+        if let Some(service) = store.services().choose(random) {
+            let request = ControlRequest::RemoveService(service.id);
+            self.remove(manager, ObjectKey::Service(service.id), request)
+                .await;
+        }
+    }
+
+    /// Scales, updates or rolls back a service.
+    async fn change_service(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let store = manager.local();
+        let Some(service) = store.services().choose(random) else {
+            return;
+        };
+        let (id, version) = (service.id, service.meta.version);
+        let request = match random.random_range(0..5) {
+            0 => ControlRequest::RollbackService { id, version },
+            1 | 2 => update(service, |spec| {
+                if let ServiceMode::Replicated { replicas } = &mut spec.mode {
+                    *replicas = random.random_range(0..7);
+                }
+            }),
+            _ => {
+                let image = IMAGES.choose(random).copied().unwrap_or("web:1");
+                update(service, |spec| set_image(spec, image))
+            }
+        };
+        let _ = manager.control(request).await;
+    }
+
+    async fn change_node(&self, manager: &ManagerHandle, random: &mut StdRng) {
+        let store = manager.local();
+        let Some(node) = store.nodes().choose(random) else {
+            return;
+        };
+        let availability = [
+            Availability::Active,
+            Availability::Active,
+            Availability::Drain,
+            Availability::Pause,
+        ];
+        let availability = availability.choose(random).copied().unwrap_or_default();
+        let _ = manager.control(make_available(node, availability)).await;
+    }
+
+    /// Makes the cluster want a state that it can reach: all nodes are active, and all images work. Returns
+    /// the store after these changes.
+    pub(crate) async fn ask_for_peace(&self, manager: &ManagerHandle) -> Result<Store, Failure> {
+        let store = self.read(manager).await?;
+        for node in store.nodes() {
+            if node.spec.availability != Availability::Active {
+                let request = make_available(node, Availability::Active);
+                manager.control(request).await?;
+            }
+        }
+
+        for service in store.services().filter(|one| !one.pending_delete) {
+            // A paused update may have left tasks with an image that does not work.
+            let is_paused = service.update_status.as_ref().is_some_and(|status| {
+                matches!(
+                    status.state,
+                    UpdateState::Paused | UpdateState::RollbackPaused
+                )
+            });
+            if is_paused || Fate::of(&service.spec.task.container.image) != Fate::Runs {
+                let image = format!("web:{}", store.version());
+                let request = update(service, |spec| set_image(spec, &image));
+                manager.control(request).await?;
+            }
+        }
+
+        Ok(manager.local())
+    }
+}
+
+fn set_image(spec: &mut ServiceSpec, image: &str) {
+    Arc::make_mut(&mut spec.task).container.image = image.to_owned();
+}
+
+fn update(service: &Service, change: impl FnOnce(&mut ServiceSpec)) -> ControlRequest {
+    let mut spec = service.spec.clone();
+    change(&mut spec);
+    ControlRequest::UpdateService {
+        id: service.id,
+        version: service.meta.version,
+        spec: Box::new(spec),
+    }
+}
+
+fn make_available(node: &Node, availability: Availability) -> ControlRequest {
+    let mut spec = node.spec.clone();
+    spec.availability = availability;
+    ControlRequest::UpdateNode {
+        id: node.id,
+        version: node.meta.version,
+        spec,
+    }
+}
+
+/// Returns a random service. Its name and port may be taken.
+fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
+    let number: u16 = random.random_range(0..6);
+    let config = UpdateConfig {
+        parallelism: random.random_range(0..3),
+        monitor: Duration::from_secs(random.random_range(0..6)),
+        failure_action: *[
+            FailureAction::Pause,
+            FailureAction::Continue,
+            FailureAction::Rollback,
+        ]
+        .choose(random)
+        .unwrap_or(&FailureAction::Pause),
+        order: if random.random_bool(0.5) {
+            UpdateOrder::StartFirst
+        } else {
+            UpdateOrder::StopFirst
+        },
+        ..UpdateConfig::default()
+    };
+    let mode = if random.random_bool(0.2) {
+        ServiceMode::Global
+    } else {
+        ServiceMode::Replicated {
+            replicas: random.random_range(0..7),
+        }
+    };
+    let network = store
+        .network_by_name(NETWORK)
+        .filter(|_| random.random_bool(0.7))
+        .map(|network| NetworkAttachmentSpec {
+            target: network.id,
+            ..NetworkAttachmentSpec::default()
+        });
+    let task = TaskSpec {
+        container: ContainerSpec {
+            image: IMAGES.choose(random).copied().unwrap_or("web:1").to_owned(),
+            ..ContainerSpec::default()
+        },
+        networks: network.into_iter().collect(),
+        ..TaskSpec::default()
+    };
+    let mut spec = ServiceSpec {
+        name: format!("service-{number}"),
+        task: Arc::new(task),
+        mode,
+        rollback: Some(UpdateConfig {
+            failure_action: FailureAction::Pause,
+            ..config.clone()
+        }),
+        update: Some(config),
+        ..ServiceSpec::default()
+    };
+    if random.random_bool(0.5) {
+        spec.endpoint.ports = vec![PortConfig {
+            target: 80,
+            published: *[0, 8000 + number / 2].choose(random).unwrap_or(&0),
+            ..PortConfig::default()
+        }];
+    }
+
+    spec
+}
