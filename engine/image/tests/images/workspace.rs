@@ -415,7 +415,7 @@ fn attestations_stay_as_long_as_their_image() {
         attestations: vec![Attestation {
             predicate_type: "https://spdx.dev/Document".to_owned(),
             predicate: RawValue::from_string(r#"{"build":{}}"#.to_owned()).unwrap(),
-            layers: Some(StepLayers {
+            layers: Some(shoal_image::StepLayers {
                 place: "/build",
                 counts: [("step1:0".to_owned(), 1), ("step2:0".to_owned(), 2)].into(),
             }),
