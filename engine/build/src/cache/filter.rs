@@ -179,18 +179,6 @@ pub fn parse_age(text: &str) -> Result<Duration, BuildError> {
     })
 }
 
-/// Reads the filter `until`, which can also be a time, as for containers and images.
-fn age_at(text: &str, now: Timestamp) -> Result<Duration, BuildError> {
-    parse_age(text).or_else(|error| {
-        let seconds = text.parse().map(Timestamp::from_seconds).ok();
-        let with_zone = || Timestamp::parse(&format!("{text}Z")).ok();
-        let time = seconds
-            .or_else(|| Timestamp::parse(text).ok())
-            .or_else(with_zone);
-        time.map(|time| now.since(time)).ok_or(error)
-    })
-}
-
 /// Reads the filters of `POST /build/prune`. Returns the time for which an entry must not have been used, too.
 ///
 /// # Errors
@@ -222,11 +210,10 @@ pub fn from_api(filters: &Filters, now: Timestamp) -> Result<(Filter, Duration),
             None => Ok(value),
         }
     };
-    let age = [single("until")?, single("unused-for")?].concat();
-    let age = match age.as_str() {
-        "" => Duration::ZERO,
-        text => age_at(text, now)?,
-    };
+    let until = filters
+        .instant("until", now)?
+        .or(filters.instant("unused-for", now)?);
+    let age = until.map_or(Duration::ZERO, |time| now.since(time));
     let mut conditions = Vec::new();
     if filters.contains("label") {
         conditions.push(Condition {
@@ -313,6 +300,8 @@ mod tests {
         let (filter, age) = from_api(&filters, NOW).unwrap();
         assert_eq!(age, Duration::from_secs(7200));
         assert!(filter.fits(&usage("abc", 1, 1)) && !filter.fits(&usage("xyz", 1, 1)));
+        let date = Filters::default().with("until", "1970-01-01");
+        assert!(from_api(&date, NOW).is_ok());
         let (labelled, _) = from_api(&Filters::default().with("label", "x"), NOW).unwrap();
         assert!(!labelled.fits(&usage("abc", 1, 1)));
         for wrong in [
