@@ -338,10 +338,7 @@ async fn lists_are_filtered() {
         "invalid filter 'colour'"
     );
     let error = list("until", "abc").unwrap_err().message;
-    assert!(
-        error.starts_with("invalid filter 'until=abc': expected"),
-        "{error}"
-    );
+    assert_eq!(error, "failed to parse value as time or duration: \"abc\"");
     assert_eq!(
         list("before", "nope").unwrap_err().kind,
         ErrorKind::NotFound
