@@ -31,11 +31,7 @@ fn cache_mounts_move_to_another_machine() -> anyhow::Result<()> {
         let mount = "--mount=type=cache,id=packages,target=/cache";
         let text = format!("FROM {}\nRUN {mount} {command}\n", image::NAME);
         fs::write(folder.join("Dockerfile"), text)?;
-        shoal(
-            &lab,
-            host,
-            &format!("build --no-cache {}", folder.display()),
-        )
+        shoal(&lab, host, &format!("build {}", folder.display()))
     };
 
     build("m1", "echo kept > /cache/file")?.ok()?;

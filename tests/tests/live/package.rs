@@ -74,6 +74,8 @@ fn the_package_installs_runs_and_leaves_nothing() -> anyhow::Result<()> {
                 "SHOAL_BINARY={}",
                 std::fs::canonicalize(binary())?.display()
             ),
+            // Compressing a debug build takes a minute.
+            "DPKG_DEB_COMPRESSOR_TYPE=none",
             script,
             &folder,
         ],
