@@ -156,8 +156,9 @@ fn private_servers_get_their_secrets(site: &Site) -> anyhow::Result<()> {
     let root = &site.root;
     let commit = serve_repository(site)?;
     let app = "http://127.0.0.1:8000/app";
-    let refused = site.client.run(&format!("build {app}/.git"))?;
-    ensure!(refused.err.contains("GIT_AUTH_TOKEN"), "{}", refused.err);
+    // buildx sometimes panics in its progress display when a remote context fails at once.
+    let refused = format!("{:?}", site.build(&format!("{app}/.git")).err());
+    ensure!(refused.contains("GIT_AUTH_TOKEN"), "{refused}");
 
     site.write("token", "word")?;
     let token = format!("--secret id=GIT_AUTH_TOKEN.127.0.0.1:8000,src={root}/token");
