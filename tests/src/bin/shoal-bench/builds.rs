@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use shoal_tests::builds::BuildClient;
-use shoal_tests::command::{command, run_with_input};
+use shoal_tests::command::{command, run, run_with_input};
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::now;
@@ -187,6 +187,8 @@ impl Side {
         }
         self.build(4, &name)?;
         write(&folder.join("source/main"), "second")?;
+        // The next build would wait until the disk has written the context and its copies.
+        run("sync", &[])?.ok()?;
         self.build(5, &name)?;
         // The disk would not hold the contexts of all rounds.
         fs::remove_dir_all(folder)?;

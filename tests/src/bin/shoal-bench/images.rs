@@ -62,6 +62,9 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         for (side, lab) in sides.into_iter().enumerate() {
             let docker = |args: &[&str]| lab.docker("m1", args);
             for (step, (_, args)) in steps.iter().enumerate() {
+                // No step may pay for data that the step before it, or the other daemon, has written.
+                run("sync", &[])?.ok()?;
+
                 // The registry has the image after the first round, so only the first push counts.
                 let took = time(&docker, args)?;
                 if round == 0 || args[0] != "push" {
