@@ -247,19 +247,21 @@ mod tests {
 
     #[test]
     fn ages_can_be_times() {
+        let parse = |text: &str| from_api(&Filters::default().with("until", text), NOW);
         for (text, seconds) in [
             ("2h", 7200),
             ("999990", 10),
+            ("1970-01-12", 49_600),
             ("1970-01-12T13:46:35", 5),
             ("1970-01-12T13:46:35Z", 5),
         ] {
             assert_eq!(
-                age_at(text, NOW).unwrap(),
+                parse(text).unwrap().1,
                 Duration::from_secs(seconds),
                 "{text}"
             );
         }
-        assert!(age_at("soon", NOW).is_err());
+        assert!(parse("soon").is_err());
     }
 
     #[test]
@@ -300,8 +302,6 @@ mod tests {
         let (filter, age) = from_api(&filters, NOW).unwrap();
         assert_eq!(age, Duration::from_secs(7200));
         assert!(filter.fits(&usage("abc", 1, 1)) && !filter.fits(&usage("xyz", 1, 1)));
-        let date = Filters::default().with("until", "1970-01-01");
-        assert!(from_api(&date, NOW).is_ok());
         let (labelled, _) = from_api(&Filters::default().with("label", "x"), NOW).unwrap();
         assert!(!labelled.fits(&usage("abc", 1, 1)));
         for wrong in [
