@@ -101,12 +101,7 @@ impl Control for Service {
         if let Some(record) = self.0.history.get(&id) {
             return self.with_time(content::messages(&self.0, &record)?);
         }
-        let running = &self.0.history.running;
-        let progress = match (running.get(&id), running.ended(&id)) {
-            (Some(build), _) => Arc::clone(&build.job.progress),
-            (None, Some(progress)) => progress,
-            (None, None) => Arc::clone(&running.wait(&id).await?.job.progress),
-        };
+        let progress = self.0.history.running.progress(&id).await?;
         self.with_time(progress.subscribe().map(Ok).boxed())
     }
 

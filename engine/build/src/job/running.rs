@@ -82,6 +82,14 @@ impl Builds {
         })
     }
 
+    /// Returns the messages of a build, which may begin and end while this call waits for it.
+    pub(crate) async fn progress(&self, id: &str) -> Result<Arc<Progress>, BuildError> {
+        match self.wait(id).await {
+            Ok(build) => Ok(Arc::clone(&build.job.progress)),
+            Err(error) => self.ended(id).ok_or(error),
+        }
+    }
+
     /// Adds a build until the returned value is dropped.
     pub(super) fn add(self: &Arc<Self>, build: Arc<Build>) -> Result<Entry, BuildError> {
         let id = build.job.id.clone();
@@ -108,7 +116,9 @@ pub(super) struct Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let Some(build) = self.builds.by_id().remove(&self.id) else {
+        // The lock stays, so that callers always find the build in one of both lists.
+        let mut running = self.builds.by_id();
+        let Some(build) = running.remove(&self.id) else {
             return;
         };
         let ended = self.builds.ended.lock();
@@ -116,5 +126,29 @@ impl Drop for Entry {
         ended.push_back((build.job.id.clone(), Arc::clone(&build.job.progress)));
         let surplus = ended.len().saturating_sub(ENDED_BUILDS);
         ended.drain(..surplus);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use shoal_kit::clock::SystemClock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_waiting_client_gets_the_messages_of_a_very_short_build() {
+        let builds = Builds::default();
+        let mut waiting = Box::pin(builds.progress("short"));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        let progress = Arc::new(Progress::new(Arc::new(SystemClock)));
+        builds.begun.send_replace(1);
+        builds
+            .ended
+            .lock()
+            .unwrap()
+            .push_back(("short".to_owned(), Arc::clone(&progress)));
+        assert!(Arc::ptr_eq(&waiting.await.unwrap(), &progress));
     }
 }
