@@ -385,25 +385,25 @@ impl Core {
         };
 
         self.detach_endpoint(id, &info.endpoint_id)?;
-        let (idle, lacks_way) = {
-            let mut state = lock(&self.state);
-            state.keep_waiting(id, info.ports.iter().map(PortPublish::from).collect());
-            (
-                state.idle_gateway(id, &info.network_id),
-                state.lacks_way_out(id),
-            )
-        };
-
-        if let Some(idle) = idle {
-            self.detach_endpoint(id, &idle)?;
+        let idle = lock(&self.state).idle_gateway(id, &info.network_id);
+        if let Some(idle) = &idle {
+            self.detach_endpoint(id, &idle.endpoint_id)?;
         }
+
+        let removed = [&info].into_iter().chain(&idle);
+        let ports: Vec<_> = removed.flat_map(|info| &info.ports).collect();
+        let lacks_way = {
+            let mut state = lock(&self.state);
+            state.keep_waiting(id, ports.iter().copied().map(PortPublish::from).collect());
+            state.lacks_way_out(id)
+        };
 
         if lacks_way {
             self.ensure_gateway_network()?;
             self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default())?;
         }
 
-        if lacks_way || !info.ports.is_empty() {
+        if lacks_way || !ports.is_empty() {
             self.finish_attach(id)?;
         }
 

@@ -342,24 +342,25 @@ impl State {
             })
     }
 
-    /// Returns the id of the sandbox's endpoint on the gateway network if the sandbox no longer
-    /// needs this endpoint after it has left the network with the id `left`. That is the case if the
-    /// endpoint publishes no ports, and is the only one or has served only the overlay network `left`.
-    pub(super) fn idle_gateway(&self, id: &str, left: &str) -> Option<String> {
+    /// Returns the sandbox's endpoint on the gateway network if the sandbox no longer needs it after it has
+    /// left the network with the id `left`. Overlay networks need this endpoint as their way out; internal
+    /// ones need it only for published ports.
+    pub(super) fn idle_gateway(&self, id: &str, left: &str) -> Option<EndpointInfo> {
         let endpoints = &self.records.get(id)?.endpoints;
         let gateway = endpoints
             .iter()
             .find(|endpoint| endpoint.info.network_name == GATEWAY_NETWORK)?;
 
-        let may_lead_out = |endpoint: &Endpoint| match endpoint.target {
+        let needs_gateway = |endpoint: &Endpoint| match endpoint.target {
+            Target::Cluster { .. } if !gateway.info.ports.is_empty() => true,
             Target::Cluster { network, .. } => self
                 .cluster_network(network)
                 .is_none_or(|network| !network.record.internal),
             Target::Local(_) => false,
         };
         let left_overlay = self.network(left).is_err();
-        let unused = endpoints.len() == 1 || left_overlay && !endpoints.iter().any(may_lead_out);
-        (unused && gateway.info.ports.is_empty()).then(|| gateway.info.endpoint_id.clone())
+        let unused = endpoints.len() == 1 || left_overlay && !endpoints.iter().any(needs_gateway);
+        unused.then(|| gateway.info.clone())
     }
 
     /// Returns whether a sandbox needs an endpoint on the gateway network: it has no default route,

@@ -224,6 +224,25 @@ fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()
         let routes = inside(&lab, "m1", "one", "ip route")?;
         ensure!(routes.contains("default") == leads_out, "{routes}");
     }
+
+    // Published ports do not keep the route. They return with the next network that has one.
+    run(&lab, "m1", "two", "--network app -p 8080:80")?;
+    for (change, leads_out) in [
+        ("connect back", true),
+        ("disconnect app", false),
+        ("connect app", true),
+        ("disconnect app", false),
+        ("connect bridge", true),
+    ] {
+        lab.ok("m1", &format!("network {change} two"))?;
+        let routes = inside(&lab, "m1", "two", "ip route")?;
+        ensure!(
+            routes.contains("default") == leads_out,
+            "{change}: {routes}"
+        );
+        let ports = lab.ok("m1", "port two")?;
+        ensure!(ports.contains(":8080") == leads_out, "{change}: {ports}");
+    }
     lab.down()
 }
 
