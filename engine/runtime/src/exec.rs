@@ -222,8 +222,13 @@ fn become_program(
         .open_dir(cwd)
         .and_then(|directory| Ok(rustix::process::fchdir(&directory)?));
     entered.map_err(|error| {
+        // dockerd chooses the exit code by the text of the error, whichever file is missing.
+        let kind = match error.kind() {
+            std::io::ErrorKind::NotFound => FailureKind::CommandNotFound,
+            _ => FailureKind::CommandNotExecutable,
+        };
         RuntimeFailure::new(
-            FailureKind::CommandNotExecutable,
+            kind,
             format!("unable to start container process: chdir to cwd ({cwd:?}) failed: {error}"),
         )
     })?;

@@ -327,6 +327,7 @@ fn errors_tell_why_a_program_cannot_run(backend: Backend) {
     assert_eq!(error.exit_code(), 126);
     let error = refused(&["true"], "/nowhere");
     assert!(error.to_string().contains("/nowhere"), "{error}");
+    assert_eq!(error.exit_code(), 127);
 }
 
 fn the_client_can_close_the_input(backend: Backend) {
