@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::Digest as _;
-use sha2::Sha256;
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
@@ -23,7 +22,9 @@ pub struct InvalidDigest {
 impl Digest {
     /// Computes the digest of `content`.
     pub fn of(content: &[u8]) -> Self {
-        Self(Sha256::digest(content).into())
+        let mut hasher = Hasher::new();
+        hasher.update(content);
+        hasher.finish()
     }
 
     /// Returns the 64 hexadecimal digits without `sha256:`.
@@ -110,13 +111,14 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// Computes the digest of content that arrives in pieces.
+/// Computes the digest of content that arrives in pieces. Unlike the crate sha2, AWS-LC uses vector
+/// instructions on processors that have no instructions for SHA.
 #[derive(Clone)]
-pub struct Hasher(Sha256);
+pub struct Hasher(Context);
 
 impl Hasher {
     pub fn new() -> Self {
-        Self(Sha256::new())
+        Self(Context::new(&SHA256))
     }
 
     pub fn update(&mut self, bytes: &[u8]) {
@@ -125,7 +127,9 @@ impl Hasher {
 
     /// Returns the digest of all bytes added so far.
     pub fn finish(self) -> Digest {
-        Digest(self.0.finalize().into())
+        let mut bytes = [0; 32];
+        bytes.copy_from_slice(self.0.finish().as_ref());
+        Digest(bytes)
     }
 }
 

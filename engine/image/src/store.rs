@@ -424,6 +424,14 @@ impl ImageStore {
         compress::pack_layers(&self.inner, &catalog, name, layers, form, &|_, _| {})
     }
 
+    /// Returns the size of a packed layer or another content in bytes.
+    ///
+    /// # Errors
+    /// Fails if this node does not have the content.
+    pub fn packed_size(&self, digest: &Digest) -> Result<u64, Failure> {
+        packed::size(&self.inner, digest)
+    }
+
     /// Returns the bytes of a packed layer or another content, and their number.
     ///
     /// # Errors

@@ -103,7 +103,7 @@ impl BlobUpload<'_> {
             Some(restored.map_err(RegistryError::Lost)?)
         };
         let sent = Arc::new(AtomicU64::new(0));
-        let (size, _) = images.packed_bytes(digest)?;
+        let size = images.packed_size(digest)?;
         let body = || {
             sent.store(0, Ordering::Relaxed);
             let sent = Arc::clone(&sent);
