@@ -397,6 +397,13 @@ fn both_clis_begin_a_cluster_with_the_defaults() {
 }
 
 #[test]
+fn raft_ticks_can_be_changed() {
+    let given = serde_json::from_str(r#"{"Raft":{"ElectionTick":30}}"#).expect("body");
+    let spec = convert::cluster_spec(given, &ClusterSpec::default(), false).expect("a valid spec");
+    assert_eq!((spec.raft.heartbeat_tick, spec.raft.election_tick), (1, 30));
+}
+
+#[test]
 fn settings_that_would_have_no_effect_are_refused() {
     let base = ClusterSpec::default();
     let update =
@@ -408,7 +415,11 @@ fn settings_that_would_have_no_effect_are_refused() {
         "clients send back the settings that inspect shows"
     );
     let cases = [
-        (r#"{"Raft":{"ElectionTick":20}}"#, 501, "ElectionTick"),
+        (
+            r#"{"Raft":{"ElectionTick":4294967296}}"#,
+            400,
+            "ElectionTick",
+        ),
         (r#"{"Raft":{"HeartbeatTick":-1}}"#, 400, "HeartbeatTick"),
         (
             r#"{"EncryptionConfig":{"AutoLockManagers":true}}"#,

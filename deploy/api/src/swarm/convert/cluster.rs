@@ -104,15 +104,13 @@ fn autolock() -> ApiError {
 }
 
 fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
-    // Accept the current values, because clients send back the values that `inspect` showed them.
-    // Refuse other values, because they would have no effect.
-    let tick = |member: &str, given: i64, base: u32| match given {
-        0 => Ok(base),
-        given if given == i64::from(base) => Ok(base),
-        ..0 => Err(ApiError::invalid(format!(
-            "Raft.{member} cannot be negative"
+    let tick = |member: &str, given: i64, base: u32| match u32::try_from(given) {
+        Ok(0) => Ok(base),
+        Ok(given) => Ok(given),
+        Err(_) => Err(ApiError::invalid(format!(
+            "Raft.{member} must be between 0 and {}",
+            u32::MAX
         ))),
-        _ => Err(unsupported(&format!("Raft.{member} other than {base}"))),
     };
     let or_base = |given: u64, base: u64| if given == 0 { base } else { given };
     Ok(RaftSpec {
