@@ -122,7 +122,7 @@ pub(crate) async fn run<E: Executor>(
     context: Context<'_, E>,
 ) -> Result<(), SessionError> {
     let hello = context.hello().await?;
-    let mut client = DispatcherClient::with_interceptor(channel, CallFormat::first(context.level))
+    let mut client = DispatcherClient::new(CallFormat::first(context.level).on(channel))
         .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     send(&sender, ToManager::Hello(hello)).await?;

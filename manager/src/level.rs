@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use shoal_kit::backoff::Backoff;
-use shoal_kit::call_format::CallFormat;
+use shoal_kit::call_format::caller_level;
 use shoal_kit::reason::describe;
 use shoal_kit::{blocking, folder_format};
 use shoal_manager_core::store::newer;
@@ -79,7 +79,7 @@ impl Inner {
     /// old files back together with an old release.
     pub(crate) fn check_caller_level<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let needed = self.raft.cell().load().store.level();
-        refuse_below(CallFormat::of(request)?.level, needed)
+        refuse_below(caller_level(request)?, needed)
     }
 
     /// Returns the level that a new manager has to adopt. Fails if it is higher than `supported`.

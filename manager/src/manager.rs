@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
-use shoal_kit::call_format::{CallFormat, RefuseNewer};
+use shoal_kit::call_format::{CallFormat, FormatLayer};
 use shoal_kit::reason::describe;
 use shoal_kit::tls::{self, DialOptions, Listener, ListenerOptions};
 use shoal_manager_core::change::Change;
@@ -20,7 +20,6 @@ use shoal_proto::wire::manager_peer_server::ManagerPeerServer;
 use shoal_proto::wire::{JoinRaftRequest, JoinRaftResponse};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::service::InterceptorLayer;
 use tonic::{Code, Status};
 
 use crate::ca::service::CaService;
@@ -366,7 +365,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .initial_stream_window_size(tls::STREAM_WINDOW)
         .initial_connection_window_size(tls::CONNECTION_WINDOW)
         .max_concurrent_streams(Some(1024))
-        .layer(InterceptorLayer::new(RefuseNewer { level }))
+        .layer(FormatLayer { level })
         .add_service(ca)
         .add_service(dispatcher)
         .add_service(peer)

@@ -11,7 +11,7 @@ use openraft::storage::Snapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_kit::blocking;
-use shoal_kit::call_format::CallFormat;
+use shoal_kit::call_format::caller_level;
 use shoal_proto::codec;
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
@@ -287,7 +287,7 @@ impl ManagerPeer for PeerService {
         request: Request<JoinRaftRequest>,
     ) -> Result<Response<JoinRaftResponse>, Status> {
         let node = self.0.manager_caller(&request)?;
-        let level = CallFormat::of(&request)?.level;
+        let level = caller_level(&request)?;
         let addr = request.into_inner().addr;
         self.0
             .join_raft(node, &addr, level)

@@ -188,7 +188,16 @@ impl Peers {
         addr: SocketAddr,
         lane: Lane,
     ) -> Result<PeerClient, DialError> {
-        let addr = self.present_addr(node, addr);
+        self.client_at(node, self.present_addr(node, addr), lane)
+    }
+
+    /// Returns a client that looks for the manager of `node` at exactly this address.
+    pub(crate) fn client_at(
+        &self,
+        node: NodeId,
+        addr: SocketAddr,
+        lane: Lane,
+    ) -> Result<PeerClient, DialError> {
         let generation = *self.identity.generations().borrow();
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if channels.0 != generation {
@@ -235,7 +244,7 @@ impl Peers {
 }
 
 pub(crate) fn client_over(channel: Channel, format: CallFormat) -> PeerClient {
-    ManagerPeerClient::with_interceptor(channel, format)
+    ManagerPeerClient::new(format.on(channel))
         .max_decoding_message_size(MESSAGE_LIMIT)
         .max_encoding_message_size(MESSAGE_LIMIT)
 }

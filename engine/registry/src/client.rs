@@ -14,7 +14,9 @@ use serde::Deserialize;
 use shoal_image::Digest;
 use shoal_image::document::LONGEST_DOCUMENT;
 use shoal_image::oci::{DOCKER_INDEX, DOCKER_MANIFEST, Descriptor, INDEX, MANIFEST};
+use shoal_kit::call_format;
 use shoal_proto::error::Failure;
+use shoal_proto::level::LEVEL;
 use tokio::time::timeout;
 
 use crate::auth::Auth;
@@ -166,6 +168,10 @@ impl Repository {
         loop {
             let header = self.auth.header(&self.endpoint, &call.scopes).await?;
             let response = self.follow(call, header.as_ref()).await?;
+            if self.endpoint.role == Role::Peer {
+                call_format::check(response.headers(), LEVEL)?;
+            }
+
             let status = response.status();
             if status.is_success() {
                 return Ok(response);

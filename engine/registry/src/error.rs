@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use rustls::{AlertDescription, InvalidMessage};
 use serde::Deserialize;
+use shoal_kit::call_format::FormatError;
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
@@ -46,6 +47,9 @@ pub(crate) enum RegistryError {
     Realm(String),
     #[error("the registry has answered with an invalid redirect")]
     Redirect,
+    /// Another node has answered in a format that this one cannot read.
+    #[error(transparent)]
+    Format(#[from] FormatError),
     /// A packed layer that this node does not keep cannot be loaded again.
     #[error("{0}")]
     Lost(Failure),

@@ -11,7 +11,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use reqwest::Url;
+use shoal_kit::call_format;
 use shoal_proto::error::Failure;
+use shoal_proto::level::FIRST_LEVEL;
 
 use crate::endpoint::{Endpoint, Role};
 
@@ -63,12 +65,14 @@ impl Peer {
             .no_proxy()
             .build()
             .map_err(|error| Failure::internal(&error))?;
+        let mut headers = HeaderMap::new();
+        call_format::set(&mut headers, FIRST_LEVEL);
         Ok(Endpoint {
             base,
             insecure: false,
             role: Role::Peer,
             parameter: Some((IMAGE, image.to_owned())),
-            headers: HeaderMap::new(),
+            headers,
             http,
         })
     }

@@ -156,9 +156,9 @@ async fn newer_messages_and_older_candidates_are_refused() {
         format: LEVEL + 1,
         level: LEVEL + 1,
     };
-    let mut peer = ManagerPeerClient::with_interceptor(channel.clone(), newer);
-    let mut dispatcher = DispatcherClient::with_interceptor(channel.clone(), newer);
-    let mut authority = CaClient::with_interceptor(channel.clone(), newer);
+    let mut peer = ManagerPeerClient::new(newer.on(channel.clone()));
+    let mut dispatcher = DispatcherClient::new(newer.on(channel.clone()));
+    let mut authority = CaClient::new(newer.on(channel.clone()));
     for refused in [
         peer.vote(RaftMessage::default()).await.err(),
         dispatcher.attach(ControlMessage::default()).await.err(),
@@ -167,7 +167,7 @@ async fn newer_messages_and_older_candidates_are_refused() {
             .await
             .err(),
     ] {
-        assert_says(refused.unwrap().message(), "upgrade the manager");
+        assert_says(refused.unwrap().message(), "upgrade the receiving node");
     }
 
     let mut released = ManagerPeerClient::new(channel);

@@ -19,7 +19,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use reqwest::Url;
 use shoal_image::reference::Reference;
 use shoal_image::{ByteStream, Digest};
+use shoal_kit::call_format;
 use shoal_proto::error::Failure;
+use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
@@ -52,7 +54,11 @@ pub(crate) async fn serve(
     let service = service_fn(move |request| {
         let shared = Arc::clone(&shared);
         let guard = Arc::clone(&guard);
-        async move { Ok::<_, Infallible>(answer(&shared, &*guard, &request).await) }
+        async move {
+            let mut response = answer(&shared, &*guard, &request).await;
+            call_format::set(response.headers_mut(), FIRST_LEVEL);
+            Ok::<_, Infallible>(response)
+        }
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -95,6 +101,10 @@ async fn answer(
     guard: &dyn PeerGuard,
     request: &Request<Incoming>,
 ) -> Response<Body> {
+    if let Err(error) = call_format::check(request.headers(), LEVEL) {
+        return refusal(StatusCode::BAD_REQUEST, "UNSUPPORTED", &error.to_string());
+    }
+
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let Some((image, wish)) = read_wish(request.uri()).filter(|_| is_read) else {
         return refusal(StatusCode::NOT_FOUND, "UNSUPPORTED", "unknown request");

@@ -61,6 +61,11 @@ async fn serve_with(node: &Node, managers: Managers) -> Peer {
         }
     });
 
+    peer_at(address, &authority)
+}
+
+/// Returns a node whose certificate comes from this authority.
+fn peer_at(address: std::net::SocketAddr, authority: &Authority) -> Peer {
     let mut roots = RootCertStore::empty();
     roots.add(authority.0.der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -120,6 +125,29 @@ async fn an_image_that_no_registry_has_comes_from_another_node() {
     let digests = |node: &Node| node.images.inspect(name).unwrap().repo_digests;
     assert_eq!(digests(&next), digests(&node));
     assert_eq!(digests(&next).len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_and_answers_in_a_newer_format_are_refused() {
+    let peer = serve(&Node::new()).await;
+    let client = reqwest::Client::builder().tls_backend_preconfigured((*peer.tls).clone());
+    let request = client.no_proxy().build().unwrap();
+    let request = request.get(format!("https://{}/v2/", peer.address));
+    let answer = request.header("shoal-format", "99").send().await.unwrap();
+    assert_eq!(answer.headers()["shoal-format"], "1");
+    let refused = answer.text().await.unwrap();
+    assert!(refused.contains("format 99"), "{refused}");
+
+    let authority = Authority::new();
+    let (certificate, key) = authority.issue("127.0.0.1");
+    let tls = acceptor(WebPkiClientVerifier::no_client_auth(), &certificate, &key);
+    let newer = Server::with_tls("127.0.0.1", Some(tls)).await;
+    newer.on_request(|_| Some(Reply::new(200, "{}").header("shoal-format", 99)));
+    let peer = peer_at(newer.address.parse().unwrap(), &authority);
+    let refused = pull(&Node::new(), "nowhere.test/app:1", vec![peer]).await;
+    let refused = refused.unwrap_err();
+    assert!(refused.contains("format 99"), "{refused}");
+    assert_eq!(newer.seen()[0].header("shoal-format"), "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
