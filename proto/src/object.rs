@@ -174,6 +174,7 @@ pub struct NodeDescription {
     /// Public key of the issuer of the node's certificate, in DER format.
     pub issuer_public_key: Vec<u8>,
     /// Whether the node can load images from other nodes. Nodes of the first release cannot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub exchanges_images: bool,
     /// Highest level that the node supports; 0 for release 485eb5d. The agent sets it.
     #[serde(skip_serializing_if = "is_zero")]
@@ -295,6 +296,7 @@ pub struct UpdateStatus {
     pub next_batch_at: Timestamp,
     /// Reason why the manager rolls back a failed update; empty if a user has requested the rollback, and
     /// for updates.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub rollback_reason: String,
 }
 

@@ -76,7 +76,7 @@ impl RaftNode {
 
         // Other followers may have received the leader's last message slightly later, so their
         // lease expires later. The extra time covers this.
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = *self.heard.borrow();
         let began = *self
             .election_began
             .lock()
@@ -91,6 +91,7 @@ impl RaftNode {
     /// the leader later, they get their turn first.
     async fn start_elections(&self) {
         let mut views = self.view.subscribe();
+        let mut heard = self.heard.subscribe();
         let mut last_try: Option<Instant> = None;
         loop {
             let Some(turn) = self.turn() else {
@@ -105,10 +106,11 @@ impl RaftNode {
             let at = last_try.map_or(turn, |last| turn.max(last + pause));
             if at > Instant::now() {
                 // The turn may come earlier after a change, for example if this manager becomes the
-                // only voter.
+                // only voter. A message of the leader moves the timer, which saves its wake-up.
                 tokio::select! {
                     () = tokio::time::sleep_until(at) => {}
                     _ = views.changed() => {}
+                    _ = heard.changed() => {}
                 }
                 continue;
             }

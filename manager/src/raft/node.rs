@@ -24,6 +24,7 @@ use openraft::{Config, ConfigError, ReadPolicy, ServerState, SnapshotPolicy};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
 use shoal_kit::entropy::Entropy;
+use shoal_manager_core::store::newer;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::RaftSpec;
@@ -172,8 +173,12 @@ impl StartError {
                 source.kind(),
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
             ),
-            // The core keeps only the text of an I/O error.
-            Self::Core(error) => !chain(error).contains("os error"),
+            // The core keeps only the text of an I/O error. It writes during its start, too: it completes
+            // a purge of the log that a full disk has interrupted.
+            Self::Core(error) => {
+                let text = chain(error);
+                !text.contains("os error") && !text.contains("when Write")
+            }
             Self::LostLog(_) => true,
             Self::Config(_) => false,
         }
@@ -209,7 +214,7 @@ pub struct RaftNode {
     pub(super) view: watch::Sender<View>,
     pub(crate) pace: Arc<Pace>,
     /// Time of the last message from a leader.
-    pub(super) heard: Mutex<Instant>,
+    pub(super) heard: watch::Sender<Instant>,
     /// Time when the term last changed; `None` if its leader is known.
     pub(super) election_began: Mutex<Option<Instant>>,
     /// Time of the last contact with a leader that has a majority. While this manager is the
@@ -240,7 +245,7 @@ impl RaftNode {
             cell: Arc::default(),
             running: ArcSwapOption::empty(),
             view: watch::Sender::new(view),
-            heard: Mutex::new(Instant::now()),
+            heard: watch::Sender::new(Instant::now()),
             election_began: Mutex::default(),
             contact: Mutex::default(),
             followed: Mutex::default(),
@@ -312,7 +317,7 @@ impl RaftNode {
 
     /// Records that the leader is alive.
     pub(crate) fn postpone_election(&self) {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        self.heard.send_replace(Instant::now());
     }
 
     /// Records that the leader, which runs on `node`, sent a valid message.
@@ -361,9 +366,10 @@ impl RaftNode {
     /// Appends an entry and waits until this manager has applied it.
     pub async fn propose(
         &self,
-        body: BatchBody,
+        mut body: BatchBody,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
+        newer::restrict(&self.cell.load().store, &mut body.changes);
         let raft = self
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;
@@ -438,6 +444,7 @@ impl RaftNode {
     pub(crate) async fn run(&self, stop: CancellationToken) {
         let entropy = self.options.entropy.clone();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5), entropy);
+        let mut logged = String::new();
         while !stop.is_cancelled() {
             let started = self.start().await;
             let is_damaged = started.as_ref().is_err_and(StartError::is_damage);
@@ -459,6 +466,7 @@ impl RaftNode {
                     }
                     if began.elapsed() > Duration::from_secs(10) {
                         backoff.reset();
+                        logged.clear();
                     }
 
                     reason
@@ -468,10 +476,14 @@ impl RaftNode {
                 break;
             }
 
-            tracing::error!(
-                reason,
-                "the raft core stopped and will be started again from disk"
-            );
+            if reason != logged {
+                tracing::error!(
+                    reason,
+                    "the raft core stopped and will be started again from disk"
+                );
+                logged.clone_from(&reason);
+            }
+
             self.view.send_modify(|view| {
                 view.failure = Some(reason);
                 view.is_damaged = is_damaged;

@@ -1,20 +1,21 @@
 //! The level of the cluster, and the fields that release 485eb5d does not know.
 //!
 //! ## Design notes
-//! Managers of that release drop such a field: from entries of the log, and from snapshots that they
-//! send. While a cluster has one of them, the stores of its managers can therefore differ in these
-//! fields, but in nothing else: no such field may decide whether a change is accepted or which version
-//! an object gets. The functions here are the only place that lists the fields.
+//! Managers of that release would drop such a field, and their stores would differ from the others. So
+//! [`restrict`] removes these fields from every entry while the cluster has the first level.
 //!
-//! A cluster has a level: the lowest of the levels that its managers support. When the last manager of
-//! an older release has been replaced, the leader raises the level. The same entry writes these fields
-//! again, so that all stores are equal from then on.
+//! Builds between that release and the second level stored the fields in any case. Their logs have to
+//! give the same store as before, so the fields decide neither whether a change is accepted nor which
+//! version an object gets. The entry that raises the level writes them again, so that all stores are equal.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
-use shoal_proto::object::{Cluster, Node, Service};
+use shoal_proto::object::{Cluster, Node, NodeDescription, Service, UpdateStatus};
 
 use super::Store;
-use crate::change::{Change, Expect, NodePatch};
+use crate::change::{Change, Expect, NodePatch, Object};
 
 /// Returns whether both versions of a node are equal for release 485eb5d.
 pub(super) fn is_same_node(old: &Node, new: &Node) -> bool {
@@ -49,6 +50,62 @@ impl Store {
     pub fn level(&self) -> u32 {
         let level = self.cluster().map_or(0, |cluster| cluster.level);
         level.max(FIRST_LEVEL)
+    }
+}
+
+/// Removes the fields that the level of the cluster does not have from the changes of an entry. The entry
+/// that raises the level keeps them.
+pub fn restrict(store: &Store, changes: &mut [Change]) {
+    let raises = |change: &Change| match change {
+        Change::Put {
+            object: Object::Cluster(cluster),
+            ..
+        } => cluster.level > FIRST_LEVEL,
+        _ => false,
+    };
+    if store.level() > FIRST_LEVEL || changes.iter().any(raises) {
+        return;
+    }
+
+    for change in changes {
+        match change {
+            Change::Put { object, .. } => restrict_object(object),
+            Change::Node { patch, .. } => restrict_description(patch.description.as_mut()),
+            Change::Service { patch, .. } => restrict_status(patch.update_status.as_mut()),
+            Change::Delete { .. } | Change::NewTask(_) | Change::Task { .. } => {}
+        }
+    }
+}
+
+/// Registry credentials are not removed here, because the user needs a warning (`control::service`).
+fn restrict_object(object: &mut Object) {
+    match object {
+        Object::Cluster(cluster) => {
+            let cluster = Arc::make_mut(cluster);
+            cluster.removed_nodes.clear();
+            cluster.longest_cert_expiry = Duration::ZERO;
+            cluster.recovery = None;
+        }
+        Object::Node(node) => restrict_description(Arc::make_mut(node).description.as_mut()),
+        Object::Service(service) => restrict_status(Arc::make_mut(service).update_status.as_mut()),
+        Object::Task(_)
+        | Object::Network(_)
+        | Object::Secret(_)
+        | Object::Config(_)
+        | Object::Attachment(_) => {}
+    }
+}
+
+fn restrict_description(description: Option<&mut NodeDescription>) {
+    if let Some(description) = description {
+        description.exchanges_images = false;
+        description.level = 0;
+    }
+}
+
+fn restrict_status(status: Option<&mut UpdateStatus>) {
+    if let Some(status) = status {
+        status.rollback_reason.clear();
     }
 }
 

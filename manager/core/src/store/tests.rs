@@ -6,8 +6,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use shoal_proto::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{
-    Cluster, Config, Network, NetworkAllocation, NetworkAttachment, Node, NodeDescription, Secret,
-    Service, Task, TaskStatus,
+    Cluster, Config, Network, NetworkAllocation, NetworkAttachment, Node, NodeDescription,
+    Recovery, Secret, Service, Task, TaskStatus, UpdateStatus,
 };
 use shoal_proto::spec::{
     ClusterSpec, ConfigReference, ConfigSpec, ContainerSpec, Labels, LogDriver, NetworkSpec,
@@ -807,6 +807,77 @@ fn fields_that_older_managers_drop_do_not_decide_about_versions() {
     let next = Change::update(Node::clone(stored));
     let accepted = [&mut old, &mut new].map(|store| apply(store, std::slice::from_ref(&next)));
     assert_eq!(accepted, [Ok(()), Ok(())]);
+}
+
+#[test]
+fn entries_have_only_the_fields_of_the_level() {
+    let description = NodeDescription {
+        exchanges_images: true,
+        level: LEVEL,
+        ..NodeDescription::default()
+    };
+    let status = UpdateStatus {
+        rollback_reason: "a task failed".into(),
+        ..UpdateStatus::default()
+    };
+    let cluster = Cluster {
+        removed_nodes: [(NodeId::from_bits(9), Timestamp::MAX)].into(),
+        longest_cert_expiry: std::time::Duration::from_secs(1),
+        recovery: Some(Recovery::default()),
+        ..Cluster::default()
+    };
+    let changes = vec![
+        Change::put(cluster),
+        Change::put(Node {
+            description: Some(description.clone()),
+            ..Node::default()
+        }),
+        Change::put(Service {
+            update_status: Some(status.clone()),
+            ..service(2, "web")
+        }),
+        Change::Node {
+            id: NodeId::from_bits(1),
+            patch: Box::new(NodePatch {
+                description: Some(description),
+                ..NodePatch::default()
+            }),
+            expect: Expect::Any,
+        },
+        Change::Service {
+            id: ServiceId::from_bits(2),
+            patch: Box::new(ServicePatch {
+                update_status: Some(status),
+                ..ServicePatch::default()
+            }),
+            expect: Expect::Any,
+        },
+    ];
+    let names = [
+        "removed_nodes",
+        "longest_cert_expiry",
+        "recovery",
+        "exchanges_images",
+        "level",
+        "rollback_reason",
+    ];
+    let written = |store: &Store, mut changes: Vec<Change>| {
+        newer::restrict(store, &mut changes);
+        let entry = String::from_utf8_lossy(&shoal_proto::codec::encode(&changes)).into_owned();
+        names
+            .into_iter()
+            .filter(|name| entry.contains(name))
+            .count()
+    };
+
+    let mut store = Store::new();
+    apply(&mut store, &objects(false)).expect("new objects");
+    assert_eq!(written(&store, changes.clone()), 0);
+
+    let raise = newer::raise(&store, LEVEL);
+    assert_eq!(written(&store, raise.clone()), 1, "the level itself");
+    apply(&mut store, &raise).expect("a higher level");
+    assert_eq!(written(&store, changes), names.len());
 }
 
 #[test]
