@@ -4,14 +4,18 @@
 //! ## Design notes
 //! The certificate identifies a manager; its address may change at any time. The raft group can't
 //! store a new address while no leader reaches the manager, so the manager itself calls the others.
-//! They use the new address at once, and the leader stores it ([`crate::membership`]). The responses
-//! contain the managers that have moved as well, so that two of them find each other through a third.
+//! They use the new address at once, and the leader stores it ([`crate::membership`]).
+//!
+//! The responses contain the addresses of all members, so that two managers that have moved find each
+//! other through a third. The third may be outdated itself, so a manager takes such an address only if the
+//! member does not answer at the known address, and answers at the other one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use shoal_kit::backoff::Backoff;
 use shoal_proto::id::NodeId;
 use shoal_proto::wire::{AnnounceRequest, AnnounceResponse, Member};
@@ -61,24 +65,13 @@ impl Inner {
                 told.clear();
             }
 
-            let mut calls = tokio::task::JoinSet::new();
-            for (node, recorded) in others {
-                if !told.contains_key(&node) {
-                    let inner = Arc::clone(&self);
-                    calls.spawn(async move {
-                        let is_told = inner.announce_to(node, recorded, addr).await;
-                        is_told.then_some(node)
-                    });
-                }
-            }
-
-            let called = calls.len();
-            let answered = tokio::select! {
-                () = self.stop.cancelled() => return,
-                answered = calls.join_all() => answered,
+            let mut untold = others;
+            untold.retain(|node, _| !told.contains_key(node));
+            let calling = self.announce_to_all(&untold, addr);
+            let Some(answered) = self.stop.run_until_cancelled(calling).await else {
+                return;
             };
-            let answered: Vec<NodeId> = answered.into_iter().flatten().collect();
-            let is_complete = answered.len() == called;
+            let is_complete = answered.len() == untold.len();
             told.extend(answered.into_iter().map(|node| (node, addr)));
             let pause = match (is_complete, self.is_misplaced() || !self.has_leader()) {
                 (true, _) => {
@@ -97,35 +90,56 @@ impl Inner {
         }
     }
 
-    /// Returns whether the manager of `node` knows the address now, or can't learn it.
-    async fn announce_to(&self, node: NodeId, recorded: SocketAddr, addr: SocketAddr) -> bool {
-        let Ok(mut client) = self.peers.client(node, recorded, Lane::Requests) else {
-            return false;
-        };
+    /// Tells managers the address of this one. Returns those that know it now, or can't learn it.
+    async fn announce_to_all(
+        &self,
+        managers: &BTreeMap<NodeId, SocketAddr>,
+        addr: SocketAddr,
+    ) -> BTreeSet<NodeId> {
+        let known: Vec<(NodeId, SocketAddr)> = managers
+            .iter()
+            .map(|(node, recorded)| (*node, self.peers.present_addr(*node, *recorded)))
+            .collect();
+        let calls = known.iter().map(|peer| self.announce_to(*peer, addr));
+        let mut told = BTreeSet::new();
+        let mut hints = BTreeSet::new();
+        for ((node, _), answer) in known.iter().zip(join_all(calls).await) {
+            if let Some(members) = answer {
+                told.insert(*node);
+                hints.extend(members.iter().filter_map(parse_member));
+            }
+        }
+
+        hints.retain(|hint @ (node, _)| {
+            managers.contains_key(node) && !told.contains(node) && !known.contains(hint)
+        });
+        let calls = hints.iter().map(|peer| self.announce_to(*peer, addr));
+        for ((node, found), answer) in hints.iter().zip(join_all(calls).await) {
+            if let (Some(recorded), Some(_)) = (managers.get(node), answer) {
+                self.peers.moved(*node, *recorded, *found);
+                told.insert(*node);
+            }
+        }
+
+        told
+    }
+
+    /// Tells the manager of `node`, which is expected `at` an address, the address of this one. Returns the
+    /// members that it knows; `None` if it does not answer.
+    async fn announce_to(
+        &self,
+        (node, at): (NodeId, SocketAddr),
+        addr: SocketAddr,
+    ) -> Option<Vec<Member>> {
+        let mut client = self.peers.client_at(node, at, Lane::Requests).ok()?;
         let request = AnnounceRequest {
             addr: addr.to_string(),
         };
-        match tokio::time::timeout(ANSWER, client.announce(request)).await {
-            Ok(Ok(response)) => {
-                self.learn_moves(&response.into_inner().moved);
-                true
-            }
+        let answer = tokio::time::timeout(ANSWER, client.announce(request)).await;
+        match answer.ok()? {
+            Ok(response) => Some(response.into_inner().members),
             // A manager of an older release learns the address from the raft group.
-            Ok(Err(status)) => status.code() == Code::Unimplemented,
-            Err(_) => false,
-        }
-    }
-
-    /// Stores the addresses that another manager has learned.
-    fn learn_moves(&self, moved: &[Member]) {
-        let others = self.others();
-        for member in moved {
-            let (Ok(node), Ok(addr)) = (member.node_id.parse(), member.addr.parse()) else {
-                continue;
-            };
-            if let Some(recorded) = others.get(&node) {
-                self.peers.moved(node, *recorded, addr);
-            }
+            Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
         }
     }
 
@@ -144,22 +158,19 @@ impl Inner {
         }
 
         self.announced.notify_one();
-        let moved = self
-            .raft
-            .view()
-            .members()
-            .into_iter()
-            .filter_map(|(raft_id, member)| {
-                let present = self.present_addr(raft_id, &member);
-                (present != member.addr && member.node_id != node).then(|| Member {
-                    raft_id,
-                    addr: present.to_string(),
-                    node_id: member.node_id.to_string(),
-                    ..Member::default()
-                })
-            });
+        let members = self.raft.view().members().into_iter();
+        let members = members.map(|(raft_id, member)| Member {
+            raft_id,
+            addr: self.present_addr(raft_id, &member).to_string(),
+            node_id: member.node_id.to_string(),
+            ..Member::default()
+        });
         Ok(Response::new(AnnounceResponse {
-            moved: moved.collect(),
+            members: members.collect(),
         }))
     }
+}
+
+fn parse_member(member: &Member) -> Option<(NodeId, SocketAddr)> {
+    Some((member.node_id.parse().ok()?, member.addr.parse().ok()?))
 }

@@ -12,6 +12,8 @@
 //!
 //! The slowest manager decides, because any of them may be needed for a majority. Followers adopt
 //! the round trip that the leader's messages tell, so that they wait at least as long as it plans.
+//! They forget their own round trips then: a follower measures only during elections, so it would keep the
+//! delays of the fault that caused the last one, and refuse to replace the next failed leader.
 //!
 //! The timing of release 485eb5d is fixed: after 0.45 s without a heartbeat, it starts an election.
 //! While such a member responds, heartbeats stay as frequent as in a local network.
@@ -138,7 +140,8 @@ impl DiskDelays {
 #[derive(Debug, Default)]
 struct Peer {
     round_trips: Delays,
-    disk: Duration,
+    /// The member's time for a sync, and when the member told it.
+    disk: Option<(Instant, Duration)>,
     /// Whether the member's release has a fixed timing.
     is_fixed: bool,
     /// Time of the last message.
@@ -186,7 +189,9 @@ impl State {
 
     /// Returns the factors for messages alone, and for messages and syncs, in percent.
     fn percents(&self, now: Instant) -> (u32, u32) {
-        let disks = self.recent_peers(now).map(|peer| peer.disk);
+        let disks = self.peers.values().filter_map(|peer| peer.disk);
+        let disks =
+            disks.filter_map(|(at, disk)| (now.duration_since(at) < MEMORY).then_some(disk));
         let disk = disks.fold(self.disk.longest(now), Duration::max);
         let round_trip = self.round_trip(now);
         let both = self.percent(round_trip + disk);
@@ -334,7 +339,7 @@ impl Pace {
             let peer = state.peer(member, now, answer.delay_ms);
             let round_trip = took.saturating_sub(processing);
             peer.round_trips.add_round_trip(now, round_trip);
-            peer.disk = Duration::from_millis(answer.delay_ms.into());
+            peer.disk = Some((now, Duration::from_millis(answer.delay_ms.into())));
         });
     }
 
@@ -350,6 +355,9 @@ impl Pace {
         self.change(|state, now| {
             state.peer(leader, now, request.delay_ms);
             state.leader = Duration::from_millis(request.delay_ms.into());
+            for peer in state.peers.values_mut() {
+                peer.round_trips.0.clear();
+            }
         });
     }
 
@@ -469,6 +477,19 @@ mod tests {
         assert_eq!(factors(&pace), (600, 600));
         pace.set_leads(true);
         assert_eq!(factors(&pace), (100, 100), "it measures itself now");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_forgets_the_delays_of_the_last_election() {
+        let pace = Pace::new(Timing::default());
+        answer(&pace, 1, 2000, 1000);
+        assert_eq!(factors(&pace), (2000, 3000));
+        pace.led(1, &message(1, 0));
+        assert_eq!(factors(&pace), (100, 1001));
+
+        tokio::time::advance(MEMORY).await;
+        pace.led(1, &message(1, 0));
+        assert_eq!(factors(&pace), (100, 100));
     }
 
     #[tokio::test(start_paused = true)]
