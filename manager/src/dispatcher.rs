@@ -31,7 +31,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeDescription;
 use shoal_proto::wire::ManagerMessage;
 use shoal_proto::wire::manager_message::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -105,6 +105,8 @@ pub(crate) struct Dispatcher {
     sessions: Mutex<Sessions>,
     next_id: AtomicU64,
     standing: Mutex<Standing>,
+    /// Wakes the sweep.
+    session_ended: Notify,
     pub(crate) hub: OnceLock<mpsc::Sender<Command>>,
     pub(crate) reports: OnceLock<mpsc::Sender<Item>>,
     pub(crate) logs: Arc<LogBroker>,

@@ -318,7 +318,8 @@ impl Inner {
                 }
             }
 
-            let pause = (period / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
+            // With the usual times, each check falls together with a heartbeat.
+            let pause = (period / 5).clamp(Duration::from_millis(20), Duration::from_secs(1));
             tokio::time::sleep_until(self.raft.pace.next(pause)).await;
         }
     }

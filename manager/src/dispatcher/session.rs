@@ -313,6 +313,7 @@ impl Session {
             if last {
                 sessions.live.remove(&self.node);
                 sessions.ended.insert(self.node, ended);
+                self.inner.dispatcher.session_ended.notify_one();
             }
 
             last

@@ -18,6 +18,9 @@ use crate::dispatcher::standing::{MISSED, RETURN};
 use crate::dispatcher::{Ended, Sessions};
 use crate::inner::Inner;
 
+/// Longest time between two comparisons while the store and the sessions agree.
+const CALM: Duration = Duration::from_secs(1);
+
 /// Differences between the store and the sessions.
 #[derive(Debug, Default)]
 struct Found {
@@ -28,6 +31,18 @@ struct Found {
     unready: Vec<NodeId>,
     /// Nodes with a newer session at another manager.
     elsewhere: Vec<NodeId>,
+    /// Whether a node without a session still has time to connect again.
+    is_waiting: bool,
+}
+
+impl Found {
+    /// Returns whether nothing is to be done until the store or a session changes.
+    fn is_calm(&self) -> bool {
+        !self.is_waiting
+            && self.gone.is_empty()
+            && self.unready.is_empty()
+            && self.elsewhere.is_empty()
+    }
 }
 
 /// Compares nodes with sessions. `judging` is the result of
@@ -55,6 +70,7 @@ fn look(
             },
             Some(_) => {}
             None if ready && here => {
+                found.is_waiting = true;
                 let Some(judging) = judging else { continue };
                 let (due, message) = due(
                     sessions.ended.get(&node.id),
@@ -78,8 +94,7 @@ fn look(
     found
 }
 
-/// Returns whether a manager of release 485eb5d has dropped the level from the description that a node sent,
-/// and no such manager is left to drop it again.
+/// Returns whether the store lacks the level that a node has sent, although the cluster can store it now.
 fn has_lost_level(store: &Store, node: &Node, sent: &NodeDescription) -> bool {
     let stored = node.description.as_ref();
     store.level() > FIRST_LEVEL && stored.is_some_and(|stored| stored.level != sent.level)
@@ -139,18 +154,23 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     // Nodes that were reported recently. The store contains a report only after a moment, and until
     // then the node must not be reported again.
     let mut reported: HashMap<NodeId, Instant> = HashMap::new();
+    let mut states = inner.raft.cell().subscribe();
+    let mut is_regular = false;
     loop {
         let period = inner.heartbeat_period();
         let pause = (period / 8).clamp(Duration::from_millis(10), Duration::from_millis(400));
-        tokio::select! {
-            () = inner.stop.cancelled() => return,
-            () = tokio::time::sleep_until(inner.raft.pace.next(pause)) => {}
+        if !is_regular {
+            tokio::select! {
+                () = inner.stop.cancelled() => return,
+                () = tokio::time::sleep_until(inner.raft.pace.next(pause)) => {}
+            }
         }
         tokio::select! {
             () = inner.stop.cancelled() => return,
             () = keep_standing(&inner, period) => {}
         }
         let judging = inner.dispatcher.standing().judging();
+        states.borrow_and_update();
         let store = inner.store();
         let now = Instant::now();
         let found = look(
@@ -162,7 +182,17 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             now,
         );
         reported.retain(|_, at| now.duration_since(*at) < Duration::from_secs(2));
+        let is_calm = found.is_calm() && judging.is_some();
         act(&inner, found, &mut reported, now).await;
+
+        // Each wake-up costs an idle manager processor time. Only the contact needs a regular check.
+        is_regular = is_calm
+            && tokio::select! {
+                () = inner.stop.cancelled() => return,
+                () = inner.dispatcher.session_ended.notified() => false,
+                _ = states.changed() => false,
+                () = tokio::time::sleep_until(inner.raft.pace.next(period.min(CALM))) => true,
+            };
     }
 }
 
@@ -290,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_level_is_reported_again_once_no_manager_drops_it() {
+    fn the_level_of_a_node_is_reported_again_once_the_cluster_can_store_it() {
         let mut store = store(NodeState::Ready, Some(OWN));
         let id = NodeId::from_bits(1);
         let mut node = Node::clone(store.node(id).unwrap());
