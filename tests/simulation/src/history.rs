@@ -99,7 +99,7 @@ impl History {
         value
     }
 
-    /// Forgets all answers, because the cluster goes back to a backup.
+    /// Forgets all answers, because the cluster goes back to a backup, or to the state of one manager.
     pub(crate) fn forget_writes(&mut self) {
         self.stores = Seen::default();
         self.registers.clear();

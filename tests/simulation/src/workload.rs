@@ -111,8 +111,7 @@ impl Workload {
     }
 
     /// Sends requests to any of the managers until `stop` is cancelled.
-    pub(crate) async fn run_client(&self, number: usize, stop: &CancellationToken) {
-        let mut random = self.world.random(&format!("client {number}"));
+    pub(crate) async fn run_client(&self, mut random: StdRng, stop: &CancellationToken) {
         while !stop.is_cancelled() {
             let pause = Duration::from_secs_f64(random.random_range(0.0..1.0));
             tokio::time::sleep(pause).await;

@@ -49,8 +49,14 @@ pub(crate) fn settled(store: &Store, nodes: &[Expected]) -> Result<(), String> {
 
 fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result<(), String> {
     let name = &service.spec.name;
+    let is_alive = |task: &Task| nodes.iter().any(|one| Some(one.node) == task.node_id);
     if service.pending_delete {
-        return Err(format!("service {name} is not deleted yet"));
+        // A task on a lost host may still run, so it keeps its addresses and its service for a day.
+        let mut tasks = store.tasks_of_service(service.id).peekable();
+        let waits = tasks.peek().is_some() && tasks.all(|task| !is_alive(task));
+        return waits
+            .then_some(())
+            .ok_or_else(|| format!("service {name} is not deleted yet"));
     }
 
     let state = service.update_status.as_ref().map(|status| status.state);
@@ -67,7 +73,6 @@ fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result
             .tasks_of_service(service.id)
             .filter(|task| task.desired_state <= TaskState::Running)
     };
-    let is_alive = |task: &Task| nodes.iter().any(|one| Some(one.node) == task.node_id);
     let running = tasks()
         .filter(|task| should_run(task) && is_alive(task))
         .count() as u64;

@@ -10,7 +10,7 @@ use shoal_manager::backup::Backup;
 use shoal_node::control::{InitRequest, NodeControl, RestoreRequest};
 use tokio::time::sleep;
 
-use super::run::Run;
+use super::run::{FAILOVER, Run};
 use super::{Disaster, millis, pick};
 use crate::host::Host;
 
@@ -22,22 +22,45 @@ const RECOVERY: Duration = Duration::from_secs(10);
 const RECONNECTION: Duration = Duration::from_secs(45);
 
 impl Run {
-    /// `backup` is from the beginning of the run, and was made on the first host.
+    /// Lets a disaster strike while clients work. `backup` is from the beginning of the run, and was made on
+    /// the first host.
     pub(super) async fn suffer(&self, disaster: Disaster, backup: Backup) -> Result<(), String> {
         let mut random = self.world.random("disaster");
         let hosts = self.world.hosts();
-        let host = &hosts[random.random_range(0..self.plan.managers)];
-        self.world.event(format!(
-            "{disaster:?}; the chosen manager is {}",
-            host.name()
-        ));
+        let host = match disaster {
+            Disaster::Restore => &hosts[0],
+            _ => &hosts[random.random_range(0..self.plan.managers)],
+        };
+        let striking = async {
+            sleep(millis(&mut random, 10_000)).await;
+            let name = host.name();
+            self.world
+                .event(format!("{disaster:?}; the chosen manager is {name}"));
+            self.strike(disaster, host, &mut random).await
+        };
+        self.with_clients("the disaster", striking).await?;
+
+        match disaster {
+            Disaster::LostMajority => self.recover(host, None).await,
+            Disaster::Restore => self.recover(host, Some(backup)).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn strike(
+        &self,
+        disaster: Disaster,
+        host: &Host,
+        random: &mut StdRng,
+    ) -> Result<(), String> {
         match disaster {
             Disaster::Absence => {
+                let hosts = self.world.hosts();
                 hosts.iter().for_each(Host::cut_power);
                 for host in &hosts {
                     host.clock().shift(ABSENCE_SECONDS);
                     host.start();
-                    sleep(millis(&mut random, 5_000)).await;
+                    sleep(millis(random, 5_000)).await;
                 }
             }
             Disaster::MissingFile(name) => {
@@ -45,15 +68,34 @@ impl Run {
                 restored.map_err(|error| format!("cannot put {name} back: {error}"))?;
             }
             Disaster::FlippedBits => {
-                let flipped = flip_bits(host, &mut random).await;
+                // The database opens its file in another way after a crash.
+                if random.random() {
+                    host.stop().await;
+                }
+                host.cut_power();
+
+                // Damage to the last write looks like an interrupted write. If the manager came back at
+                // once, it could elect a leader that lacks this write, too.
+                let others = self.other_managers(host);
+                self.expect("serve without it", FAILOVER, || self.probe(&others))
+                    .await?;
+                let flipped = flip_bits(host, random);
                 flipped.map_err(|error| format!("cannot damage a snapshot: {error}"))?;
             }
             Disaster::LostHost => host.cut_power(),
-            Disaster::LostMajority => self.recover(host, None).await?,
-            Disaster::Restore => self.recover(&hosts[0], Some(backup)).await?,
+            Disaster::LostMajority | Disaster::Restore => {
+                self.other_managers(host).iter().for_each(Host::cut_power);
+            }
         }
 
         Ok(())
+    }
+
+    fn other_managers(&self, host: &Host) -> Vec<Host> {
+        let mut others = self.world.hosts();
+        others.truncate(self.plan.managers);
+        others.remove(host.number());
+        others
     }
 
     async fn has_sessions(&self) -> Result<(), String> {
@@ -65,15 +107,7 @@ impl Run {
 
     /// Continues the cluster on one manager while the others are off. Then they come back.
     async fn recover(&self, survivor: &Host, backup: Option<Backup>) -> Result<(), String> {
-        let mut others = self.world.hosts();
-        others.truncate(self.plan.managers);
-        others.remove(survivor.number());
-        others.iter().for_each(Host::cut_power);
         let is_restore = backup.is_some();
-        if is_restore {
-            self.workload.forget_writes();
-        }
-
         let recovering = survivor.ask(|node| async move {
             let alone = InitRequest {
                 force_new_cluster: true,
@@ -91,6 +125,9 @@ impl Run {
         let recovered = tokio::time::timeout(RECOVERY, recovering).await;
         recovered.map_err(|_| format!("the recovery takes more than {RECOVERY:?}"))??;
 
+        // The last writes may have reached only the other managers.
+        self.workload.forget_writes();
+
         // Clients have written this register since the backup.
         let register = |host: &Host| host.manager()?.local().configs().next().cloned();
         if is_restore
@@ -104,7 +141,7 @@ impl Run {
         .await?;
 
         sleep(millis(&mut self.world.random("return"), 15_000)).await;
-        others.iter().for_each(Host::start);
+        self.other_managers(survivor).iter().for_each(Host::start);
         Ok(())
     }
 }
@@ -123,13 +160,7 @@ async fn start_without(host: &Host, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-async fn flip_bits(host: &Host, random: &mut StdRng) -> io::Result<()> {
-    // The database opens its file in another way after a crash.
-    if random.random() {
-        host.stop().await;
-    }
-    host.cut_power();
-
+fn flip_bits(host: &Host, random: &mut StdRng) -> io::Result<()> {
     let flips = pick(random, &[0, 0, 1, 5, 50]);
     for _ in 0..flips {
         host.disk().flip_bit();

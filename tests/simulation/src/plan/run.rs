@@ -23,7 +23,7 @@ const SERVES_WITHIN: Duration = Duration::from_secs(60);
 const SETTLES_WITHIN: Duration = Duration::from_secs(300);
 /// Time in which the other managers answer after the leader has failed, and the same for a killed leader
 /// in a fast network. Both include a read and a write.
-const FAILOVER: Duration = Duration::from_secs(20);
+pub(super) const FAILOVER: Duration = Duration::from_secs(20);
 const FAST_FAILOVER: Duration = Duration::from_millis(800);
 /// Time after which the managers have forgotten the delays that they measured during the faults.
 const CALM: Duration = Duration::from_secs(60);
@@ -81,13 +81,24 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
 impl Run {
     /// Lets all faults happen while the clients work.
     async fn trouble(&self) {
+        let faults = join_all(self.plan.steps.iter().map(|step| self.inject(*step)));
+        self.with_clients("faults", faults).await;
+    }
+
+    /// Lets the clients work until `events` ends. `phase` selects their random numbers.
+    pub(super) async fn with_clients<T>(&self, phase: &str, events: impl Future<Output = T>) -> T {
         let stop = CancellationToken::new();
-        let clients = (0..self.plan.clients).map(|number| self.workload.run_client(number, &stop));
-        let faults = async {
-            join_all(self.plan.steps.iter().map(|step| self.inject(*step))).await;
-            stop.cancel();
+        let clients = (0..self.plan.clients).map(|number| {
+            let random = self
+                .world
+                .random(&format!("client {number} during {phase}"));
+            self.workload.run_client(random, &stop)
+        });
+        let events = async {
+            let _stopping = stop.drop_guard_ref();
+            events.await
         };
-        tokio::join!(join_all(clients), faults);
+        tokio::join!(join_all(clients), events).1
     }
 
     /// Lets the leader fail for good, and checks that the other managers serve meanwhile.
@@ -200,7 +211,7 @@ impl Run {
         self.probe(&self.managers()).await
     }
 
-    async fn probe(&self, managers: &[Host]) -> Result<(), String> {
+    pub(super) async fn probe(&self, managers: &[Host]) -> Result<(), String> {
         let probes = managers.iter().map(|host| async move {
             let workload = self.workload.clone();
             let number = host.number();
