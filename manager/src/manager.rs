@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
 use shoal_kit::call_format::{CallFormat, FormatLayer};
@@ -49,6 +50,8 @@ pub struct BootstrapSpec {
     pub cluster: ClusterSpec,
     /// Address pools from which the networks get their subnets.
     pub pools: AddressPools,
+    /// Networks to which the first node's host has routes.
+    pub routed: Vec<Ipv4Net>,
     /// Availability of the first node.
     pub availability: Availability,
     /// Root certificate and join tokens, from [`crate::ca::Founding`].
@@ -490,6 +493,7 @@ impl Inner {
             raft_id: self.raft.id(),
             addr: self.advertise_addr(),
         };
+        let networks = initial_networks(&mut self.entropy(), &spec.pools, &spec.routed);
         let cluster = Cluster {
             id: self.identity().cluster_id(),
             spec: spec.cluster,
@@ -510,7 +514,7 @@ impl Inner {
             ..Node::default()
         };
         let mut changes = vec![Change::create(cluster), Change::create(node)];
-        changes.extend(initial_networks(&mut self.entropy()));
+        changes.extend(networks);
         let body = BatchBody {
             time: self.now(),
             fence: term,

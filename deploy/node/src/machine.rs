@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use ipnet::Ipv4Net;
 use shoal_agent::{AgentHandle, AgentOptions};
 use shoal_kit::identity::NodeIdentity;
 use shoal_manager::ManagerOptions;
@@ -22,6 +23,11 @@ pub trait Machine: Debug + Send + Sync {
 
     /// Returns whether the host may still have the address. Cheaper than [`Machine::interfaces`].
     fn has_address(&self, addr: IpAddr) -> bool;
+
+    /// Returns the networks to which the host has routes, apart from default routes.
+    fn routed_networks(&self) -> Result<Vec<Ipv4Net>, Failure> {
+        Ok(Vec::new())
+    }
 
     /// Returns the highest level of a cluster that the release on this host supports.
     fn level(&self) -> u32 {

@@ -302,6 +302,7 @@ impl Node {
         let bootstrap = BootstrapSpec {
             cluster: request.spec,
             pools: request.pools,
+            routed: self.shared.options.machine.routed_networks()?,
             availability: request.availability,
             ..BootstrapSpec::default()
         };

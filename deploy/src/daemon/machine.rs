@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ipnet::Ipv4Net;
 use shoal_agent::{Agent, AgentHandle};
 use shoal_engine::Engine;
 use shoal_engine::cluster::ClusterNetworks;
-use shoal_engine::network::ClusterNetworkState;
+use shoal_engine::network::{ClusterNetworkState, routed_networks};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_manager::ManagerOptions;
 use shoal_node::DATA_PATH_PORT;
 use shoal_node::address::{self, Interfaces};
@@ -32,6 +34,12 @@ impl Machine for RealMachine {
 
     fn has_address(&self, addr: IpAddr) -> bool {
         address::is_here(addr)
+    }
+
+    fn routed_networks(&self) -> Result<Vec<Ipv4Net>, Failure> {
+        let socket = NetlinkSocket::open(Family::Route);
+        let mut socket = socket.map_err(|error| Failure::internal(&error))?;
+        routed_networks(&mut socket).map_err(|error| Failure::internal(&error))
     }
 
     fn configure_manager(&self, options: &mut ManagerOptions) {

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use shoal_engine_sys::netlink::link::Mac;
+use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
 use shoal_proto::error::{ErrorKind, Failure};
 
 use shoal_model::options::AddressPool;
@@ -45,6 +46,20 @@ pub(super) fn default_pools() -> Vec<AddressPool> {
 /// Returns whether two subnets have an address in common.
 pub(super) fn overlap(one: &Ipv4Net, other: &Ipv4Net) -> bool {
     one.contains(&other.network()) || other.contains(&one.network())
+}
+
+/// Returns the networks to which the namespace of the socket has routes. Leaves out default routes, and the
+/// halves into which VPNs split them.
+///
+/// # Errors
+/// Fails if the kernel does not list the routes.
+pub fn routed_networks(socket: &mut NetlinkSocket) -> Result<Vec<Ipv4Net>, NetlinkError> {
+    let routes = address::list_routes(socket)?.into_iter();
+    let networks =
+        routes.filter_map(|route| Ipv4Net::new(route.destination, route.prefix_len).ok());
+    Ok(networks
+        .filter(|network| network.prefix_len() > 1)
+        .collect())
 }
 
 /// Returns the first subnet of the pools that overlaps with no `used` subnet. If all subnets are in

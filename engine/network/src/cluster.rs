@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ipnet::Ipv4Net;
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link::{self, Mac, Veth};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
 use shoal_proto::spec::Protocol;
 
-use super::addresses::mac_of;
+use super::addresses::{mac_of, overlap, routed_networks};
 use super::core::{Core, Ingress};
 use super::dns::zone::Zone;
 use super::error::{Collected, NetworkError, Result};
@@ -544,9 +545,28 @@ impl Core {
         }
 
         self.ensure_forwarding()?;
+        if let Ok(subnet) = Ipv4Net::new(addr, prefix_len) {
+            self.warn_of_hidden_network(subnet.trunc())?;
+        }
+
         self.create_ingress_link(network, &name, addr, prefix_len)?;
         self.link_settings(&name)?;
         Ok(true)
+    }
+
+    /// Warns if the host's route to the routing mesh is going to hide a part of another network.
+    fn warn_of_hidden_network(&self, mesh: Ipv4Net) -> Result<()> {
+        let routed = routed_networks(&mut lock(&self.route))?;
+        if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {
+            tracing::warn!(
+                %mesh,
+                %network,
+                "the routing mesh overlaps a network of this host, which loses contact with machines \
+                 in the mesh's subnet: create the network ingress again with another --subnet"
+            );
+        }
+
+        Ok(())
     }
 
     /// Returns whether the network's bridge has a port for the host. The port is missing after the

@@ -51,6 +51,7 @@ mod state;
 pub mod types;
 
 pub use addresses::parse_mac;
+pub use addresses::routed_networks;
 pub use controller::NetworkController;
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,

@@ -14,8 +14,8 @@ use shoal_proto::object::{
     NodeStatus, Service, Task, TaskStatus,
 };
 use shoal_proto::spec::{
-    Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, NodeRole, NodeSpec, Platform,
-    PortConfig, ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
+    AddressPools, Availability, ContainerSpec, NetworkAttachmentSpec, NetworkSpec, NodeRole,
+    NodeSpec, Platform, PortConfig, ResourceAmount, ServiceMode, ServiceSpec, TaskSpec,
 };
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -81,7 +81,8 @@ impl World {
             ..Cluster::default()
         };
         let mut changes = vec![Change::create(cluster)];
-        changes.extend(initial_networks(&mut world.ids));
+        let pools = AddressPools::default();
+        changes.extend(initial_networks(&mut world.ids, &pools, &[]));
         world.apply(&changes);
         for number in 1..=nodes {
             world.add_node(number);

@@ -140,6 +140,22 @@ pub(crate) fn find_subnet(store: &Store) -> Result<Ipv4Net, String> {
     ))
 }
 
+/// Returns the subnet for the routing mesh of a new cluster whose first host has routes to these networks.
+/// Every host gets a route to the mesh, which would hide a network with the same addresses. `None` leaves the
+/// choice to the allocator: the first subnet of the pools is suitable, or none is.
+pub(crate) fn mesh_subnet(pools: &AddressPools, routed: &[Ipv4Net]) -> Option<Ipv4Net> {
+    let bounds = |net: &Ipv4Net| (u32::from(net.network()), u32::from(net.broadcast()));
+    let routed: Vec<_> = routed.iter().map(bounds).collect();
+    let length = pools.subnet_size.clamp(1, 30);
+    let found = pools.pools.iter().map(bounds).find_map(|(first, last)| {
+        let size = 1 << (32 - length);
+        first_gap(first.into(), last.into(), size, &BTreeMap::new(), &routed)
+    })?;
+
+    let subnet = Ipv4Net::new(found.into(), length).ok()?;
+    (subnet.network() != pools.pools.first()?.network()).then_some(subnet)
+}
+
 fn first_gap(
     first: u64,
     last: u64,
@@ -223,5 +239,25 @@ pub(crate) fn allocate_nodes(draft: &mut Draft<'_>, nodes: &[NodeId]) {
             patch: Box::new(patch),
             expect: Expect::Any,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mesh_avoids_the_networks_of_the_first_host() {
+        for (routed, expected) in [
+            ("", None),
+            ("192.168.1.0/24 10.0.5.0/24", None),
+            ("10.0.0.0/24 10.0.1.7/32", Some("10.0.2.0/24")),
+            ("10.0.0.0/16", Some("10.1.0.0/24")),
+            ("10.0.0.0/8", None),
+        ] {
+            let networks = routed.split_whitespace().map(|net| net.parse().unwrap());
+            let found = mesh_subnet(&AddressPools::default(), &networks.collect::<Vec<_>>());
+            assert_eq!(found, expected.map(|net| net.parse().unwrap()), "{routed}");
+        }
     }
 }

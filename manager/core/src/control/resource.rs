@@ -1,23 +1,35 @@
 //! Creates, updates and removes networks, secrets and configs.
 
+use ipnet::Ipv4Net;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{ConfigId, IdSource, NetworkId, SecretId};
 use shoal_proto::object::{Config, Network, Secret, Service};
-use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec};
+use shoal_proto::spec::{AddressPools, ConfigSpec, IpamConfig, Labels, NetworkSpec, SecretSpec};
 
 use super::{Planned, Reply, check_version, name_conflict, one};
+use crate::allocator::mesh_subnet;
 use crate::change::{Change, ObjectKey};
 use crate::store::Store;
 use crate::validate;
 
 /// Returns the networks of a new cluster: the routing mesh, and the predefined networks `host` and
-/// `bridge`.
-pub fn initial_networks(ids: &mut dyn IdSource) -> Vec<Change> {
+/// `bridge`. The mesh avoids the networks to which the first host has routes.
+pub fn initial_networks(
+    ids: &mut dyn IdSource,
+    pools: &AddressPools,
+    routed: &[Ipv4Net],
+) -> Vec<Change> {
     let mut network = |name: &str, driver: &str, ingress: bool| {
+        let subnet = mesh_subnet(pools, routed).filter(|_| ingress);
+        let ipam = subnet.map(|subnet| IpamConfig {
+            subnet: Some(subnet),
+            ..IpamConfig::default()
+        });
         let spec = NetworkSpec {
             name: name.into(),
             driver: driver.into(),
             ingress,
+            ipam: ipam.into_iter().collect(),
             ..NetworkSpec::default()
         };
         let id = NetworkId::generate(ids);
