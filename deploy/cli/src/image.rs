@@ -30,7 +30,7 @@ use platform::{PlatformOption, PlatformsOption};
 pub(crate) use pull::PullArgs;
 pub(crate) use push::{PushArgs, push_built};
 pub(crate) use search::SearchArgs;
-pub(crate) use transfer::{ImportArgs, LoadArgs, SaveArgs, content, save_to, stdin_stream};
+pub(crate) use transfer::{ImportArgs, LoadArgs, SaveArgs, content, stdin_stream};
 use verify::VerifyArgs;
 
 /// Manage images

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
+use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
-use crate::image::transfer::{content, save_to};
+use crate::image::transfer::content;
 use crate::look::Look as _;
 use crate::output;
 
@@ -61,7 +62,7 @@ impl CacheArgs {
             CacheCommand::Export(args) => {
                 let request = context.client.get("/build/cache/export");
                 let request = request.query("id", &args.id);
-                save_to(request, args.output.as_deref(), "export").await
+                save_to(request, args.output.as_deref(), "export", Keep::Cached).await
             }
             CacheCommand::Import(args) => {
                 let file = (args.file != Path::new("-")).then_some(&*args.file);

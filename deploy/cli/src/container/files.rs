@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::Value;
 
+use crate::archive_file::{Keep, save_to};
 use crate::client::escape;
 use crate::context::Context;
-use crate::image::{save_to, split_name};
+use crate::image::split_name;
 use crate::look::Look as _;
 use crate::output;
 
@@ -125,7 +126,7 @@ impl ExportArgs {
         let request = context
             .client
             .get(format!("/containers/{}/export", escape(&self.container)));
-        save_to(request, self.output.as_deref(), "export").await
+        save_to(request, self.output.as_deref(), "export", Keep::Cached).await
     }
 }
 

@@ -7,12 +7,10 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use futures::Stream;
-use tokio::io::AsyncWriteExt as _;
 
 use super::platform::PlatformOption;
 use super::progress::{self, To};
-use crate::client::Request;
-use crate::client::stream::Source;
+use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
 use crate::exit::fail;
 use crate::terminal;
@@ -159,55 +157,6 @@ impl SaveArgs {
         for image in &self.images {
             request = request.query("names", image);
         }
-        save_to(request, self.output.as_deref(), "save").await
+        save_to(request, self.output.as_deref(), "save", Keep::Cached).await
     }
-}
-
-/// Sends a request for an archive and writes the response to a file or to standard output.
-pub(crate) async fn save_to(
-    request: Request<'_>,
-    path: Option<&Path>,
-    verb: &str,
-) -> anyhow::Result<()> {
-    if path.is_none() && terminal::stdout_is_terminal() {
-        return Err(fail(
-            1,
-            format!("cowardly refusing to {verb} to a terminal. Use the -o flag or redirect"),
-        ));
-    }
-
-    let mut source = Source::Body(request.send().await?.into_body());
-    let Some(path) = path else {
-        while let Some(chunk) = source.chunk().await? {
-            use std::io::Write as _;
-            std::io::stdout().lock().write_all(&chunk)?;
-        }
-        return Ok(());
-    };
-
-    // The archive is written to a temporary file and renamed, so that a failure leaves no truncated
-    // archive.
-    let partial = path.with_extension(format!("partial-{}", std::process::id()));
-    match write(&mut source, &partial).await {
-        Ok(()) => std::fs::rename(&partial, path)
-            .with_context(|| format!("cannot write {}", path.display())),
-        Err(error) => {
-            let _ = std::fs::remove_file(&partial);
-            Err(error)
-        }
-    }
-}
-
-async fn write(source: &mut Source, path: &Path) -> anyhow::Result<()> {
-    let mut file = tokio::fs::File::create(path)
-        .await
-        .with_context(|| format!("cannot create {}", path.display()))?;
-    while let Some(chunk) = source.chunk().await? {
-        file.write_all(&chunk)
-            .await
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    file.flush()
-        .await
-        .with_context(|| format!("cannot write {}", path.display()))
 }

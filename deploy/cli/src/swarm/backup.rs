@@ -7,9 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 
+use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
 use crate::exit::fail;
-use crate::image::{content, save_to};
+use crate::image::content;
 use crate::look::Look as _;
 use crate::output;
 
@@ -46,7 +47,7 @@ impl BackupArgs {
             .post("/swarm/backup")
             .header(PASSPHRASE, passphrase);
         let file = (self.file != "-").then(|| Path::new(&self.file));
-        save_to(request, file, "back up").await
+        save_to(request, file, "back up", Keep::Synced).await
     }
 }
 
