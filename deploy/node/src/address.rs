@@ -76,20 +76,21 @@ pub(crate) fn listen(text: &str, interfaces: &Interfaces) -> Result<SocketAddr, 
     ))
 }
 
-/// Returns whether the interface is a bridge that Docker or Shoal created for containers. Other
-/// hosts cannot reach this node at the address of such a bridge.
-fn is_bridge_of_containers(interface: &str) -> bool {
+/// Returns whether the interface is a bridge that Docker or Shoal created for containers, or the link to the
+/// routing mesh. Other hosts cannot reach this node at the address of such an interface.
+fn leads_to_containers(interface: &str) -> bool {
     let named = |prefix: &str, digits: usize| {
         let rest = interface.strip_prefix(prefix);
         rest.is_some_and(|rest| {
             rest.len() == digits && rest.bytes().all(|byte| byte.is_ascii_hexdigit())
         })
     };
-    matches!(interface, "docker0" | "docker_gwbridge" | "shoal0" | "shoal_gwbridge")
+    matches!(interface, "docker0" | "docker_gwbridge" | "shoal0" | "shoal_gwbridge" | "shoal_ingress")
         || named("br-", 12)
-        // Prefixes of the bridges that a daemon creates if several daemons run on the host.
+        // Prefixes of the links that a daemon creates if several daemons run on the host.
         || named("sh_", 8)
         || named("gw_", 8)
+        || named("ing_", 8)
 }
 
 /// Parses `--advertise-addr`. The default is this host's only address. Loopback addresses and the
@@ -111,7 +112,7 @@ pub(crate) fn advertise(
     }
     let outward = interfaces
         .iter()
-        .filter(|(name, _)| !is_bridge_of_containers(name));
+        .filter(|(name, _)| !leads_to_containers(name));
     let all: Vec<(&String, &Ipv4Addr)> = outward
         .flat_map(|(name, addrs)| addrs.iter().map(move |addr| (name, addr)))
         .filter(|(_, addr)| !addr.is_loopback())
@@ -399,6 +400,8 @@ mod tests {
             "shoal_gwbridge",
             "sh_72ca7e70",
             "gw_72ca7e70",
+            "shoal_ingress",
+            "ing_72ca7e70",
         ]
         .into_iter()
         .enumerate()
