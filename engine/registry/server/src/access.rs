@@ -277,7 +277,9 @@ impl Rules {
             return user != ANONYMOUS;
         };
         rights.iter().any(|rule| {
-            let is_meant = rule.user == user || rule.user == "*" && user != ANONYMOUS;
+            // A login takes no right away.
+            let is_meant = [user, ANONYMOUS].contains(&rule.user.as_str())
+                || rule.user == "*" && user != ANONYMOUS;
             is_meant && action <= rule.action && rule.matches(repository)
         })
     }
@@ -423,6 +425,8 @@ mod tests {
             ("ci", Action::Push, "team/a/cache/b", false),
             (ANONYMOUS, Action::Pull, "team/app", false),
             (ANONYMOUS, Action::Pull, "public", true),
+            ("ben", Action::Pull, "public", true),
+            ("ben", Action::Push, "public", false),
         ] {
             let found = rules.allow(user, action, repository);
             assert_eq!(found, allowed, "{user} {action:?} {repository}");
