@@ -5,7 +5,7 @@
 )]
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -57,11 +57,11 @@ pub(crate) fn show(seed: u64, flaw: Option<Flaw>) -> Result<(), String> {
 }
 
 /// Calls `work` for each seed, on all processors, until one call breaks off.
-fn for_each(seeds: Range<u64>, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
-    let waiting = Mutex::new(seeds);
+fn for_each(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
+    let waiting = Mutex::new(Some(seeds));
     let worker = || {
-        let _ = std::iter::from_fn(|| lock(&waiting).next()).try_for_each(&work);
-        *lock(&waiting) = 0..0;
+        let _ = std::iter::from_fn(|| lock(&waiting).as_mut()?.next()).try_for_each(&work);
+        *lock(&waiting) = None;
     };
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
@@ -85,7 +85,7 @@ fn check(seed: u64) -> Result<u64, String> {
 }
 
 /// Checks all these seeds.
-pub(crate) fn seeds(seeds: Range<u64>) -> Result<(), String> {
+pub(crate) fn seeds(seeds: impl Iterator<Item = u64> + Clone + Send) -> Result<(), String> {
     let start = Instant::now();
     let count = seeds.clone().count();
     let passed = Mutex::new(Vec::new());

@@ -26,6 +26,9 @@ const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | 
 /// Number of seeds in the usual check.
 const SEEDS: u64 = 200;
 
+/// Higher seeds whose faults have shown a defect.
+const FORMER_FAILURES: [u64; 2] = [2062, 2266];
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -40,7 +43,7 @@ fn main() -> ExitCode {
 
 fn run(words: &[&str]) -> Result<(), String> {
     match words {
-        [] => batch::seeds(0..SEEDS),
+        [] => batch::seeds((0..SEEDS).chain(FORMER_FAILURES)),
         ["flaws"] => batch::flaws(Flaw::ALL),
         ["flaws", names @ ..] => batch::flaws(&flaws(names)?),
         ["seed", seed, names @ ..] => batch::show(number(seed)?, flaws(names)?.pop()),
