@@ -148,7 +148,8 @@ impl Manager {
             (member, _) => return Ok(member.is_some()),
         };
         Err(Failure::conflict(format!(
-            "{} is missing: put it back from a backup. The other files of this manager are unchanged",
+            "{} is missing: put it back from a copy of the folder. If other managers run, you can also \
+             run `swarm leave --force` here and join again. The other files of this manager are unchanged",
             missing.display()
         )))
     }

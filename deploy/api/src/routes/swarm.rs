@@ -79,7 +79,7 @@ pub(super) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     if is_member && !wanted.force && !only_check {
         return Err(Failure::conflict(
             "this node is already part of a swarm, and the backup would replace the state of this swarm. \
-             Use --force to do so",
+             Use --force to do so. A worker has to leave its swarm first",
         )
         .into());
     }

@@ -138,6 +138,10 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             return Refusal::UnknownAuthority;
         }
+        // `openssl req -x509` makes such certificates. rustls passes the reason on without a type of its own.
+        CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
+            return Refusal::UnknownAuthority;
+        }
         CertificateError::NotValidForName => format!("is not valid for the name {host}"),
         CertificateError::NotValidForNameContext { presented, .. } => {
             let names = names(presented);
@@ -213,6 +217,10 @@ mod tests {
         assert_eq!(
             check(&verifier, &own, "reg.test", late),
             other("has expired")
+        );
+        assert_eq!(
+            check(&verifier, &certificate("reg.test", true), "reg.test", now),
+            Err(Refusal::UnknownAuthority)
         );
         let unknown = certificate("reg.test", false);
         assert_eq!(
