@@ -4,12 +4,14 @@
 //! Managers of that release would drop such a field, and their stores would differ from the others. So
 //! [`restrict`] removes these fields from every entry while the cluster has the first level.
 //!
+//! The list of removed nodes, with the validity of their certificates, is the one exception. Without it, a manager
+//! that is removed during an upgrade could announce a recovery later, and the other managers would stop.
+//!
 //! Builds between that release and the second level stored the fields in any case. Their logs have to
 //! give the same store as before, so the fields decide neither whether a change is accepted nor which
 //! version an object gets. The entry that raises the level writes them again, so that all stores are equal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, NodeDescription, Service, UpdateStatus};
@@ -80,12 +82,7 @@ pub fn restrict(store: &Store, changes: &mut [Change]) {
 /// Registry credentials are not removed here, because the user needs a warning (`control::service`).
 fn restrict_object(object: &mut Object) {
     match object {
-        Object::Cluster(cluster) => {
-            let cluster = Arc::make_mut(cluster);
-            cluster.removed_nodes.clear();
-            cluster.longest_cert_expiry = Duration::ZERO;
-            cluster.recovery = None;
-        }
+        Object::Cluster(cluster) => Arc::make_mut(cluster).recovery = None,
         Object::Node(node) => restrict_description(Arc::make_mut(node).description.as_mut()),
         Object::Service(service) => restrict_status(Arc::make_mut(service).update_status.as_mut()),
         Object::Task(_)

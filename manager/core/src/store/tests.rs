@@ -822,7 +822,6 @@ fn entries_have_only_the_fields_of_the_level() {
     };
     let cluster = Cluster {
         removed_nodes: [(NodeId::from_bits(9), Timestamp::MAX)].into(),
-        longest_cert_expiry: std::time::Duration::from_secs(1),
         recovery: Some(Recovery::default()),
         ..Cluster::default()
     };
@@ -853,14 +852,7 @@ fn entries_have_only_the_fields_of_the_level() {
             expect: Expect::Any,
         },
     ];
-    let names = [
-        "removed_nodes",
-        "longest_cert_expiry",
-        "recovery",
-        "exchanges_images",
-        "level",
-        "rollback_reason",
-    ];
+    let names = ["recovery", "exchanges_images", "level", "rollback_reason"];
     let written = |store: &Store, mut changes: Vec<Change>| {
         newer::restrict(store, &mut changes);
         let entry = String::from_utf8_lossy(&shoal_proto::codec::encode(&changes)).into_owned();
@@ -873,6 +865,13 @@ fn entries_have_only_the_fields_of_the_level() {
     let mut store = Store::new();
     apply(&mut store, &objects(false)).expect("new objects");
     assert_eq!(written(&store, changes.clone()), 0);
+
+    let mut first = store.clone();
+    let mut removal = changes[..1].to_vec();
+    newer::restrict(&first, &mut removal);
+    apply(&mut first, &removal).expect("a removal");
+    let cluster = first.cluster().expect("the cluster");
+    assert!(cluster.has_removed(NodeId::from_bits(9)));
 
     let raise = newer::raise(&store, LEVEL);
     assert_eq!(written(&store, raise.clone()), 1, "the level itself");
