@@ -36,6 +36,9 @@ const EASY: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(3);
 /// Longest scale of the times that a user can select.
 const SCALE_LIMIT: f64 = 20.0;
+/// Time in which all managers apply a new scale. It is longer than the longest pause between two heartbeats in
+/// a local network.
+const RESCALING: Duration = Duration::from_secs(10);
 /// Number of measured delays that are kept, and the time after which they are forgotten.
 const SAMPLES: usize = 8;
 const MEMORY: Duration = Duration::from_secs(60);
@@ -148,6 +151,42 @@ struct Peer {
     heard: Option<Instant>,
 }
 
+/// The factor that the user has selected. The managers apply a new one at different moments. Until all have
+/// done so, leaders keep the shorter pause between heartbeats, and followers the longer lease.
+#[derive(Debug)]
+struct Scale {
+    selected: f64,
+    /// The smallest and the largest factor that a manager may be using.
+    low: f64,
+    high: f64,
+    changed: Instant,
+}
+
+impl Default for Scale {
+    fn default() -> Self {
+        Self {
+            selected: 1.0,
+            low: 1.0,
+            high: 1.0,
+            changed: Instant::now(),
+        }
+    }
+}
+
+impl Scale {
+    fn select(&mut self, factor: f64, now: Instant) {
+        if factor != self.selected {
+            self.selected = factor;
+            self.changed = now;
+            self.low = self.low.min(factor);
+            self.high = self.high.max(factor);
+        } else if now.duration_since(self.changed) >= RESCALING {
+            self.low = factor;
+            self.high = factor;
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct State {
     /// Delays of this manager's disk. Each core opens the log anew.
@@ -156,8 +195,7 @@ struct State {
     /// Round trip for which the leader's timing allows.
     leader: Duration,
     leads: bool,
-    /// Factor that the user selected; 0 stands for 1.
-    scale: f64,
+    scale: Scale,
 }
 
 impl State {
@@ -203,7 +241,7 @@ impl State {
     }
 
     fn percent(&self, delay: Duration) -> u32 {
-        let factor = delay.min(LIMIT).div_duration_f64(EASY).max(1.0) * self.scale.max(1.0);
+        let factor = delay.min(LIMIT).div_duration_f64(EASY).max(1.0) * self.scale.high;
 
         // The factor is between 1 and `SCALE_LIMIT` times `LIMIT / EASY`, so it fits.
         (factor * 100.0).round() as u32
@@ -249,7 +287,10 @@ impl Pace {
 
     /// Returns the interval between two heartbeats of the leader.
     pub(crate) fn heartbeat(&self) -> Duration {
-        self.messages.apply(self.timing.heartbeat)
+        let state = self.state();
+        let share = state.scale.low / state.scale.high;
+        let pause = self.messages.apply(self.timing.heartbeat).mul_f64(share);
+        pause.max(self.timing.heartbeat)
     }
 
     /// Returns the time limit for the answer to a heartbeat.
@@ -317,14 +358,14 @@ impl Pace {
     }
 
     /// Applies the ticks in the cluster's spec. Their defaults select the automatic timing, larger
-    /// ones scale it.
+    /// ones scale it. Has to be called regularly.
     pub(crate) fn set_ticks(&self, spec: &RaftSpec) {
         let usual = RaftSpec::default();
         let ratio = |ticks: u32, usual: u32| f64::from(ticks) / f64::from(usual.max(1));
         let scale = ratio(spec.heartbeat_tick, usual.heartbeat_tick)
             .max(ratio(spec.election_tick, usual.election_tick))
             .clamp(1.0, SCALE_LIMIT);
-        self.change(|state, _| state.scale = scale);
+        self.change(|state, now| state.scale.select(scale, now));
     }
 
     /// Records whether this manager is the leader.
@@ -515,6 +556,26 @@ mod tests {
         assert_eq!(factors(&pace), (300, 300));
         answer(&pace, 2, 200, 1);
         assert_eq!(factors(&pace).0, 600);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn heartbeats_suit_the_old_and_the_new_ticks_for_a_while() {
+        let pace = Pace::new(Timing::default());
+        for (election_tick, meanwhile, at_last) in [
+            (200, (200, 10_000), (4000, 10_000)),
+            (10, (200, 10_000), (200, 500)),
+        ] {
+            let spec = RaftSpec {
+                election_tick,
+                ..RaftSpec::default()
+            };
+            for expected in [meanwhile, at_last] {
+                pace.set_ticks(&spec);
+                let found = (pace.heartbeat().as_millis(), pace.lease().as_millis());
+                assert_eq!(found, expected);
+                tokio::time::advance(RESCALING).await;
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
