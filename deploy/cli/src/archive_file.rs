@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use shoal_kit::entropy::Entropy;
 
 use crate::client::Request;
 use crate::client::stream::Source;
@@ -56,7 +57,7 @@ pub(crate) async fn save_to(
 #[derive(Debug)]
 struct ArchiveFile {
     file: File,
-    /// The temporary path and the final one; `None` for a device or a pipe.
+    /// The temporary path and the final one; `None` for a device, a pipe, or a file that is already open.
     paths: Option<(PathBuf, PathBuf)>,
 }
 
@@ -66,9 +67,9 @@ impl ArchiveFile {
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600);
         let target = match path.metadata() {
-            Ok(found) if found.is_file() => path.canonicalize()?,
-            Ok(_) => {
-                let file = options.open(path)?;
+            Ok(found) if found.is_file() && !is_descriptor(path) => path.canonicalize()?,
+            Ok(found) => {
+                let file = options.append(found.is_file()).open(path)?;
                 return Ok(Self { file, paths: None });
             }
             Err(_) if path.is_symlink() => {
@@ -77,7 +78,9 @@ impl ArchiveFile {
             Err(_) => path.to_owned(),
         };
 
-        let partial = target.with_extension(format!("partial-{}", std::process::id()));
+        // An interrupted command leaves its file, and the ids of processes repeat in containers.
+        let random = Entropy::from_system().next_u64();
+        let partial = target.with_extension(format!("partial-{random:x}"));
         Ok(Self {
             file: options.create_new(true).open(&partial)?,
             paths: Some((partial, target)),
@@ -90,11 +93,21 @@ impl ArchiveFile {
                 self.file.sync_all()?;
             }
             std::fs::rename(partial, target)?;
+            if keep == Keep::Synced {
+                File::open(target.with_file_name("."))?.sync_all()?;
+            }
         }
 
         self.paths = None;
         Ok(())
     }
+}
+
+/// Returns whether the path names a file that the caller has opened, as the shell does for `>>`.
+fn is_descriptor(path: &Path) -> bool {
+    ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
+        .iter()
+        .any(|start| path.starts_with(start))
 }
 
 impl Drop for ArchiveFile {
@@ -136,6 +149,15 @@ mod tests {
         assert!(link.is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"new");
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn an_open_file_keeps_its_content() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(b"old ").unwrap();
+        let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        begin(&path).finish(Keep::Cached).unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), b"old new");
     }
 
     #[test]

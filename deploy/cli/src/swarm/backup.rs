@@ -21,7 +21,7 @@ const PASSPHRASE: &str = "x-shoal-passphrase";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The backup contains services, networks, secrets, configs, nodes and the keys of the swarm. It is
-encrypted with the first line of the passphrase file, or with the unlock key of the swarm.
+encrypted with the first line of the passphrase file.
 
 Example:
   shoal swarm backup --passphrase-file key.txt swarm.backup"
