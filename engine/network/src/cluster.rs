@@ -546,7 +546,7 @@ impl Core {
 
         self.ensure_forwarding()?;
         if let Ok(subnet) = Ipv4Net::new(addr, prefix_len) {
-            self.warn_of_hidden_network(subnet.trunc())?;
+            self.warn_of_hidden_network(subnet.trunc());
         }
 
         self.create_ingress_link(network, &name, addr, prefix_len)?;
@@ -555,8 +555,11 @@ impl Core {
     }
 
     /// Warns if the host's route to the routing mesh is going to hide a part of another network.
-    fn warn_of_hidden_network(&self, mesh: Ipv4Net) -> Result<()> {
-        let routed = routed_networks(&mut lock(&self.route))?;
+    fn warn_of_hidden_network(&self, mesh: Ipv4Net) {
+        // The mesh has to work even if the kernel does not list the routes.
+        let Ok(routed) = routed_networks(&mut lock(&self.route)) else {
+            return;
+        };
         if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {
             tracing::warn!(
                 %mesh,
@@ -565,8 +568,6 @@ impl Core {
                  in the mesh's subnet: create the network ingress again with another --subnet"
             );
         }
-
-        Ok(())
     }
 
     /// Returns whether the network's bridge has a port for the host. The port is missing after the
