@@ -9,6 +9,7 @@
 )]
 
 mod absence;
+mod addresses;
 mod agents;
 mod attachments;
 mod certificates;

@@ -53,7 +53,8 @@ fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result
     if service.pending_delete {
         // A task on a lost host may still run, so it keeps its addresses and its service for a day.
         let mut tasks = store.tasks_of_service(service.id).peekable();
-        let waits = tasks.peek().is_some() && tasks.all(|task| !is_alive(task));
+        let waits =
+            tasks.peek().is_some() && tasks.all(|task| task.node_id.is_some() && !is_alive(task));
         return waits
             .then_some(())
             .ok_or_else(|| format!("service {name} is not deleted yet"));

@@ -38,7 +38,7 @@ impl Run {
                 .event(format!("{disaster:?}; the chosen manager is {name}"));
             self.strike(disaster, host, &mut random).await
         };
-        self.with_clients("the disaster", striking).await?;
+        self.with_clients("late client", striking).await?;
 
         match disaster {
             Disaster::LostMajority => self.recover(host, None).await,
@@ -108,6 +108,8 @@ impl Run {
     /// Continues the cluster on one manager while the others are off. Then they come back.
     async fn recover(&self, survivor: &Host, backup: Option<Backup>) -> Result<(), String> {
         let is_restore = backup.is_some();
+        let store = || survivor.manager().map(|manager| manager.local());
+        let before = store().unwrap_or_default();
         let recovering = survivor.ask(|node| async move {
             let alone = InitRequest {
                 force_new_cluster: true,
@@ -128,13 +130,17 @@ impl Run {
         // The last writes may have reached only the other managers.
         self.workload.forget_writes();
 
-        // Clients have written this register since the backup.
-        let register = |host: &Host| host.manager()?.local().configs().next().cloned();
-        if is_restore
-            && register(survivor).is_none_or(|one| one.meta.updated_at != one.meta.created_at)
-        {
-            return Err("the restored cluster does not have the state of the backup".to_owned());
+        let after = store().unwrap_or_default();
+        for register in before.configs() {
+            let kept = after.config(register.id).map(|kept| kept.meta);
+            if is_restore && kept.is_none_or(|kept| kept.updated_at != kept.created_at) {
+                return Err("the restored cluster does not have the state of the backup".to_owned());
+            }
+            if !is_restore && kept.is_none_or(|kept| kept.version < register.meta.version) {
+                return Err("the recovery has lost a write that the survivor had".to_owned());
+            }
         }
+
         self.expect("keep its agents after the recovery", RECONNECTION, || {
             self.has_sessions()
         })

@@ -82,16 +82,14 @@ impl Run {
     /// Lets all faults happen while the clients work.
     async fn trouble(&self) {
         let faults = join_all(self.plan.steps.iter().map(|step| self.inject(*step)));
-        self.with_clients("faults", faults).await;
+        self.with_clients("client", faults).await;
     }
 
-    /// Lets the clients work until `events` ends. `phase` selects their random numbers.
-    pub(super) async fn with_clients<T>(&self, phase: &str, events: impl Future<Output = T>) -> T {
+    /// Lets the clients work until `events` ends. `name` selects their random numbers.
+    pub(super) async fn with_clients<T>(&self, name: &str, events: impl Future<Output = T>) -> T {
         let stop = CancellationToken::new();
         let clients = (0..self.plan.clients).map(|number| {
-            let random = self
-                .world
-                .random(&format!("client {number} during {phase}"));
+            let random = self.world.random(&format!("{name} {number}"));
             self.workload.run_client(random, &stop)
         });
         let events = async {
