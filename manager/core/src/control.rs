@@ -16,13 +16,13 @@ mod node;
 mod report;
 mod resource;
 mod service;
+mod version;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
-use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::error::Failure;
 use shoal_proto::id::{
     AttachmentId, ClusterId, ConfigId, IdSource, NetworkId, NodeId, SecretId, ServiceId,
 };
-use shoal_proto::object::Meta;
 use shoal_proto::time::Timestamp;
 
 pub use cluster::refuse_autolock;
@@ -30,6 +30,7 @@ pub use resource::initial_networks;
 
 use crate::change::Change;
 use crate::store::Store;
+use version::check_version;
 
 /// Facts outside the store that some requests depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -156,18 +157,6 @@ pub fn plan_request(
         ControlRequest::Attach { node, wish } => attachment::attach(store, *node, wish, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
         ControlRequest::Report(reports) => Ok(report::changes(store, reports, context.now)),
-    }
-}
-
-/// Fails unless the request is based on the current version of the object.
-fn check_version(meta: &Meta, version: u64) -> Result<(), Failure> {
-    if meta.version == version {
-        Ok(())
-    } else {
-        Err(Failure::new(
-            ErrorKind::StaleVersion,
-            "update out of sequence",
-        ))
     }
 }
 

@@ -430,6 +430,13 @@ impl Store {
         self.log.since(version)
     }
 
+    /// Returns the earlier states of an object that the store remembers, the newest first.
+    pub(crate) fn history(&self, key: ObjectKey) -> impl Iterator<Item = &Object> {
+        let events = self.log.newest_first();
+        let earlier = events.filter_map(|event| event.before.as_ref());
+        earlier.filter(move |object| object.key() == key)
+    }
+
     /// The last port that was allocated automatically. The search for the next one continues there.
     pub(crate) const fn port_cursor(&self) -> u16 {
         self.index.port_cursor

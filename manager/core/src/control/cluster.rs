@@ -30,7 +30,7 @@ pub(super) fn update(
     let cluster = store
         .cluster()
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
-    check_version(&cluster.meta, *version)?;
+    check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
     refuse_autolock(spec)?;
     let mut updated = Cluster::clone(cluster);

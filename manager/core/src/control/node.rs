@@ -30,7 +30,7 @@ pub(super) fn update(
     context: Context<'_>,
 ) -> Result<Planned, Failure> {
     let node = find(store, id)?;
-    check_version(&node.meta, version)?;
+    check_version(store, node, version)?;
     validate::node(spec)?;
     if node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker {
         check_demotion(store, node, context)?;
@@ -46,7 +46,7 @@ pub(super) fn update(
     let change = Change::Node {
         id,
         patch: Box::new(patch),
-        expect: Expect::Version(version),
+        expect: Expect::Version(node.meta.version),
     };
     Ok(one(change, Reply::Node(id)))
 }

@@ -19,9 +19,9 @@ pub fn initial_networks(
     pools: &AddressPools,
     routed: &[Ipv4Net],
 ) -> Vec<Change> {
+    let subnet = mesh_subnet(pools, routed);
     let mut network = |name: &str, driver: &str, ingress: bool| {
-        let subnet = mesh_subnet(pools, routed).filter(|_| ingress);
-        let ipam = subnet.map(|subnet| IpamConfig {
+        let ipam = subnet.filter(|_| ingress).map(|subnet| IpamConfig {
             subnet: Some(subnet),
             ..IpamConfig::default()
         });
@@ -125,7 +125,7 @@ pub(super) fn update_secret(
     let secret = store
         .secret(id)
         .ok_or_else(|| Failure::not_found(format!("secret {id} not found")))?;
-    check_version(&secret.meta, version)?;
+    check_version(store, secret, version)?;
     let mut updated = Secret::clone(secret);
     updated.spec.labels.clone_from(labels);
     Ok(one(Change::update(updated), Reply::Secret(id)))
@@ -173,7 +173,7 @@ pub(super) fn update_config(
     let config = store
         .config(id)
         .ok_or_else(|| Failure::not_found(format!("config {id} not found")))?;
-    check_version(&config.meta, version)?;
+    check_version(store, config, version)?;
     let mut updated = Config::clone(config);
     updated.spec.labels.clone_from(labels);
     Ok(one(Change::update(updated), Reply::Config(id)))

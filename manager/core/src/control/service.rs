@@ -70,7 +70,7 @@ pub(super) fn update(
     spec: &ServiceSpec,
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
-    check_version(&service.meta, version)?;
+    check_version(store, service, version)?;
     validate::service_update(service, spec, store)?;
     let (spec, warnings) = storable(store, spec);
     let mut updated = Service::clone(service);
@@ -98,7 +98,7 @@ pub(super) fn roll_back(
     now: Timestamp,
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
-    check_version(&service.meta, version)?;
+    check_version(store, service, version)?;
     let Some(previous) = &service.previous_spec else {
         return Err(Failure::invalid(format!(
             "service {id} does not have a previous spec"

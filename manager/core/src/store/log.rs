@@ -54,6 +54,10 @@ impl ChangeLog {
         }
     }
 
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &Event> {
+        self.events.iter().rev()
+    }
+
     pub(crate) fn since(&self, version: u64) -> Option<Vec<Event>> {
         if version < self.floor {
             return None;

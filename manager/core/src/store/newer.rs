@@ -136,3 +136,6 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
         .chain(services)
         .collect()
 }
+
+#[cfg(test)]
+mod tests;
