@@ -1,24 +1,21 @@
-//! Applies the overlay networks and the routing mesh of the cluster to the kernel.
+//! Applies the overlay networks of the cluster to the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ipnet::Ipv4Net;
-use shoal_engine_sys::netlink::address::{self, Address};
-use shoal_engine_sys::netlink::link::{self, Mac, Veth};
+use shoal_engine_sys::netlink::address;
+use shoal_engine_sys::netlink::link::{self, Mac};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
-use shoal_proto::spec::Protocol;
 
-use super::addresses::{mac_of, overlap, routed_networks};
-use super::core::{Core, Ingress};
+use super::core::Core;
 use super::dns::zone::Zone;
-use super::error::{Collected, NetworkError, Result};
-use super::overlay::device::{Overlay, vanished};
+use super::error::{Collected, Result};
+use super::mesh::INGRESS_PORT;
+use super::overlay::device::Overlay;
 use super::overlay::plan::{Action, Desired, Device, Observed, desired, plan};
 use super::sandbox::OVERLAY_PREFIX;
 use super::state::{Endpoint, Target, lock, own_names};
@@ -487,214 +484,4 @@ impl Core {
 
         Ok(())
     }
-
-    /// Returns the network of the routing mesh, the host's address on it, and the prefix length of
-    /// its subnet.
-    fn ingress(&self) -> Option<Ingress> {
-        let state = lock(&self.state);
-        let network = state
-            .cluster
-            .as_ref()?
-            .networks
-            .values()
-            .find(|network| network.record.ingress)?;
-
-        Some((
-            network.record.id,
-            network.record.node_address?,
-            network.record.subnet?.prefix_len(),
-        ))
-    }
-
-    /// Connects the host to the network of the routing mesh. If this node has no such network,
-    /// disconnects the host. Returns whether anything was changed.
-    pub(super) fn sync_ingress(&self) -> Result<bool> {
-        let wanted = self.ingress();
-        *lock(&self.ingress_applied) = None;
-        let changed = self.apply_ingress(wanted)?;
-        *lock(&self.ingress_applied) = wanted;
-        Ok(changed)
-    }
-
-    fn apply_ingress(&self, wanted: Option<Ingress>) -> Result<bool> {
-        let name = self.ingress_link();
-        let found = link::find(&mut lock(&self.route), &name)?;
-        let Some((network, addr, prefix_len)) = wanted else {
-            let Some(found) = found else { return Ok(false) };
-            lock(&self.route).request(link::delete(found.index))?;
-            return Ok(true);
-        };
-
-        if let Some(found) = found {
-            let own = Address {
-                link: found.index,
-                addr,
-                prefix_len,
-            };
-
-            let addressed = address::list_of(&mut lock(&self.route), found.index)?.contains(&own);
-            if addressed
-                && found.up
-                && found.mac == mac_of(addr)
-                && self.has_ingress_port(network)?
-            {
-                return Ok(false);
-            }
-
-            lock(&self.route).request(link::delete(found.index))?;
-        }
-
-        self.ensure_forwarding()?;
-        if let Ok(subnet) = Ipv4Net::new(addr, prefix_len) {
-            self.warn_of_hidden_network(subnet.trunc());
-        }
-
-        self.create_ingress_link(network, &name, addr, prefix_len)?;
-        self.link_settings(&name)?;
-        Ok(true)
-    }
-
-    /// Warns if the host's route to the routing mesh is going to hide a part of another network.
-    fn warn_of_hidden_network(&self, mesh: Ipv4Net) {
-        // The mesh has to work even if the kernel does not list the routes.
-        let Ok(routed) = routed_networks(&mut lock(&self.route)) else {
-            return;
-        };
-        if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {
-            tracing::warn!(
-                %mesh,
-                %network,
-                "the routing mesh overlaps a network of this host, which loses contact with machines \
-                 in the mesh's subnet: create the network ingress again with another --subnet"
-            );
-        }
-    }
-
-    /// Returns whether the network's bridge has a port for the host. The port is missing after the
-    /// network was created again.
-    fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
-        let mut overlays = lock(&self.overlays);
-        let Some(overlay) = overlays.get_mut(&network) else {
-            return Ok(false);
-        };
-
-        Ok(link::find(&mut overlay.route, INGRESS_PORT)?
-            .is_some_and(|port| port.master == overlay.bridge && port.up))
-    }
-
-    fn create_ingress_link(
-        &self,
-        network: NetworkId,
-        name: &str,
-        addr: Ipv4Addr,
-        prefix_len: u8,
-    ) -> Result<()> {
-        {
-            let mut overlays = lock(&self.overlays);
-            let overlay = overlays.get_mut(&network).ok_or_else(|| {
-                NetworkError::Refused(Failure::unavailable(
-                    "the routing mesh's network is not ready on this node yet",
-                ))
-            })?;
-
-            let mtu = link::find(&mut overlay.route, "br0")?
-                .ok_or_else(|| vanished("br0"))?
-                .mtu;
-            let veth = Veth {
-                name: INGRESS_PORT,
-                master: overlay.bridge,
-                peer_name: name,
-                peer_mac: Some(mac_of(addr)),
-                peer_netns: self.host_namespace.as_fd(),
-                mtu,
-                group: self.group,
-            };
-
-            overlay.route.request(link::create_veth(&veth))?;
-        }
-
-        let mut route = lock(&self.route);
-        let index = link::find(&mut route, name)?
-            .ok_or_else(|| vanished(name))?
-            .index;
-        let requests = [
-            link::set_up(index),
-            address::add(Address {
-                link: index,
-                addr,
-                prefix_len,
-            }),
-        ];
-
-        route
-            .batch(&requests)
-            .into_iter()
-            .collect::<Result<(), _>>()?;
-
-        Ok(())
-    }
-
-    /// Reserves the host ports of the routing mesh, and releases those that are no longer
-    /// published.
-    fn sync_mesh_ports(&self) -> Result<()> {
-        let wanted: BTreeSet<(Protocol, u16)> = {
-            let state = lock(&self.state);
-            let published = state
-                .cluster
-                .iter()
-                .flat_map(|cluster| cluster.published.values());
-
-            let ports = published.flat_map(|record| {
-                record
-                    .ports
-                    .iter()
-                    .map(|port| (port.protocol, port.published))
-            });
-
-            ports.filter(|(_, port)| *port != 0).collect()
-        };
-
-        self.in_host_namespace(|| {
-            let mut state = lock(&self.state);
-            let state = &mut *state;
-            state.mesh.retain(|(protocol, port)| {
-                let keep = wanted.contains(&(*protocol, *port));
-                if !keep {
-                    state.ports.release_mesh(*protocol, *port);
-                }
-
-                keep
-            });
-
-            state.refused_mesh.retain(|port| wanted.contains(port));
-            for (protocol, port) in wanted {
-                if state.mesh.contains(&(protocol, port)) {
-                    continue;
-                }
-
-                match state.ports.reserve_mesh(protocol, port) {
-                    Ok(()) => {
-                        state.mesh.insert((protocol, port));
-                        state.refused_mesh.remove(&(protocol, port));
-                    }
-                    // The port still works without the reservation, because the kernel translates
-                    // the destination address before it looks for a local socket.
-                    Err(why) => {
-                        if state.refused_mesh.insert((protocol, port)) {
-                            tracing::warn!(
-                                why,
-                                "a published port of a service is in use on this node, so clients may reach \
-                                 either of the two"
-                            );
-                        }
-                    }
-                }
-            }
-        })?;
-
-        self.sync_mesh()
-    }
 }
-
-/// Name of the port that connects the host to the bridge of the routing mesh.
-const INGRESS_PORT: &str = "host0";

@@ -2,7 +2,7 @@
 //! the host and to sandboxes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use super::companion::Companion;
 use super::disk::Disk;
 use super::error::{NetworkError, Result};
+use super::mesh::Ingress;
 use super::overlay::device::Overlay;
 use super::rules::firewalld::Firewalld;
 use super::rules::host::{BridgeRules, HostRules, MeshPort, lost_backends};
@@ -30,7 +31,7 @@ use super::types::{NetworkOptions, PublishedPort};
 const DEFAULT_EXEC_ROOT: &str = "/run/shoal";
 /// Name of the nftables table in each container's namespace.
 pub(super) const SANDBOX_TABLE: &str = "shoal";
-const SETTING_FORWARD: &str = "ipv4/ip_forward";
+pub(super) const SETTING_FORWARD: &str = "ipv4/ip_forward";
 
 /// State shared by all clones of the controller and by the periodic comparison.
 ///
@@ -90,14 +91,13 @@ pub(super) struct Core {
     /// The host's connection to the routing mesh as last applied to the kernel; `None` if there is
     /// no connection or the kernel must be updated.
     pub ingress_applied: Mutex<Option<Ingress>>,
+    /// Whether the host is connected to the routing mesh without a router; see [`super::mesh`].
+    pub is_mesh_direct: AtomicBool,
     /// Network namespaces that were created in advance for new sandboxes.
     pub spares: Mutex<Vec<NewNamespace>>,
     /// Whether spare namespaces may be created; false once the controller shuts down.
     pub keeps_spares: AtomicBool,
 }
-
-/// Network of the routing mesh, the host's address on it, and the prefix length of its subnet.
-pub(super) type Ingress = (NetworkId, Ipv4Addr, u8);
 
 impl Core {
     /// Opens the netlink sockets and creates the directories. Must be called within a tokio
@@ -167,6 +167,7 @@ impl Core {
             mesh_applied: Mutex::default(),
             underlay: Mutex::default(),
             ingress_applied: Mutex::default(),
+            is_mesh_direct: AtomicBool::new(false),
             spares: Mutex::default(),
             keeps_spares: AtomicBool::new(true),
             owner,
@@ -314,10 +315,9 @@ impl Core {
             .wrapping_add(rotation(&cluster.node_id.to_string()));
         let serving = state.serving.get(&ingress.record.id);
         for (service, record) in &cluster.published {
-            let backends = serving
-                .and_then(|serving| serving.get(service))
-                .cloned()
-                .unwrap_or_default();
+            let tasks = serving.and_then(|serving| serving.get(service));
+            let tasks = tasks.into_iter().flatten();
+            let backends: Vec<_> = tasks.map(|addr| self.mesh_address(*addr)).collect();
 
             rules.mesh.extend(
                 record
@@ -334,11 +334,6 @@ impl Core {
         }
 
         rules
-    }
-
-    /// Returns the name of the host's link to the routing mesh.
-    pub(super) fn ingress_link(&self) -> String {
-        self.link_name("shoal_ingress", "ing")
     }
 
     /// Updates the host's nftables rules.

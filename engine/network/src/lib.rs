@@ -40,6 +40,7 @@ mod files;
 #[cfg(test)]
 mod golden;
 mod inspect;
+mod mesh;
 pub mod overlay;
 mod ports;
 mod relay;

@@ -19,6 +19,7 @@ use super::dns::forward::read_servers;
 use super::dns::zone::Zone;
 use super::error::{Collected, NetworkError, Result};
 use super::files;
+use super::mesh::ROUTER_FILE;
 use super::overlay::device::Overlay;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
@@ -312,6 +313,7 @@ impl Core {
         }
 
         self.adopt_overlays();
+        self.take_over_ingress()?;
         self.take_over_names();
         // The companion goes on with the tables of the earlier daemon until all new ones are complete.
         self.adopt_companion();
@@ -422,7 +424,8 @@ impl Core {
         {
             let name = entry.file_name().to_string_lossy().into_owned();
             let id = name.strip_prefix(USER_PREFIX).unwrap_or(&name);
-            if !name.starts_with(OVERLAY_PREFIX) && !lock(&self.state).records.contains_key(id) {
+            let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
+            if !is_network && !lock(&self.state).records.contains_key(id) {
                 let path = entry.path();
                 errors.note(
                     netns::unbind(&path)
@@ -488,6 +491,7 @@ impl Core {
             state.ports = Default::default();
         }
 
+        errors.note(self.remove_router());
         self.clear_host(&mut errors);
         let folder = self.netns_folder();
         errors.note(

@@ -13,6 +13,7 @@
 
 pub(crate) mod firewalld;
 pub mod host;
+pub mod router;
 pub mod sandbox;
 
 use std::net::Ipv4Addr;

@@ -303,6 +303,9 @@ pub enum Action {
     Redirect(Ipv4Addr, Option<u16>),
     /// Sends the connection to the address and port that a map holds for the key.
     RedirectBy(Vec<Field>, String),
+    /// Sends the connection to the address that has the same host part in another subnet, given by its
+    /// first address and prefix length.
+    RedirectInto(Ipv4Addr, u8),
     /// Distributes connections to the given addresses in turn, and to another port if one is given.
     Balance(Vec<Ipv4Addr>, Option<u16>),
     /// Replaces the source address with that of the link through which the packet leaves.

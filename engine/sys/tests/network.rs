@@ -216,6 +216,10 @@ fn everything() -> Ruleset {
                     Action::Redirect(ip("10.0.0.3"), None),
                 ),
                 Rule::new(
+                    [Match::Subnet(Field::Destination, ip("247.0.0.0"), 8)],
+                    Action::RedirectInto(ip("10.0.0.0"), 8),
+                ),
+                Rule::new(
                     [Match::Subnet(Field::Destination, ip("10.0.0.4"), 32)],
                     Action::Balance(vec![ip("10.0.0.5"), ip("10.0.0.6")], None),
                 ),

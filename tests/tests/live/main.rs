@@ -23,6 +23,7 @@ mod grpc;
 mod hostile;
 mod killed;
 mod logs;
+mod mesh;
 mod moved;
 mod package;
 mod parity;

@@ -41,25 +41,6 @@ fn shown_at(lab: &Lab, ask: &str, host: &str, addr: &str) -> anyhow::Result<()> 
 }
 
 #[test]
-fn the_routing_mesh_hides_no_network_of_the_first_host() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let lab = Lab::up_with("mesh-subnet", 1, 0, &["--no-cluster"])?;
-    lab.load_image(&["m1"])?;
-    lab.on("m1", &["ip", "route", "add", "10.0.0.0/16", "dev", "eth0"])?
-        .ok()?;
-    lab.ok("m1", "swarm init --advertise-addr eth0")?;
-    lab.service("m1", "s", "-p 8080:80", &["sleep", "1000"])?;
-    converged(&lab, "m1", "s", "1/1")?;
-
-    let routes = lab.on("m1", &["ip", "route"])?.ok()?;
-    ensure!(routes.contains("10.1.0.0/24"), "{routes}");
-    ensure!(!routes.contains("10.0.0.0/24"), "{routes}");
-    lab.down()
-}
-
-#[test]
 fn a_single_node_keeps_serving_when_its_address_changes() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

@@ -13,7 +13,7 @@ use shoal_engine_sys::netns::{self, Namespace};
 use super::plan::{Device, Observed};
 use crate::error::{NetworkError, Result};
 
-const BRIDGE: &str = "br0";
+pub(crate) const BRIDGE: &str = "br0";
 const DEVICE: &str = "vxlan0";
 
 /// An overlay network that exists in the kernel.

@@ -35,6 +35,7 @@ const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 const RTEXT_FILTER_SKIP_STATS: u32 = 8;
 const IFF_UP: u32 = 1;
+const IFF_NOARP: u32 = 0x80;
 
 /// A MAC address.
 pub type Mac = [u8; 6];
@@ -68,13 +69,15 @@ pub struct Link {
 }
 
 fn header(index: u32, up: bool) -> [u8; 16] {
+    header_setting(index, if up { IFF_UP } else { 0 })
+}
+
+/// Returns the header of a request that sets these flags, and leaves the others as they are.
+fn header_setting(index: u32, flags: u32) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[4..8].copy_from_slice(&index.to_ne_bytes());
-    if up {
-        bytes[8..12].copy_from_slice(&IFF_UP.to_ne_bytes());
-        bytes[12..16].copy_from_slice(&IFF_UP.to_ne_bytes());
-    }
-
+    bytes[8..12].copy_from_slice(&flags.to_ne_bytes());
+    bytes[12..16].copy_from_slice(&flags.to_ne_bytes());
     bytes
 }
 
@@ -190,6 +193,13 @@ fn change(index: u32, what: String) -> Request {
 /// Returns a request that activates a link.
 pub fn set_up(index: u32) -> Request {
     Request::new(RTM_NEWLINK, 0, format!("activate link {index}")).body(&header(index, true))
+}
+
+/// Returns a request that activates a link without ARP. The link then sends all packets to its own MAC
+/// address.
+pub fn set_up_without_arp(index: u32) -> Request {
+    let header = header_setting(index, IFF_UP | IFF_NOARP);
+    Request::new(RTM_NEWLINK, 0, format!("activate link {index}")).body(&header)
 }
 
 /// Returns a request that attaches a link to a bridge. A `master` of 0 detaches the link.

@@ -30,6 +30,11 @@ pub(super) enum Expression {
         register: u32,
         mask: Vec<u8>,
     },
+    /// Keeps the bits of `mask` in register 1, and then flips those of `flip`.
+    Replace {
+        mask: [u8; 4],
+        flip: [u8; 4],
+    },
     Compare {
         equal: bool,
         data: Vec<u8>,
@@ -328,6 +333,16 @@ impl Action {
                 out.push(Expression::Translate {
                     port_register: Some(register(1)),
                 });
+            }
+            Self::RedirectInto(addr, length) => {
+                let network = netmask(*length);
+                out.push(Field::Destination.load(1));
+                out.push(Expression::Replace {
+                    mask: (!network).to_be_bytes(),
+                    flip: (u32::from(*addr) & network).to_be_bytes(),
+                });
+
+                translate(None, out);
             }
             Self::Balance(backends, port) => {
                 out.push(Expression::Number {

@@ -202,6 +202,10 @@ impl Display for Action {
             Self::Redirect(addr, None) => write!(f, "dnat to {addr}"),
             Self::Redirect(addr, Some(port)) => write!(f, "dnat to {addr}:{port}"),
             Self::RedirectBy(key, map) => write!(f, "dnat ip to {} map @{map}", fields(key)),
+            Self::RedirectInto(addr, length) => {
+                let host = Ipv4Addr::from(!netmask(*length));
+                write!(f, "dnat to ip daddr & {host} | {addr}")
+            }
             Self::Balance(backends, port) => {
                 write!(f, "dnat to numgen inc mod {} map {{ ", backends.len())?;
                 for (index, addr) in backends.iter().enumerate() {

@@ -347,7 +347,7 @@ impl Expression {
             Self::Payload { .. } => "payload",
             Self::Connection { .. } => "ct",
             Self::AddressType { .. } => "fib",
-            Self::Mask { .. } => "bitwise",
+            Self::Mask { .. } | Self::Replace { .. } => "bitwise",
             Self::Compare { .. } => "cmp",
             Self::Lookup { .. } => "lookup",
             Self::Data { .. } | Self::Verdict(_) => "immediate",
@@ -387,6 +387,11 @@ impl Expression {
                 ]);
                 attrs.put_nest(4, |data| data.put(1, mask));
                 attrs.put_nest(5, |data| data.put(1, &vec![0; mask.len()]));
+            }
+            Self::Replace { mask, flip } => {
+                numbers(&[(1, 1), (2, 1), (3, 4)]);
+                attrs.put_nest(4, |data| data.put(1, mask));
+                attrs.put_nest(5, |data| data.put(1, flip));
             }
             Self::Compare { equal, data } => {
                 numbers(&[(1, 1), (2, u32::from(!equal))]);

@@ -1,0 +1,262 @@
+//! Connects the host to the routing mesh, and reserves the mesh's ports.
+//!
+//! ## Design notes
+//! The mesh's subnet is usually 10.0.0.0/24, which many sites use for their own machines. So the host has
+//! neither an address nor a route in it. It knows the tasks by [`alias`] addresses, and the [`router`]
+//! translates them.
+//!
+//! Release 485eb5d connected the host directly. Such a link stays until it is lost, at the latest with the
+//! next boot, because replacing it would end all connections to published ports.
+
+mod router;
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use ipnet::Ipv4Net;
+use shoal_engine_sys::netlink::address::{self, Address};
+use shoal_engine_sys::netlink::link::{self, Link};
+use shoal_engine_sys::netns;
+use shoal_proto::error::Failure;
+use shoal_proto::id::NetworkId;
+use shoal_proto::spec::Protocol;
+
+use super::addresses::{mac_of, overlap, routed_networks};
+use super::core::Core;
+use super::error::{NetworkError, Result};
+use super::overlay::device::vanished;
+use super::rules::router::{ALIASES, alias};
+use super::state::lock;
+use router::Router;
+
+/// Name of the port that connects the router to the bridge of the routing mesh.
+pub(super) const INGRESS_PORT: &str = "host0";
+/// Name of the file to which the router's namespace is bound.
+pub(super) const ROUTER_FILE: &str = "mesh";
+
+/// This node's connection to the routing mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ingress {
+    network: NetworkId,
+    /// The node's address, with the prefix length of the mesh's subnet.
+    addr: Ipv4Net,
+}
+
+impl Core {
+    /// Returns the wanted connection; `None` if the node needs none.
+    pub(super) fn ingress(&self) -> Option<Ingress> {
+        let state = lock(&self.state);
+        let mut networks = state.cluster.as_ref()?.networks.values();
+        let record = &networks.find(|network| network.record.ingress)?.record;
+        Some(Ingress {
+            network: record.id,
+            addr: Ipv4Net::new(record.node_address?, record.subnet?.prefix_len()).ok()?,
+        })
+    }
+
+    /// Returns the name of the host's link to the routing mesh.
+    pub(super) fn ingress_link(&self) -> String {
+        self.link_name("shoal_ingress", "ing")
+    }
+
+    fn router_path(&self) -> PathBuf {
+        self.netns_folder().join(ROUTER_FILE)
+    }
+
+    /// Returns the address by which the host knows an address of the routing mesh.
+    pub(super) fn mesh_address(&self, addr: Ipv4Addr) -> Ipv4Addr {
+        if self.is_mesh_direct.load(Ordering::Acquire) {
+            addr
+        } else {
+            alias(addr)
+        }
+    }
+
+    /// Returns the address of the host's link to the routing mesh.
+    fn host_address(&self, link: u32, wanted: Ingress) -> Address {
+        Address {
+            link,
+            addr: self.mesh_address(wanted.addr.addr()),
+            prefix_len: wanted.addr.prefix_len().max(ALIASES.prefix_len()),
+        }
+    }
+
+    /// Notices whether an earlier daemon has connected the host without a router.
+    pub(super) fn take_over_ingress(&self) -> Result<()> {
+        let mut route = lock(&self.route);
+        let Some(found) = link::find(&mut route, &self.ingress_link())? else {
+            return Ok(());
+        };
+
+        let addresses = address::list_of(&mut route, found.index)?;
+        let is_direct = addresses.iter().any(|own| !ALIASES.contains(&own.addr));
+        self.is_mesh_direct.store(is_direct, Ordering::Release);
+        Ok(())
+    }
+
+    /// Connects the host to the network of the routing mesh. If this node has no such network,
+    /// disconnects the host. Returns whether anything was changed.
+    pub(super) fn sync_ingress(&self) -> Result<bool> {
+        let wanted = self.ingress();
+        *lock(&self.ingress_applied) = None;
+        let changed = self.apply_ingress(wanted)?;
+        *lock(&self.ingress_applied) = wanted;
+        Ok(changed)
+    }
+
+    fn apply_ingress(&self, wanted: Option<Ingress>) -> Result<bool> {
+        let found = link::find(&mut lock(&self.route), &self.ingress_link())?;
+        match (&found, wanted) {
+            (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => return Ok(false),
+            (None, None) if !self.router_path().exists() => return Ok(false),
+            _ => {}
+        }
+
+        if let Some(found) = found {
+            lock(&self.route).request(link::delete(found.index))?;
+        }
+        self.remove_router()?;
+        if self.is_mesh_direct.swap(false, Ordering::AcqRel) {
+            self.sync_host_rules()?;
+            self.sync_mesh()?;
+        }
+        if let Some(wanted) = wanted {
+            self.connect(wanted)?;
+        }
+
+        Ok(true)
+    }
+
+    /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, and
+    /// no other program has a reason to change the router. So the router is not compared in detail.
+    fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
+        let addresses = address::list_of(&mut lock(&self.route), found.index)?;
+        Ok(found.up
+            && found.mac == mac_of(wanted.addr.addr())
+            && addresses.contains(&self.host_address(found.index, wanted))
+            && self.has_ingress_port(wanted.network)?)
+    }
+
+    /// Returns whether the network's bridge has a port for the host. The port is missing after the
+    /// network was created again.
+    fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
+        let mut overlays = lock(&self.overlays);
+        let Some(overlay) = overlays.get_mut(&network) else {
+            return Ok(false);
+        };
+
+        Ok(link::find(&mut overlay.route, INGRESS_PORT)?
+            .is_some_and(|port| port.master == overlay.bridge && port.up))
+    }
+
+    /// Lets the kernel remove the router and its links, which takes a moment.
+    pub(super) fn remove_router(&self) -> Result<()> {
+        let path = self.router_path();
+        netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
+    }
+
+    fn connect(&self, wanted: Ingress) -> Result<()> {
+        self.ensure_forwarding()?;
+        self.warn_of_hidden_network(wanted.addr.trunc());
+        let name = self.ingress_link();
+        {
+            let mut overlays = lock(&self.overlays);
+            let overlay = overlays.get_mut(&wanted.network).ok_or_else(|| {
+                NetworkError::Refused(Failure::unavailable(
+                    "the routing mesh's network is not ready on this node yet",
+                ))
+            })?;
+
+            self.prepare_netns_folder()?;
+            let mut router = Router::create(&self.router_path(), wanted.addr, self.group)?;
+            let mtu = router.connect_mesh(overlay, INGRESS_PORT)?;
+            router.connect_host(&self.host_namespace, &name, mtu)?;
+        }
+
+        self.link_settings(&name)?;
+        let mut route = lock(&self.route);
+        let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
+        route.request(link::set_up_without_arp(found.index))?;
+        Ok(route.request(address::add(self.host_address(found.index, wanted)))?)
+    }
+
+    /// Warns if the containers in the routing mesh cannot reach a network of the host.
+    fn warn_of_hidden_network(&self, mesh: Ipv4Net) {
+        // The mesh has to work even if the kernel does not list the routes.
+        let Ok(routed) = routed_networks(&mut lock(&self.route)) else {
+            return;
+        };
+        if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {
+            tracing::warn!(
+                %mesh,
+                %network,
+                "the routing mesh overlaps a network of this host, so tasks with published ports cannot \
+                 connect to machines in the mesh's subnet: if they have to, create the network ingress \
+                 again with another --subnet"
+            );
+        }
+    }
+
+    /// Reserves the host ports of the routing mesh, and releases those that are no longer
+    /// published.
+    pub(super) fn sync_mesh_ports(&self) -> Result<()> {
+        let wanted: BTreeSet<(Protocol, u16)> = {
+            let state = lock(&self.state);
+            let published = state
+                .cluster
+                .iter()
+                .flat_map(|cluster| cluster.published.values());
+
+            let ports = published.flat_map(|record| {
+                record
+                    .ports
+                    .iter()
+                    .map(|port| (port.protocol, port.published))
+            });
+
+            ports.filter(|(_, port)| *port != 0).collect()
+        };
+
+        self.in_host_namespace(|| {
+            let mut state = lock(&self.state);
+            let state = &mut *state;
+            state.mesh.retain(|(protocol, port)| {
+                let keep = wanted.contains(&(*protocol, *port));
+                if !keep {
+                    state.ports.release_mesh(*protocol, *port);
+                }
+
+                keep
+            });
+
+            state.refused_mesh.retain(|port| wanted.contains(port));
+            for (protocol, port) in wanted {
+                if state.mesh.contains(&(protocol, port)) {
+                    continue;
+                }
+
+                match state.ports.reserve_mesh(protocol, port) {
+                    Ok(()) => {
+                        state.mesh.insert((protocol, port));
+                        state.refused_mesh.remove(&(protocol, port));
+                    }
+                    // The port still works without the reservation, because the kernel translates
+                    // the destination address before it looks for a local socket.
+                    Err(why) => {
+                        if state.refused_mesh.insert((protocol, port)) {
+                            tracing::warn!(
+                                why,
+                                "a published port of a service is in use on this node, so clients may reach \
+                                 either of the two"
+                            );
+                        }
+                    }
+                }
+            }
+        })?;
+
+        self.sync_mesh()
+    }
+}

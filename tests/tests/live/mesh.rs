@@ -1,0 +1,70 @@
+//! Tests the routing mesh on hosts whose own networks overlap its subnet.
+
+use anyhow::ensure;
+use shoal_tests::lab::{Lab, live};
+use shoal_tests::wait::until;
+
+use crate::service::{PAGE, converged, fetch};
+
+fn subnet(lab: &Lab) -> anyhow::Result<String> {
+    let network = lab.get("m1", "/networks/ingress")?;
+    let subnet = network["IPAM"]["Config"][0]["Subnet"].as_str();
+    Ok(subnet.unwrap_or_default().to_owned())
+}
+
+fn shell(lab: &Lab, host: &str, script: &str) -> anyhow::Result<String> {
+    lab.on(host, &["sh", "-ec", script])?.ok()
+}
+
+#[test]
+fn the_subnet_avoids_the_networks_of_the_first_host() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("mesh-subnet", 1, 0, &["--no-cluster"])?;
+    shell(&lab, "m1", "ip route add 10.0.0.0/16 dev eth0")?;
+    lab.ok("m1", "swarm init --advertise-addr eth0")?;
+    until(10, "the mesh has a subnet", || {
+        let subnet = subnet(&lab)?;
+        ensure!(subnet == "10.1.0.0/24", "{subnet}");
+        Ok(())
+    })?;
+    lab.down()
+}
+
+#[test]
+fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-site", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.service("m1", "web", "--mode global -p 8080:80", &["sh", "-c", PAGE])?;
+    converged(&lab, "m1", "web", "2/2")?;
+    ensure!(subnet(&lab)? == "10.0.0.0/24");
+    let routes = shell(&lab, "w1", "ip route show table all")?;
+    ensure!(!routes.contains("10.0.0."), "{routes}");
+
+    // The worker gets all addresses that the nodes, the service and its tasks have in the mesh.
+    let add = "for last in $(seq 1 12); do ip address add 10.0.0.$last/24 dev eth0; done";
+    shell(&lab, "w1", add)?;
+    shell(&lab, "m1", "ip address add 10.0.0.200/24 dev eth0")?;
+    let reaches_both_tasks = || {
+        let pages = (1..=12).map(|last| fetch(&lab, "m1", &format!("http://10.0.0.{last}:8080/")));
+        let mut pages = pages.collect::<anyhow::Result<Vec<_>>>()?;
+        pages.sort();
+        pages.dedup();
+        ensure!(pages.len() == 2, "{pages:?}");
+        Ok(())
+    };
+    until(
+        20,
+        "a client in the mesh's subnet is served",
+        reaches_both_tasks,
+    )?;
+
+    let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
+    shell(&lab, "w1", &format!("ip link delete $({link})"))?;
+    until(20, "the link is created again", reaches_both_tasks)?;
+    lab.down()
+}
