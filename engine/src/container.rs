@@ -386,7 +386,7 @@ impl Containers {
     /// # Errors
     /// The container is not running, or the command is empty.
     pub async fn exec_create(&self, id: &str, exec: ExecCreate) -> Result<String, Failure> {
-        exec::create(&self.inner, &self.inner.containers.find(id)?, exec)
+        exec::create(&self.inner, &self.inner.containers.find(id)?, exec).await
     }
 
     /// Runs the command of an exec. Returns its streams, or `None` for a detached exec.

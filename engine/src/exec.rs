@@ -98,7 +98,7 @@ fn ready(container: &Arc<Container>) -> Result<(), Failure> {
 }
 
 /// Creates an exec without starting it, and returns its id.
-pub(crate) fn create(
+pub(crate) async fn create(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     config: ExecCreate,
@@ -108,6 +108,10 @@ pub(crate) fn create(
         return Err(Failure::invalid("No exec command specified"));
     }
     detach::DetachScanner::parse(&config.detach_keys)?;
+    if !config.user.is_empty() {
+        launch::check_exec_user(container, &config.user).await?;
+    }
+
     let exec = Arc::new(Exec {
         id: inner.new_id(),
         container: Arc::clone(container),

@@ -543,7 +543,7 @@ pub(crate) async fn spawn_exec(
     })
     .await;
 
-    // As in dockerd, an unknown user is reported as a command that cannot be executed.
+    // As in dockerd, a user who is unknown by now is reported as a command that cannot be executed.
     let unfit = |message| {
         ShimError::Runtime(RuntimeFailure::new(
             FailureKind::CommandNotExecutable,
@@ -579,6 +579,22 @@ fn exec_basis(container: &Container, folder: &Path) -> std::io::Result<Arc<ExecB
     Ok(read)
 }
 
+/// Returns a path that shows the files of a container as its process `pid` sees them, including its mounts.
+fn running_root(pid: impl std::fmt::Display) -> PathBuf {
+    PathBuf::from(format!("/proc/{pid}/root"))
+}
+
+/// Fails if a running container does not know the user of an exec.
+pub(crate) async fn check_exec_user(container: &Container, name: &str) -> Result<(), Failure> {
+    let root = running_root(container.record().state.pid);
+    let name = name.to_owned();
+    let resolved = tokio::task::spawn_blocking(move || user::resolve_at(&root, &name, &[])).await;
+    let resolved = resolved.map_err(|error| Failure::internal(&error))?;
+    resolved
+        .map(drop)
+        .map_err(|error| Failure::invalid(chain(&error)))
+}
+
 /// Builds the OCI process of an exec. Blocks.
 fn exec_process(
     basis: &ExecBasis,
@@ -593,8 +609,7 @@ fn exec_process(
     };
 
     let groups = record.host_config.group_add.clone().unwrap_or_default();
-    // This path shows the container's files as the container sees them, including its mounts.
-    let root = PathBuf::from(format!("/proc/{}/root", record.state.pid));
+    let root = running_root(record.state.pid);
     let user = user::resolve_at(&root, name, &groups).map_err(|error| chain(&error))?;
     let mut seen = record.clone();
     seen.config.tty = config.tty;

@@ -307,6 +307,15 @@ pub(crate) async fn exec_failures(host: Host) -> Host {
             .message,
         "No exec command specified"
     );
+    let stranger = ExecCreate {
+        user: "bob".to_owned(),
+        ..exec(&["true"])
+    };
+    let refused = containers.exec_create(&id, stranger).await.unwrap_err();
+    assert_eq!(
+        refused.message,
+        "unable to find user bob: no matching entries in passwd file"
+    );
 
     containers.pause(&id).await.unwrap();
     assert!(
