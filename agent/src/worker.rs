@@ -22,8 +22,9 @@ use crate::networks::{self, Since};
 use crate::reporter::Reporter;
 use crate::task::{self, Shared, Wanted};
 
-/// Maximum time that a stopping agent waits for the actors of its tasks to end.
-const DRAIN: Duration = Duration::from_secs(5);
+/// Maximum time that a stopping agent waits for the actors of its tasks to end. The recovery of a cluster
+/// waits for the agent, and has to be done in ten seconds.
+const DRAIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct Worker<E: Executor> {
     executor: Arc<E>,

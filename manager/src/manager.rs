@@ -376,10 +376,10 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .add_service(RefuseDocker);
     let serving = server.serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
 
-    // Open streams get two seconds to finish before the connections are closed.
+    // Open streams get a second to finish. A connection to a dead host always takes this time.
     let cut = async {
         stop.cancelled().await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
     };
     tokio::select! {
         () = cut => {}

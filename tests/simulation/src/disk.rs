@@ -84,6 +84,13 @@ impl Content {
             return Err(DatabaseError::DatabaseAlreadyOpen);
         }
 
+        // The lost pages get the content of the last sync, which the program has waited for.
+        if !self.lost.is_empty() {
+            for sync in std::mem::take(&mut self.syncing) {
+                self.store(sync, || true);
+            }
+        }
+
         for page in std::mem::take(&mut self.lost) {
             for position in page * PAGE..self.seen.len().min((page + 1) * PAGE) {
                 self.seen[position] = self.stored.get(position).copied().unwrap_or(0);

@@ -27,7 +27,7 @@ const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | 
 const SEEDS: u64 = 200;
 
 /// Higher seeds whose faults have shown a defect.
-const FORMER_FAILURES: [u64; 2] = [2062, 2266];
+const FORMER_FAILURES: [u64; 4] = [1054, 1077, 2062, 2266];
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -173,3 +173,18 @@ fn a_flipped_bit_changes_the_stored_data() {
     let changed = before.iter().zip(&after).filter(|(a, b)| a != b).count();
     assert_eq!(changed, 1);
 }
+
+#[test]
+fn a_failed_sync_after_a_slow_one_loses_only_its_transaction() {
+    for seed in 0..20 {
+        let host = Host::new(seed);
+        let database = host.open().unwrap();
+        host.disk.set_sync_time(Duration::from_millis(200));
+        (1..=3).for_each(|number| put(&database, number).unwrap());
+        host.disk.set_next_sync_fails(true);
+        put(&database, 4).unwrap_err();
+        drop(database);
+        let kept = numbers(&host.open().unwrap()).unwrap();
+        assert!(kept.starts_with(&[1, 2, 3]), "{kept:?}");
+    }
+}
