@@ -8,6 +8,7 @@ use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
 use shoal_proto::wire;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -44,6 +45,8 @@ pub struct SessionInfo {
     pub session_id: String,
     /// Addresses of all managers.
     pub managers: Vec<String>,
+    /// Node ids of the managers, in the order of their addresses; empty with a manager of release 485eb5d.
+    pub manager_ids: Vec<String>,
     /// Role that the cluster demands for this node, `worker` or `manager`; empty before the first
     /// session.
     pub desired_role: String,
@@ -58,11 +61,18 @@ pub struct SessionInfo {
 }
 
 impl SessionInfo {
+    /// Returns the node of the manager with this address, if it is known.
+    pub fn manager_at(&self, addr: &str) -> Option<NodeId> {
+        let place = self.managers.iter().position(|known| known == addr)?;
+        self.manager_ids.get(place)?.parse().ok()
+    }
+
     pub(crate) fn from_state(state: wire::SessionState) -> Self {
         Self {
             connected: true,
             session_id: state.session_id,
             managers: state.managers,
+            manager_ids: state.manager_ids,
             desired_role: state.desired_role,
             root_pem: state.root_pem,
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),

@@ -205,6 +205,12 @@ impl ManagerHandle {
         self.inner.health.borrow().clone()
     }
 
+    /// Returns whether this manager follows a leader that sends pulses in the place of most heartbeats. A
+    /// leader does so while all managers answer it.
+    pub fn feels_pulse(&self) -> bool {
+        self.inner.raft.feels_pulse()
+    }
+
     /// Number of agents with a session at this manager.
     pub fn session_count(&self) -> usize {
         self.inner.dispatcher.session_count()

@@ -244,9 +244,12 @@ impl Inner {
         let limit = self.raft.pace.silence();
         let metrics = raft.metrics();
         let now = metrics.borrow_watched();
+        let pulse = self.raft.pulses.sent();
+        let has_pulse = pulse.is_some_and(|sent| sent.elapsed() < limit);
         for (id, heard) in now.heartbeat.iter().flatten() {
-            if *id != self.raft.id() && heard.as_ref().is_some_and(|heard| heard.elapsed() < limit)
-            {
+            let heard = heard.as_ref();
+            let is_recent = heard.is_some_and(|heard| has_pulse || heard.elapsed() < limit);
+            if *id != self.raft.id() && is_recent {
                 reachable.push(*id);
             }
         }

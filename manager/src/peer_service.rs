@@ -22,8 +22,8 @@ use shoal_proto::wire::{
     AnnounceRequest, AnnounceResponse, ControlMessage, FindImageResponse, ImageHoldersRequest,
     ImageHoldersResponse, IssueCertificateResponse, JoinRaftRequest, JoinRaftResponse,
     LeaveRaftRequest, LeaveRaftResponse, LevelRequest, LevelResponse, Member, MembersRequest,
-    MembersResponse, PeerFindImageRequest, PeerIssueRequest, RaftGroup, RaftMessage,
-    ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
+    MembersResponse, PeerFindImageRequest, PeerIssueRequest, Pulse, PulsesRequest, RaftGroup,
+    RaftMessage, ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -209,11 +209,31 @@ impl ManagerPeer for PeerService {
         self.check_sender(node, &rpc.vote)?;
         let candidate = rpc.vote.leader_id.voted_for;
         self.0.raft.pace.asked(candidate, &message);
-        let result = raft
+        let mut result = raft
             .pre_vote(rpc)
             .await
             .map_err(|error| Status::unavailable(chain(&error)))?;
+        result.vote_granted &= !self.0.raft.feels_pulse();
         Ok(self.answer(&result, arrival))
+    }
+
+    type PulsesStream = ReceiverStream<Result<Pulse, Status>>;
+
+    async fn pulses(
+        &self,
+        request: Request<PulsesRequest>,
+    ) -> Result<Response<Self::PulsesStream>, Status> {
+        let node = self.member_caller(&request)?;
+        let id = request.into_inner().member;
+        let view = self.0.raft.view();
+        if !view.leads || view.member(id).is_none_or(|member| member.node_id != node) {
+            return Err(Status::failed_precondition(format!(
+                "this manager is not the leader of member {id} on node {node}"
+            )));
+        }
+
+        let pulses = self.0.raft.pulses.subscribe(id);
+        Ok(Response::new(ReceiverStream::new(pulses)))
     }
 
     async fn transfer_leader(

@@ -6,6 +6,7 @@ pub mod log_store;
 pub mod network;
 pub mod node;
 pub mod pace;
+pub(crate) mod pulse;
 mod record;
 pub mod runtime;
 pub mod snapshot_file;

@@ -513,7 +513,7 @@ fn member_status(member: &Member) -> LocalNodeStatus {
             .managers()
             .into_iter()
             .map(|addr| RemoteManager {
-                node_id: None,
+                node_id: session.manager_at(&addr),
                 addr,
             })
             .collect(),

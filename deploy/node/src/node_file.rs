@@ -123,7 +123,15 @@ impl NodeFile {
         let path = Self::path(data_dir);
         match std::fs::read(&path) {
             Ok(text) => format::decode(&text).map(Some).map_err(|error| {
-                Failure::new(ErrorKind::Internal, format!("{}: {error}", path.display()))
+                let advice = match error {
+                    format::DecodeError::Malformed(_) => {
+                        ": repair or delete this damaged file, and restart the daemon. A deleted file \
+                         is replaced by default settings"
+                    }
+                    format::DecodeError::Newer(_) => "",
+                };
+                let message = format!("{}: {error}{advice}", path.display());
+                Failure::new(ErrorKind::Internal, message)
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(Failure::new(

@@ -21,6 +21,7 @@ use crate::ca::service::{due_role, removed};
 use crate::dispatcher::{Outbound, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
+use crate::raft::types::RaftMember;
 
 /// Size of the hub's queue, in commands.
 const QUEUE: usize = 4096;
@@ -62,7 +63,7 @@ struct HubTask {
 /// The part of the session state that is equal for all agents.
 struct Common {
     heartbeat_period_ms: u64,
-    managers: Vec<String>,
+    managers: Vec<RaftMember>,
     root_pem: String,
     certificate_expiry_ms: u64,
     level: u32,
@@ -74,11 +75,7 @@ fn millis(duration: Duration) -> u64 {
 
 impl Common {
     fn of(store: &Store, view: &View) -> Self {
-        let managers = view
-            .members()
-            .values()
-            .map(|member| member.addr.to_string())
-            .collect();
+        let managers = view.members().into_values().collect();
         match store.cluster() {
             None => Self {
                 heartbeat_period_ms: 1000,
@@ -98,10 +95,12 @@ impl Common {
     }
 
     fn state(&self, session: u64, role: NodeRole) -> SessionState {
+        let managers = || self.managers.iter();
         SessionState {
             session_id: format!("{session:x}"),
             heartbeat_period_ms: self.heartbeat_period_ms,
-            managers: self.managers.clone(),
+            managers: managers().map(|one| one.addr.to_string()).collect(),
+            manager_ids: managers().map(|one| one.node_id.to_string()).collect(),
             desired_role: role.as_str().to_owned(),
             root_pem: self.root_pem.clone(),
             certificate_expiry_ms: self.certificate_expiry_ms,

@@ -13,15 +13,18 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::node::{RaftNode, View};
+use crate::raft::pulse::PULSES;
 
 impl RaftNode {
     /// Runs the heartbeats and elections of this manager until it stops.
     pub(crate) async fn run_elections(&self, stop: CancellationToken) {
-        let running = async { tokio::join!(self.send_heartbeats(), self.start_elections()) };
         tokio::select! {
             () = stop.cancelled() => {}
-            _ = running => {}
+            () = self.send_heartbeats() => {}
+            () = self.receive_pulses() => {}
+            () = self.start_elections() => {}
         }
+        self.pulses.close();
     }
 
     /// Records a change of the term or of the leader.
@@ -46,11 +49,17 @@ impl RaftNode {
         let mut views = self.view.subscribe();
         let has_followers = |view: &View| view.leads && view.membership.nodes().count() > 1;
         while views.wait_for(has_followers).await.is_ok() {
+            let sent = Instant::now();
             if let Ok(raft) = self.raft() {
                 let _ = raft.trigger().heartbeat().await;
             }
 
-            tokio::time::sleep_until(self.pace.next(self.pace.heartbeat())).await;
+            for pulses in 0.. {
+                tokio::time::sleep_until(self.pace.next(self.pace.heartbeat())).await;
+                if pulses == PULSES || !self.send_pulse(sent) {
+                    break;
+                }
+            }
         }
     }
 

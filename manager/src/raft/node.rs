@@ -37,6 +37,7 @@ use crate::raft::database::{self, OpenDatabase};
 use crate::raft::log_store::{LogStore, OpenError};
 use crate::raft::network::Network;
 use crate::raft::pace::{Pace, Timing};
+use crate::raft::pulse::Pulses;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::StateCell;
 use crate::raft::state_machine::StateMachine;
@@ -208,11 +209,12 @@ struct Running {
 /// Runs the raft core of this manager, and starts it again after an error.
 pub struct RaftNode {
     options: RaftOptions,
-    peers: Arc<Peers>,
+    pub(super) peers: Arc<Peers>,
     cell: Arc<StateCell>,
     running: ArcSwapOption<Running>,
     pub(super) view: watch::Sender<View>,
     pub(crate) pace: Arc<Pace>,
+    pub(crate) pulses: Pulses,
     /// Time of the last message from a leader.
     pub(super) heard: watch::Sender<Instant>,
     /// Time when the term last changed; `None` if its leader is known.
@@ -245,6 +247,7 @@ impl RaftNode {
             cell: Arc::default(),
             running: ArcSwapOption::empty(),
             view: watch::Sender::new(view),
+            pulses: Pulses::default(),
             heard: watch::Sender::new(Instant::now()),
             election_began: Mutex::default(),
             contact: Mutex::default(),
@@ -360,7 +363,7 @@ impl RaftNode {
             .last_quorum_acked
             .as_ref()?
             .elapsed();
-        now.checked_sub(acknowledged)
+        now.checked_sub(acknowledged).max(self.pulses.sent())
     }
 
     /// Appends an entry and waits until this manager has applied it.

@@ -28,6 +28,7 @@ use shoal_proto::spec::RaftSpec;
 use shoal_proto::wire::RaftMessage;
 use tokio::time::Instant;
 
+use crate::raft::pulse::PULSES;
 use crate::raft::runtime::{Factor, Stretch};
 
 /// Longest delay for which the timing of a local network allows.
@@ -293,6 +294,11 @@ impl Pace {
         pause.max(self.timing.heartbeat)
     }
 
+    /// Returns whether messages have the timing of a fast local network.
+    pub(crate) fn is_local(&self) -> bool {
+        self.lease() == self.timing.lease
+    }
+
     /// Returns the time limit for the answer to a heartbeat.
     pub(crate) fn answer(&self) -> Duration {
         if Flaw::HastyHeartbeat.is_planted() {
@@ -347,8 +353,10 @@ impl Pace {
         self.messages.set_percent(messages);
         self.stretch.answers.set_percent(both);
 
-        // Followers confirm the leader's lease only after a sync.
-        let lease = if state.leads { both } else { messages };
+        // Followers confirm the leader's lease only after a sync, and not at all while it sends pulses.
+        let pulses = (self.timing.heartbeat * PULSES).div_duration_f64(self.timing.lease);
+        let leading = both + (pulses * 100.0).round() as u32;
+        let lease = if state.leads { leading } else { messages };
         self.stretch.lease.set_percent(lease);
     }
 
@@ -491,7 +499,7 @@ mod tests {
         assert_eq!(pace.stretch().lease.apply(EASY), EASY, "as a follower");
         pace.set_leads(true);
         let lease = pace.stretch().lease.apply(EASY);
-        assert_eq!(lease, EASY * 10, "as the leader");
+        assert_eq!(lease, EASY * 116 / 10, "as the leader");
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,6 +52,26 @@ async fn every_manager_takes_writes_and_shows_them_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_sends_pulses_only_while_all_managers_answer() {
+    let mut cluster = Cluster::new(3).await;
+    let failing = cluster.follower().await;
+    let leader = cluster.leader().await;
+    let other = (0..3).find(|number| ![failing, leader].contains(number));
+    let other = cluster.members[other.unwrap()].handle();
+    let pulses = async |wanted: bool| {
+        let is_met = async || (other.feels_pulse() == wanted).then_some(());
+        eventually("pulses begin or end", is_met).await;
+    };
+    pulses(true).await;
+    cluster.members[failing].kill().await;
+    pulses(false).await;
+    write(&other, "with-heartbeats").await.unwrap();
+    cluster.members[failing].start().await;
+    pulses(true).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let mut cluster = Cluster::new(3).await;
     let mut slowest = Duration::ZERO;

@@ -279,6 +279,10 @@ fn drain_promote_demote_and_global() -> anyhow::Result<()> {
     lab.ok("m1", "node update --availability active w1")?;
     converged(&lab, "m1", "g", "3/3")?;
 
+    let manager = lab.ok("m1", "info --format {{.Swarm.NodeID}}")?;
+    let known = &lab.get("w1", "/info")?["Swarm"]["RemoteManagers"];
+    ensure!(known[0]["NodeID"] == *manager, "{known}");
+
     lab.ok("m1", "node promote w1")?;
     lab.ok("m1", "node promote w2")?;
     until(30, "three managers are reachable", || {
