@@ -26,7 +26,7 @@ use shoal_proto::spec::Protocol;
 use super::addresses::{mac_of, overlap, routed_networks};
 use super::core::Core;
 use super::error::{NetworkError, Result};
-use super::overlay::device::vanished;
+use super::overlay::device::{BRIDGE, vanished};
 use super::rules::router::{ALIASES, alias};
 use super::state::lock;
 use router::Router;
@@ -136,19 +136,21 @@ impl Core {
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
             && addresses.contains(&self.host_address(found.index, wanted))
-            && self.has_ingress_port(wanted.network)?)
+            && self.has_ingress_port(wanted.network, found.mtu)?)
     }
 
-    /// Returns whether the network's bridge has a port for the host. The port is missing after the
-    /// network was created again.
-    fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
+    /// Returns whether the network's bridge has this MTU and a port for the host. The port is missing after
+    /// the network was created again.
+    fn has_ingress_port(&self, network: NetworkId, mtu: u32) -> Result<bool> {
         let mut overlays = lock(&self.overlays);
         let Some(overlay) = overlays.get_mut(&network) else {
             return Ok(false);
         };
 
-        Ok(link::find(&mut overlay.route, INGRESS_PORT)?
-            .is_some_and(|port| port.master == overlay.bridge && port.up))
+        let bridge = link::find(&mut overlay.route, BRIDGE)?;
+        let port = link::find(&mut overlay.route, INGRESS_PORT)?;
+        Ok(bridge.is_some_and(|bridge| bridge.mtu == mtu)
+            && port.is_some_and(|port| port.master == overlay.bridge && port.up))
     }
 
     /// Lets the kernel remove the router and its links, which takes a moment.

@@ -7,12 +7,12 @@
 //!   relay therefore frees the port at once.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::Instant;
+
+use crate::state::lock;
 
 /// Maximum number of TCP connections, or of UDP clients, for each port. Further TCP connections
 /// wait. A further UDP client replaces the client that was idle for longest.
@@ -48,10 +50,27 @@ thread_local! {
         RefCell::new(vec![0; LARGEST_DATAGRAM].into_boxed_slice());
 }
 
+/// The containers behind a port, which get new clients in turn. Clones share the list.
+#[derive(Debug, Clone)]
+struct Targets(Arc<Mutex<VecDeque<SocketAddrV4>>>);
+
+impl Targets {
+    fn next(&self) -> io::Result<SocketAddrV4> {
+        let mut targets = lock(&self.0);
+        let target = targets.pop_front().ok_or(io::ErrorKind::NotConnected)?;
+        targets.push_back(target);
+        Ok(target)
+    }
+
+    fn contains(&self, target: SocketAddrV4) -> bool {
+        lock(&self.0).contains(&target)
+    }
+}
+
 /// Relay for one published port. Dropping it closes the port and its connections.
 #[derive(Debug)]
 pub(super) struct Relay {
-    target: SocketAddrV4,
+    targets: Targets,
     socket: Socket,
     /// Tells the task to accept no more connections, and to end after the last one.
     leave: Arc<Notify>,
@@ -79,30 +98,32 @@ impl Relay {
     pub(super) fn start(
         socket: OwnedFd,
         protocol: Protocol,
-        target: SocketAddrV4,
+        targets: &[SocketAddrV4],
     ) -> io::Result<Self> {
+        let targets = Targets(Arc::new(Mutex::new(targets.iter().copied().collect())));
         let leave = Arc::new(Notify::new());
         let (socket, task) = if protocol == Protocol::Udp {
             let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-            let task = tokio::spawn(relay_datagrams(Arc::downgrade(&socket), target));
+            let task = tokio::spawn(relay_datagrams(Arc::downgrade(&socket), targets.clone()));
             (Socket::Udp(socket), task)
         } else {
             let socket = Arc::new(TcpListener::from_std(socket.into())?);
-            let served = relay_connections(Arc::downgrade(&socket), target, Arc::clone(&leave));
+            let served =
+                relay_connections(Arc::downgrade(&socket), targets.clone(), Arc::clone(&leave));
             (Socket::Tcp(socket), tokio::spawn(served))
         };
 
         Ok(Self {
-            target,
+            targets,
             socket,
             leave,
             task: Some(task),
         })
     }
 
-    /// Returns the container address to which the port leads.
-    pub(super) fn target(&self) -> SocketAddrV4 {
-        self.target
+    /// Replaces the containers that get new clients. Open TCP connections continue.
+    pub(super) fn set_targets(&self, targets: &[SocketAddrV4]) {
+        *lock(&self.targets.0) = targets.iter().copied().collect();
     }
 
     /// Returns a second handle of the socket.
@@ -126,7 +147,7 @@ impl Relay {
 
 /// Accepts connections and relays them. When the relay is dropped, its task is cancelled, and all
 /// connections are closed.
-async fn relay_connections(listener: Weak<TcpListener>, target: SocketAddrV4, leave: Arc<Notify>) {
+async fn relay_connections(listener: Weak<TcpListener>, targets: Targets, leave: Arc<Notify>) {
     let free = Arc::new(Semaphore::new(MAX_CLIENTS));
     let mut connections = JoinSet::new();
     loop {
@@ -148,15 +169,16 @@ async fn relay_connections(listener: Weak<TcpListener>, target: SocketAddrV4, le
             None => break,
             Some((permit, Ok((client, _)))) => (permit, client),
             Some((_, Err(error))) => {
-                tracing::debug!(%error, %target, "cannot accept a connection for a published port");
+                tracing::debug!(%error, "cannot accept a connection for a published port");
                 tokio::time::sleep(ERROR_DELAY).await;
                 continue;
             }
         };
 
+        let target = targets.next();
         connections.spawn(async move {
             let _permit = permit;
-            let server = TcpStream::connect(SocketAddr::from(target));
+            let server = async { TcpStream::connect(SocketAddr::from(target?)).await };
             match tokio::time::timeout(CONNECT_TIMEOUT, server).await {
                 Ok(Ok(server)) => relay_connection(client, server).await,
                 Ok(Err(_)) | Err(_) => refuse(&client),
@@ -213,6 +235,7 @@ fn enable_keepalive(stream: &TcpStream) {
 
 /// Client of a relayed UDP port.
 struct Sender {
+    target: SocketAddrV4,
     server: Arc<UdpSocket>,
     last: Instant,
     answers: AbortHandle,
@@ -222,7 +245,7 @@ struct Sender {
 /// sent back to the right client.
 struct Senders {
     socket: Weak<UdpSocket>,
-    target: SocketAddrV4,
+    targets: Targets,
     known: HashMap<SocketAddr, Sender>,
     /// Tasks that relay answers. Each returns the address of its client.
     answers: JoinSet<SocketAddr>,
@@ -231,10 +254,18 @@ struct Senders {
 impl Senders {
     /// Sends a datagram of a client to the container.
     fn pass(&mut self, from: SocketAddr, datagram: &[u8]) -> io::Result<()> {
+        if let Some(sender) = self.known.get(&from)
+            && !self.targets.contains(sender.target)
+        {
+            sender.answers.abort();
+            self.known.remove(&from);
+        }
+
         if !self.known.contains_key(&from) {
             self.make_room();
+            let target = self.targets.next()?;
             let server = std::net::UdpSocket::bind("0.0.0.0:0")?;
-            server.connect(self.target)?;
+            server.connect(target)?;
             server.set_nonblocking(true)?;
             let server = Arc::new(UdpSocket::from_std(server)?);
             let answers = relay_answers(Arc::clone(&server), self.socket.clone(), from);
@@ -243,6 +274,7 @@ impl Senders {
             self.known.insert(
                 from,
                 Sender {
+                    target,
                     server,
                     last,
                     answers,
@@ -274,10 +306,10 @@ impl Senders {
     }
 }
 
-async fn relay_datagrams(socket: Weak<UdpSocket>, target: SocketAddrV4) {
+async fn relay_datagrams(socket: Weak<UdpSocket>, targets: Targets) {
     let mut senders = Senders {
         socket: socket.clone(),
-        target,
+        targets,
         known: HashMap::new(),
         answers: JoinSet::new(),
     };

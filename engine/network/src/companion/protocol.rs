@@ -93,9 +93,9 @@ pub(crate) struct ContainerTable {
     pub(crate) namespace: PathBuf,
     /// The names that the container can resolve; `None` if it needs no DNS server.
     pub(crate) names: Option<Resolver>,
-    /// Published ports, each with the address in the container to which it leads. `None` only reserves
-    /// the port.
-    pub(crate) ports: BTreeMap<PortKey, Option<SocketAddrV4>>,
+    /// Published ports, each with the addresses in containers to which it leads. A port without addresses is
+    /// only reserved.
+    pub(crate) ports: BTreeMap<PortKey, Vec<SocketAddrV4>>,
 }
 
 impl ContainerTable {
@@ -251,7 +251,7 @@ mod tests {
         let table = ContainerTable {
             namespace: "/run/netns/1".into(),
             names: Some(Resolver::default()),
-            ports: BTreeMap::from([(key, Some(target))]),
+            ports: BTreeMap::from([(key, vec![target])]),
         };
         let update = Update {
             zones: BTreeMap::from([("1".to_owned(), Some(Arc::new(zone.clone())))]),

@@ -309,7 +309,7 @@ mod tests {
             host_ip: addr.ip(),
         };
         let table = ContainerTable {
-            ports: BTreeMap::from([(key, Some(target))]),
+            ports: BTreeMap::from([(key, vec![target])]),
             ..ContainerTable::default()
         };
         let update = Update {

@@ -78,21 +78,23 @@ impl Core {
     }
 
     /// Sends the companion the ports of the routing mesh. The kernel translates their IPv4 traffic. Other
-    /// connections go to the first container of the service.
+    /// connections go to the containers of the service in turn.
     pub(crate) fn sync_mesh(&self) -> Result<()> {
         let mut companion = lock(&self.companion);
         let (ports, zones) = {
             let state = lock(&self.state);
-            let mesh = self.host_rules(&state).mesh.into_iter().filter_map(|port| {
-                let target = SocketAddrV4::new(*port.backends.first()?, port.target);
-                Some(((port.protocol, port.published), target))
-            });
-            let targets: BTreeMap<_, _> = mesh.collect();
+            let mesh = self.host_rules(&state).mesh;
+            let by_number = mesh
+                .iter()
+                .map(|port| ((port.protocol, port.published), port));
+            let by_number: BTreeMap<_, _> = by_number.collect();
             let mut ports = BTreeMap::new();
-            for (protocol, port) in &state.mesh {
-                let target = targets.get(&(*protocol, *port));
-                let keys = state.ports.mesh(*protocol, *port);
-                ports.extend(keys.map(|key| (key, target.copied().filter(|_| self.listens(key)))));
+            for (protocol, number) in &state.mesh {
+                let port = by_number.get(&(*protocol, *number));
+                for key in state.ports.mesh(*protocol, *number) {
+                    let relayed = port.filter(|_| self.listens(key));
+                    ports.insert(key, relayed.map(|port| port.targets()).unwrap_or_default());
+                }
             }
             (ports, state.zones.clone())
         };
@@ -159,7 +161,7 @@ impl Core {
             endpoint.info.ports.iter().map(move |port| {
                 let key = PortKey::from(port);
                 let target = addr.map(|addr| SocketAddrV4::new(addr, port.container_port));
-                (key, target.filter(|_| self.listens(key)))
+                (key, Vec::from_iter(target.filter(|_| self.listens(key))))
             })
         });
 

@@ -4,7 +4,7 @@
 //! therefore do not depend on the number of networks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use ipnet::Ipv4Net;
 use shoal_engine_sys::nft::{
@@ -58,6 +58,14 @@ pub struct MeshPort {
     pub target: u16,
     /// Addresses of the service's containers on the routing mesh.
     pub backends: Vec<Ipv4Addr>,
+}
+
+impl MeshPort {
+    /// Returns the address and port of each backend.
+    pub fn targets(&self) -> Vec<SocketAddrV4> {
+        let target = |addr: &Ipv4Addr| SocketAddrV4::new(*addr, self.target);
+        self.backends.iter().map(target).collect()
+    }
 }
 
 const SERVICE: [Field; 2] = [Field::Protocol, Field::Port];

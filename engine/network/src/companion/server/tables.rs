@@ -43,30 +43,19 @@ enum Port {
 }
 
 impl Port {
-    fn start(
-        socket: OwnedFd,
-        protocol: Protocol,
-        target: Option<SocketAddrV4>,
-    ) -> io::Result<Self> {
-        let Some(target) = target else {
+    fn start(socket: OwnedFd, protocol: Protocol, targets: &[SocketAddrV4]) -> io::Result<Self> {
+        if targets.is_empty() {
             if protocol != Protocol::Udp {
                 socket::stop_listening(&socket)?;
             }
             return Ok(Self::Held(socket));
-        };
+        }
 
         if protocol == Protocol::Tcp {
             socket::listen(&socket)?;
         }
 
-        Ok(Self::Relayed(Relay::start(socket, protocol, target)?))
-    }
-
-    fn target(&self) -> Option<SocketAddrV4> {
-        match self {
-            Self::Relayed(relay) => Some(relay.target()),
-            Self::Held(_) => None,
-        }
+        Ok(Self::Relayed(Relay::start(socket, protocol, targets)?))
     }
 
     /// Returns a second handle of the socket.
@@ -197,18 +186,21 @@ impl Tables {
         container
             .ports
             .retain(|key, _| table.ports.contains_key(key));
-        for (key, target) in &table.ports {
+        for (key, targets) in &table.ports {
             let known = container.ports.get(key);
             let socket = match (sockets.remove(&SocketName::Port(*key)), known) {
                 (Some(socket), _) => socket,
-                (None, Some(port)) if port.target() != *target => {
-                    port.socket_for_other_target(key.protocol)?
+                (None, Some(Port::Relayed(relay))) if !targets.is_empty() => {
+                    relay.set_targets(targets);
+                    continue;
                 }
-                // Either nothing changed, or the daemon could not open the port.
-                (None, _) => continue,
+                (None, Some(Port::Held(_))) if targets.is_empty() => continue,
+                (None, Some(port)) => port.socket_for_other_target(key.protocol)?,
+                // The daemon could not open the port.
+                (None, None) => continue,
             };
 
-            let port = Port::start(socket, key.protocol, *target)?;
+            let port = Port::start(socket, key.protocol, targets)?;
             container.ports.insert(*key, port);
         }
 
