@@ -34,6 +34,8 @@ pub(crate) struct Worker<E: Executor> {
     networks_since: Since,
     actors: HashMap<TaskId, watch::Sender<Wanted>>,
     tracker: TaskTracker,
+    /// Ends the actors in the middle of their operations.
+    abandon: CancellationToken,
     shared: Shared,
     swept: bool,
 }
@@ -80,6 +82,7 @@ impl<E: Executor> Worker<E> {
             networks_since: Since::default(),
             actors: HashMap::new(),
             tracker,
+            abandon: CancellationToken::new(),
             shared,
             swept: false,
         }
@@ -150,13 +153,12 @@ impl<E: Executor> Worker<E> {
         let need = self
             .networks_since
             .needed(networks, *self.networks.borrow());
-        self.tracker.spawn(task::run(
-            task,
-            controller,
-            need,
-            receiver,
-            self.shared.clone(),
-        ));
+        let actor = task::run(task, controller, need, receiver, self.shared.clone());
+
+        // The actor is large. Without the box, each wrapper would copy it on the stack.
+        let abandon = self.abandon.clone();
+        self.tracker
+            .spawn(abandon.run_until_cancelled_owned(Box::pin(actor)));
     }
 
     fn forget(&mut self, id: TaskId) {
@@ -232,8 +234,8 @@ impl<E: Executor> Worker<E> {
     }
 
     /// Waits until the actors have ended after a shutdown. An actor that takes too long, for
-    /// example because of a large image, is abandoned. The next agent process checks the containers
-    /// and continues.
+    /// example because of a large image, is ended. The next agent checks the containers and
+    /// continues. It may run in this process, and would miss a container that an old actor creates later.
     pub(crate) async fn drain(self) {
         self.tracker.close();
         drop(self.actors);
@@ -246,6 +248,7 @@ impl<E: Executor> Worker<E> {
                 tasks = self.tracker.len(),
                 "some tasks are still busy; stopping without waiting for them"
             );
+            self.abandon.cancel();
         }
     }
 }

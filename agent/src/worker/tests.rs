@@ -27,6 +27,8 @@ struct Pretended {
     exits: Mutex<HashMap<TaskId, i32>>,
     /// Number of removals that fail before one succeeds.
     removal_failures: Mutex<u32>,
+    /// Time that the preparation of a container takes.
+    preparation: Mutex<Duration>,
     /// Whether applying the networks never completes.
     networks_blocked: watch::Sender<bool>,
 }
@@ -68,6 +70,8 @@ impl Controller for PretendedController {
         Ok(self.engine.holds(self.task).unwrap_or(Observed::Absent))
     }
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {
+        let preparation = *self.engine.preparation.lock().expect("preparation");
+        tokio::time::sleep(preparation).await;
         self.engine
             .set(self.task, Observed::Created(self.status(None)));
         Ok(self.status(None))
@@ -431,4 +435,17 @@ async fn only_tasks_on_a_network_wait_for_it() {
     );
     bench.engine.networks_blocked.send_replace(false);
     bench.reported(three, TaskState::Running).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_agent_creates_no_container_later() {
+    let mut bench = Bench::new();
+    *bench.engine.preparation.lock().expect("preparation") = Duration::from_secs(30);
+    let assigned = task(TaskState::Assigned, TaskState::Running);
+    bench.send(true, vec![assigned], vec![]);
+    bench.reported(ONE, TaskState::Preparing).await;
+
+    bench.worker.drain().await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(bench.engine.holds(ONE), None);
 }
