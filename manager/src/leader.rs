@@ -269,8 +269,14 @@ impl Inner {
     /// another manager in time.
     async fn run_node_watch(self: Arc<Self>, term: u64) {
         let mut suspects: HashMap<NodeId, (u64, Instant)> = HashMap::new();
+        let mut before = self.store();
         while self.raft.leading() == Some(term) {
             let store = self.store();
+            if store.version() != before.version() {
+                log_node_states(&before, &store);
+                before = store.clone();
+            }
+
             let period = self.heartbeat_period();
             let now = Instant::now();
             let gone = orphaned(&store, &self.reachable());
@@ -321,6 +327,25 @@ impl Inner {
             // With the usual times, each check falls together with a heartbeat.
             let pause = (period / 5).clamp(Duration::from_millis(20), Duration::from_secs(1));
             tokio::time::sleep_until(self.raft.pace.next(pause)).await;
+        }
+    }
+}
+
+/// Tells the log which nodes have gone down or have come back.
+fn log_node_states(before: &Store, now: &Store) {
+    for one in now.nodes() {
+        let earlier = before.node(one.id).map(|earlier| earlier.status.state);
+        let node = || now.node_name(one.id);
+        match (earlier, one.status.state) {
+            (Some(NodeState::Ready), NodeState::Down) => tracing::warn!(
+                node = node(),
+                reason = one.status.message,
+                "a node is down: its tasks are replaced"
+            ),
+            (Some(NodeState::Down), NodeState::Ready) => {
+                tracing::info!(node = node(), "a node is ready again");
+            }
+            _ => {}
         }
     }
 }

@@ -460,10 +460,7 @@ impl RaftNode {
                     let began = Instant::now();
                     let reason = explain(self.watch(&running, &stop).await);
                     self.running.store(None);
-                    self.view.send_modify(|view| {
-                        view.failure = Some(reason.clone());
-                        (view.leads, view.follows, view.leader) = (false, false, None);
-                    });
+                    self.show_stopped(reason.clone());
                     if let Err(error) = running.raft.shutdown().await {
                         tracing::warn!(%error, "the raft core did not stop cleanly");
                     }
@@ -497,8 +494,14 @@ impl RaftNode {
             }
         }
 
+        self.show_stopped("this manager was stopped".to_owned());
+    }
+
+    /// Records that the core does not run, so that this manager neither leads nor follows.
+    fn show_stopped(&self, reason: String) {
+        self.pace.set_leads(false);
         self.view.send_modify(|view| {
-            view.failure = Some("this manager was stopped".to_owned());
+            view.failure = Some(reason);
             (view.leads, view.follows, view.leader) = (false, false, None);
         });
     }
