@@ -201,6 +201,15 @@ impl Core {
         }
     }
 
+    /// Repairs the ports of the routing mesh, and takes those that another program has released.
+    pub(super) fn resync_mesh_ports(&self) -> Result<()> {
+        if lock(&self.state).refused_mesh.is_empty() {
+            self.sync_mesh()
+        } else {
+            self.sync_mesh_ports()
+        }
+    }
+
     /// Reserves the host ports of the routing mesh, and releases those that are no longer
     /// published.
     pub(super) fn sync_mesh_ports(&self) -> Result<()> {

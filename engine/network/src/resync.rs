@@ -74,7 +74,10 @@ impl Core {
         findings.note("bridges", self.resync_links());
         findings.note("cluster networks", self.sync_overlays(Scope::Kernel));
         findings.note("routing mesh", self.sync_ingress().map(usize::from));
-        findings.note("ports of the routing mesh", self.sync_mesh().map(|()| 0));
+        findings.note(
+            "ports of the routing mesh",
+            self.resync_mesh_ports().map(|()| 0),
+        );
         findings.note("rules", self.verify_host_rules());
         findings.note("rules of others", self.accept_in_foreign_chains());
         findings.note("sandboxes", self.verify_sandboxes());

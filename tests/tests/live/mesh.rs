@@ -1,6 +1,7 @@
 //! Tests the routing mesh on hosts whose own networks overlap its subnet.
 
 use anyhow::ensure;
+use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::until;
 
@@ -75,5 +76,25 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
     let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
     shell(&lab, "w1", &format!("ip link delete $({link})"))?;
     until(20, "the link is created again", reaches_both_tasks)?;
+    lab.down()
+}
+
+#[test]
+fn a_service_gets_a_port_that_a_container_releases() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-port", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok(
+        "m1",
+        &format!("run -d --name old -p 8080:80 {NAME} sleep 1000"),
+    )?;
+    lab.service("m1", "web", "-p 8080:80", &["sh", "-c", PAGE])?;
+    converged(&lab, "m1", "web", "1/1")?;
+    lab.ok("m1", "rm -f old")?;
+    until(20, "the service answers over IPv6", || {
+        fetch(&lab, "m1", "http://[::1]:8080/").map(drop)
+    })?;
     lab.down()
 }
