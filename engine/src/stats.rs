@@ -352,6 +352,7 @@ async fn take(inner: &Arc<Inner>, container: &Arc<Container>) -> Stats {
             name: format!("/{name}"),
             id: container.id.clone(),
             read: Timestamp::ZERO.to_string(),
+            preread: Timestamp::ZERO.to_string(),
             ..Stats::default()
         };
     };

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use form_urlencoded::byte_serialize;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use shoal_proto::error::Failure;
@@ -141,10 +142,12 @@ impl LogFrame {
         }
 
         if details {
+            // Clients end the details at the first space, and decode them like a query.
+            let escape = |text: &str| String::from_iter(byte_serialize(text.as_bytes()));
             let text: Vec<_> = self
                 .attributes
                 .iter()
-                .map(|(name, value)| format!("{name}={value}"))
+                .map(|(name, value)| format!("{}={}", escape(name), escape(value)))
                 .collect();
             line.put_slice(text.join(",").as_bytes());
             line.put_u8(b' ');

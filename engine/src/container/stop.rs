@@ -214,8 +214,17 @@ pub(crate) async fn kill(
     {
         return Ok(());
     }
+    let ends = number == signal::KILL || number == stop_signal;
+    if ends && container.phase() == Phase::Restarting {
+        // The container has no process, unless it has been restarted in this moment.
+        let restarted = ask_to_stop(inner, container).await.map_err(not_running)?;
+        if restarted.is_none() {
+            return Ok(());
+        }
+    }
+
     let shim = container.running_shim().map_err(not_running)?;
-    if number == signal::KILL || number == stop_signal {
+    if ends {
         // As in dockerd, the restart policy does not restart a container that a user kills.
         ask_to_stop(inner, container).await.map_err(not_running)?;
     }

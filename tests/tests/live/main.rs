@@ -33,5 +33,6 @@ mod registry;
 mod remap;
 mod repair;
 mod service;
+mod stopped;
 mod survive;
 mod upgrade;

@@ -149,7 +149,8 @@ fn driver(kind: &str, given: &Given) -> Result<Driver, Failure> {
         }
         other => {
             return invalid(format!(
-                "error looking up logging plugin {other}: plugin \"{other}\" not found"
+                "error looking up logging plugin {other}: plugin \"{other}\" not found: the drivers \
+                 are json-file, local, journald, syslog and none"
             ));
         }
     };
@@ -421,7 +422,8 @@ mod tests {
             (
                 "nope",
                 &[],
-                "error looking up logging plugin nope: plugin \"nope\" not found",
+                "error looking up logging plugin nope: plugin \"nope\" not found: the drivers are \
+                 json-file, local, journald, syslog and none",
             ),
             (
                 "json-file",
