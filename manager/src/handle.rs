@@ -200,6 +200,11 @@ impl ManagerHandle {
         }
     }
 
+    /// Waits until this manager stops.
+    pub async fn stopped(&self) {
+        self.inner.stop.cancelled().await;
+    }
+
     /// Returns the health of the leader's loops.
     pub fn health(&self) -> Health {
         self.inner.health.borrow().clone()

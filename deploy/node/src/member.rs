@@ -143,13 +143,17 @@ impl Member {
         let dialling = Arc::clone(&core);
         let agent_options = AgentOptions {
             dialer: Arc::new(move |addr: &str| {
-                let options = DialOptions {
+                let path = dialling.path_to(addr);
+                let mut options = DialOptions {
                     connect_timeout: Duration::from_secs(2),
-                    keepalive_interval: Duration::from_secs(1),
-                    keepalive_timeout: Duration::from_secs(2),
                     ..DialOptions::default()
                 };
-                lazy_channel(&dialling.identity, &dialling.path_to(addr), options)
+                // A manager in this process cannot vanish without closing the connection.
+                let is_loopback = |path: SocketAddr| path.ip().is_loopback();
+                if path != addr && path.parse().is_ok_and(is_loopback) {
+                    options.keepalive_interval *= 60;
+                }
+                lazy_channel(&dialling.identity, &path, options)
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
             managers: file.managers,

@@ -44,7 +44,7 @@ impl Inner {
                 () = self.stop.cancelled() => return,
                 // The store may still be incomplete after the start.
                 _ = states.changed(), if !is_valid => {}
-                () = tokio::time::sleep(CHECK) => {}
+                () = tokio::time::sleep_until(self.raft.pace.next(CHECK)) => {}
             }
         }
     }

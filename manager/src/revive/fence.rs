@@ -149,7 +149,7 @@ async fn seek_former_managers(inner: &Arc<Inner>) {
     while views.wait_for(|view| view.leads).await.is_ok() {
         let missing = former_managers(inner, &answered);
         answered.extend(ask_all(inner, missing.into_iter()).await);
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep_until(inner.raft.pace.next(PERIOD)).await;
     }
 }
 

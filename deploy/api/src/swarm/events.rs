@@ -22,7 +22,11 @@ pub(crate) async fn follow(context: Arc<Context>, shutdown: CancellationToken) {
     let following = async {
         loop {
             if let Some(manager) = context.node.manager() {
-                follow_manager(&context, &manager).await;
+                tokio::select! {
+                    biased;
+                    () = follow_manager(&context, &manager) => {}
+                    () = manager.stopped() => {}
+                }
             }
             let _ =
                 tokio::time::timeout(LOOK_FOR_MANAGER, context.membership_changed.notified()).await;
@@ -34,37 +38,24 @@ pub(crate) async fn follow(context: Arc<Context>, shutdown: CancellationToken) {
     }
 }
 
-/// Publishes the changes that this manager sees from now on. Returns when the node no longer has
-/// this manager.
+/// Publishes the changes that this manager sees from now on.
 async fn follow_manager(context: &Context, manager: &ManagerHandle) {
     let mut watch = manager.watch(manager.local().version());
-    let is_current = || {
-        context
-            .node
-            .manager()
-            .is_some_and(|current| current.raft_id() == manager.raft_id())
-    };
-    while is_current() {
-        // After the timeout, the loop checks again whether the node still has this manager.
-        match tokio::time::timeout(LOOK_FOR_MANAGER, watch.next()).await {
-            Ok(Some((Watched::Events(changes), _))) => {
-                for ClusterEvent {
-                    kind,
-                    action,
-                    id,
-                    attributes,
-                } in changes.iter().filter_map(cluster_event)
-                {
-                    context
-                        .engine
-                        .events()
-                        .publish_scoped("swarm", kind, action, &id, attributes);
-                }
-            }
-            // `Resync` means that this watcher was too slow and has missed changes. Their events
-            // are lost, as for any slow reader of events. `Err` is the timeout.
-            Ok(Some((Watched::Resync, _))) | Err(_) => {}
-            Ok(None) => return,
+    while let Some((watched, _)) = watch.next().await {
+        // Otherwise this watcher was too slow and has missed changes. Their events are lost, as for any
+        // slow reader of events.
+        let Watched::Events(changes) = watched else {
+            continue;
+        };
+        for event in changes.iter().filter_map(cluster_event) {
+            let events = context.engine.events();
+            events.publish_scoped(
+                "swarm",
+                event.kind,
+                event.action,
+                &event.id,
+                event.attributes,
+            );
         }
     }
 }
