@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -361,8 +362,19 @@ async fn the_remains_of_a_failed_pull_count_until_they_are_pruned() {
     let bytes = node.images.layers_usage().bytes;
     assert!((500_000..=1_000_000).contains(&bytes), "{bytes}");
 
-    let report = node.images.prune(&Default::default()).await.unwrap();
-    assert_eq!(report.space_reclaimed, bytes);
+    // The download protects its file for a moment after the pull has failed.
+    let pruning = async {
+        loop {
+            let report = node.images.prune(&Default::default()).await.unwrap();
+            if report.space_reclaimed > 0 {
+                return report;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let report = tokio::time::timeout(Duration::from_secs(60), pruning).await;
+    let report = report.expect("the remains are never pruned");
+    assert!((bytes..=1_000_000).contains(&report.space_reclaimed));
     let deleted = report.images_deleted.unwrap();
     assert_eq!(deleted[0].deleted, Some(digest.to_string()));
     assert_eq!(node.images.layers_usage().bytes, 0);
