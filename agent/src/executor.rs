@@ -106,6 +106,8 @@ impl Exit {
 }
 
 /// Runs one task. An operation that is repeated after its success does nothing.
+///
+/// A stopping agent may drop the future of any operation.
 pub trait Controller: Send + 'static {
     /// Returns the present state of the container.
     fn observe(&mut self) -> impl Future<Output = Result<Observed, Failure>> + Send;

@@ -281,19 +281,24 @@ impl Executor for EngineExecutor {
     }
 }
 
+/// Runs an operation of the engine to its end, even if the caller is dropped. A stopping agent drops its busy
+/// actors, and the engine cannot continue an operation that has ended halfway.
+async fn to_the_end<T: Send + 'static>(
+    operation: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> Result<T, Failure> {
+    let ended = tokio::spawn(Box::pin(operation)).await;
+    ended.map_err(|error| Failure::internal(&error))?
+}
+
 async fn remove(engine: &Engine, id: &str) -> Result<(), Failure> {
-    match engine
-        .containers()
-        .remove(
-            id,
-            RemoveOptions {
-                force: true,
-                volumes: true,
-                link: false,
-            },
-        )
-        .await
-    {
+    let containers = engine.containers();
+    let id = id.to_owned();
+    let options = RemoveOptions {
+        force: true,
+        volumes: true,
+        link: false,
+    };
+    match to_the_end(async move { containers.remove(&id, options).await }).await {
         Err(failure) if failure.kind == ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -336,13 +341,10 @@ impl TaskController {
             os: std::env::consts::OS,
         };
         let request = create_request(&self.task, &self.dependencies, &networks, &values)?;
-        Ok(self
-            .shared
-            .engine
-            .containers()
-            .create(Some(self.task.name()), request)
-            .await?
-            .id)
+        let containers = self.shared.engine.containers();
+        let name = Some(self.task.name());
+        let created = to_the_end(async move { containers.create(name, request).await });
+        Ok(created.await?.id)
     }
 
     /// Reads the port numbers that the engine chose for ports published in host mode.
@@ -507,7 +509,9 @@ impl Controller for TaskController {
     }
 
     async fn start(&mut self) -> Result<ContainerStatus, Failure> {
-        match self.shared.engine.containers().start(&self.id).await {
+        let containers = self.shared.engine.containers();
+        let id = self.id.clone();
+        match to_the_end(async move { containers.start(&id).await }).await {
             Err(failure) if failure.kind != ErrorKind::NotModified => return Err(failure),
             _ => {}
         }
