@@ -20,6 +20,7 @@ use shoal_proto::level::LEVEL;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
@@ -214,9 +215,14 @@ impl Inner {
 
     /// Returns whether this manager recently had contact with a leader that has a majority.
     pub(crate) fn in_contact(&self, period: Duration) -> bool {
+        self.contact_ends(period)
+            .is_some_and(|end| Instant::now() < end)
+    }
+
+    /// Returns the time until which the last contact with a leader counts; `None` if there was none.
+    pub(crate) fn contact_ends(&self, period: Duration) -> Option<Instant> {
         // An election takes less time than this.
-        let limit = period.max(self.raft.pace.silence());
-        self.raft.contact().is_some_and(|at| at.elapsed() < limit)
+        Some(self.raft.contact()? + period.max(self.raft.pace.silence()))
     }
 
     /// Returns whether a leader would count this manager as reachable.

@@ -186,12 +186,16 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         act(&inner, found, &mut reported, now).await;
 
         // Each wake-up costs an idle manager processor time. Only the contact needs a regular check.
+        let regular = inner.raft.pace.next(period.min(CALM));
+        let check = inner
+            .contact_ends(period)
+            .map_or(regular, |end| end.min(regular));
         is_regular = is_calm
             && tokio::select! {
                 () = inner.stop.cancelled() => return,
                 () = inner.dispatcher.session_ended.notified() => false,
                 _ = states.changed() => false,
-                () = tokio::time::sleep_until(inner.raft.pace.next(period.min(CALM))) => true,
+                () = tokio::time::sleep_until(check) => true,
             };
     }
 }

@@ -54,9 +54,11 @@ impl RaftNode {
                 let _ = raft.trigger().heartbeat().await;
             }
 
-            for pulses in 0.. {
-                tokio::time::sleep_until(self.pace.next(self.pace.heartbeat())).await;
-                if pulses == PULSES || !self.send_pulse(sent) {
+            // The time counts, not the number of pulses, because a busy manager misses some of them.
+            loop {
+                let pause = self.pace.heartbeat();
+                tokio::time::sleep_until(self.pace.next(pause)).await;
+                if sent.elapsed() > pause * PULSES + pause / 2 || !self.send_pulse(sent) {
                     break;
                 }
             }

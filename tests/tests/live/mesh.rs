@@ -68,14 +68,14 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
     let over_ipv6 = || fetch(&lab, "w1", "http://[::1]:8080/");
     ensure!(over_ipv6()? != over_ipv6()?, "one task gets all clients");
 
+    let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
+    shell(&lab, "w1", &format!("ip link delete $({link})"))?;
+    until(20, "the link is created again", reaches_both_tasks)?;
+
     shell(&lab, "m1", "ip link set eth0 mtu 1400")?;
     until(20, "the router follows the MTU of the host", || {
         shell(&lab, "m1", "ip -o link | grep 'ing_.* mtu 1350'").map(drop)
     })?;
-
-    let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
-    shell(&lab, "w1", &format!("ip link delete $({link})"))?;
-    until(20, "the link is created again", reaches_both_tasks)?;
     lab.down()
 }
 

@@ -3,7 +3,7 @@
 //! ## Design notes
 //! Clients read an object, change its spec, and send the spec with the version that they have read. The
 //! cluster itself changes the object in between, for example the status of a node or of a rolling update.
-//! Swarm then answers "update out of sequence". Here an update fails only if it could undo another update.
+//! Swarm then answers "update out of sequence". Here such changes do not count.
 
 use std::sync::Arc;
 
