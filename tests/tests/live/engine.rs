@@ -274,7 +274,7 @@ fn volumes_keep_files_and_networks_resolve_names() -> anyhow::Result<()> {
     ensure!(
         lab.docker("m1", &["exec", "-u", "nobody-knows", "alone", "true"])?
             .code
-            == 126
+            == 1
     );
     lab.ok("m1", "rm -f alone")?;
     lab.ok("m1", "rm -f server")?;
