@@ -384,7 +384,7 @@ impl Containers {
     /// Creates an exec, a command to run in the container, and returns the id of the exec.
     ///
     /// # Errors
-    /// The container is not running, or the command is empty.
+    /// The container is not running or does not know the user, or the command is empty.
     pub async fn exec_create(&self, id: &str, exec: ExecCreate) -> Result<String, Failure> {
         exec::create(&self.inner, &self.inner.containers.find(id)?, exec).await
     }

@@ -5,9 +5,9 @@
 //! second. A heartbeat passes through the raft cores of both sides and is answered, which takes most of the
 //! processor time of an idle manager. A pulse is a few bytes on an open stream, without an answer.
 //!
-//! Pulses delay elections, and count as contact between the managers. They never confirm a write or a read. The leader sends them only while the
-//! group is healthy: every member has opened the stream, and has answered since the last heartbeat was sent. In
-//! all other cases, the leader sends heartbeats.
+//! Pulses delay elections, and count as contact between the managers. They never confirm a write or a
+//! read. The leader sends them only while the group is healthy: every member has opened the stream, and
+//! has answered since the last heartbeat was sent. In all other cases, the leader sends heartbeats.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -42,8 +42,8 @@ pub(crate) async fn follow(context: Arc<Context>, shutdown: CancellationToken) {
 async fn follow_manager(context: &Context, manager: &ManagerHandle) {
     let mut watch = manager.watch(manager.local().version());
     while let Some((watched, _)) = watch.next().await {
-        // Otherwise this watcher was too slow and has missed changes. Their events are lost, as for any
-        // slow reader of events.
+        // `Resync` means that this watcher was too slow and has missed changes. Their events are lost, as
+        // for any slow reader of events.
         let Watched::Events(changes) = watched else {
             continue;
         };
