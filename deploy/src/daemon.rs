@@ -7,6 +7,7 @@ mod dump;
 mod exchange;
 mod executor;
 mod files;
+mod foreign;
 pub(crate) mod log;
 mod machine;
 mod metrics;
@@ -60,6 +61,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         return Ok(());
     }
     let options = options::settle(&given)?;
+    foreign::check(&options.settings)?;
     if given.validate {
         return validate(&options.settings);
     }

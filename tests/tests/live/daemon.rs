@@ -18,6 +18,29 @@ use shoal_tests::wait::until;
 use host::{Daemon, Host};
 
 #[test]
+fn the_folders_of_docker_are_refused_and_unchanged() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("foreign")?;
+    let container = format!("docker/data/containers/{}", "a".repeat(64));
+    for folder in [&container, "docker/data/network/files"] {
+        std::fs::create_dir_all(host.path(folder))?;
+    }
+    let record = host.write(&format!("{container}/config.v2.json"), "{}")?;
+    host.write("docker/data/network/files/local-kv.db", "")?;
+    host.write("docker.json", "{}")?;
+    for more in [&[][..], &["--validate"], &["--teardown"]] {
+        let words = host.words(&host.dockerd()?, "docker", more);
+        let said = host.run(&words)?.refused()?;
+        ensure!(said.contains("belongs to Docker"), "{said}");
+    }
+    ensure!(Path::new(&record).exists());
+    ensure!(std::fs::read_dir(host.path("docker/data"))?.count() == 2);
+    Ok(())
+}
+
+#[test]
 fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
