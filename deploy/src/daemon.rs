@@ -17,6 +17,7 @@ mod pulls;
 mod reload;
 mod signals;
 mod sockets;
+mod tags;
 mod template;
 mod tls;
 

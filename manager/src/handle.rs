@@ -10,6 +10,7 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::time::Timestamp;
 use shoal_proto::wire::{LogSubscription, MembersRequest};
 use tokio::sync::watch;
 
@@ -169,6 +170,11 @@ impl ManagerHandle {
     /// Returns whether this manager is the leader and has applied all entries of earlier leaders.
     pub fn is_leader(&self) -> bool {
         self.inner.raft.leading().is_some()
+    }
+
+    /// Returns the time by which this manager dates the objects of the cluster.
+    pub fn now(&self) -> Timestamp {
+        self.inner.now()
     }
 
     pub fn node_id(&self) -> NodeId {

@@ -36,6 +36,7 @@ use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
 use crate::seal::KeyEncryption;
 use crate::spread::Spread;
+use crate::tags::LocalTags;
 
 #[derive(Clone)]
 pub struct ManagerOptions {
@@ -62,6 +63,8 @@ pub struct ManagerOptions {
     pub open_database: OpenDatabase,
     /// Knows new credentials for private images.
     pub logins: Option<Arc<dyn FindLogin>>,
+    /// Knows the images of the node.
+    pub tags: Option<Arc<dyn LocalTags>>,
     /// Highest level that this manager supports, and the level of a cluster that it creates. Tests
     /// change it to imitate other releases.
     pub level: u32,
@@ -102,6 +105,7 @@ impl ManagerOptions {
             key_encryption,
             open_database: open_file(),
             logins: None,
+            tags: None,
             level: LEVEL,
             rewrite_files: |_| Ok(()),
         }

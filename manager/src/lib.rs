@@ -31,6 +31,7 @@ pub mod raft;
 mod revive;
 pub mod seal;
 mod spread;
+mod tags;
 mod watch;
 
 pub use handle::{JoinInfo, ManagerHandle, MemberStatus};
@@ -40,4 +41,5 @@ pub use log_relay::NodeLogs;
 pub use logins::FindLogin;
 pub use manager::{BootstrapSpec, Manager};
 pub use raft::pace::Timing;
+pub use tags::{LocalTags, TagSearch};
 pub use watch::{Watch, Watched};

@@ -19,11 +19,12 @@ use shoal_proto::spec::NodeRole;
 use shoal_proto::wire;
 use shoal_proto::wire::manager_peer_server::ManagerPeer;
 use shoal_proto::wire::{
-    AnnounceRequest, AnnounceResponse, ControlMessage, FindImageResponse, ImageHoldersRequest,
-    ImageHoldersResponse, IssueCertificateResponse, JoinRaftRequest, JoinRaftResponse,
-    LeaveRaftRequest, LeaveRaftResponse, LevelRequest, LevelResponse, Member, MembersRequest,
-    MembersResponse, PeerFindImageRequest, PeerIssueRequest, Pulse, PulsesRequest, RaftGroup,
-    RaftMessage, ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
+    AnnounceRequest, AnnounceResponse, ControlMessage, FindImageResponse, FindTagResponse,
+    ImageHoldersRequest, ImageHoldersResponse, IssueCertificateResponse, JoinRaftRequest,
+    JoinRaftResponse, LeaveRaftRequest, LeaveRaftResponse, LevelRequest, LevelResponse, Member,
+    MembersRequest, MembersResponse, PeerFindImageRequest, PeerIssueRequest, Pulse, PulsesRequest,
+    RaftGroup, RaftMessage, ReadIndexRequest, ReadIndexResponse, RelayLogsRequest,
+    RetireTagRequest, RetireTagResponse, TagRequest, TaggedImage,
 };
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -451,6 +452,34 @@ impl ManagerPeer for PeerService {
         Ok(Response::new(ImageHoldersResponse {
             node_ids: holders.iter().map(ToString::to_string).collect(),
         }))
+    }
+
+    async fn find_tag(
+        &self,
+        request: Request<TagRequest>,
+    ) -> Result<Response<FindTagResponse>, Status> {
+        self.current_manager(&request)?;
+        let origin = self.0.origin_of_tag(&request.get_ref().tag);
+        Ok(Response::new(FindTagResponse { origin }))
+    }
+
+    async fn retire_tag(
+        &self,
+        request: Request<RetireTagRequest>,
+    ) -> Result<Response<RetireTagResponse>, Status> {
+        self.current_manager(&request)?;
+        self.0.retire_tag_here(request.get_ref()).await;
+        Ok(Response::new(RetireTagResponse {}))
+    }
+
+    async fn describe_tag(
+        &self,
+        request: Request<TagRequest>,
+    ) -> Result<Response<TaggedImage>, Status> {
+        self.current_manager(&request)?;
+        let image = self.0.describe_tag_here(&request.get_ref().tag).await;
+        let image = image.map_err(|failure| unavailable(&failure))?;
+        Ok(Response::new(image))
     }
 
     async fn announce(

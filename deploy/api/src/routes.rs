@@ -14,6 +14,7 @@ mod checkpoints;
 mod classic;
 mod containers;
 mod debug;
+mod distribution;
 mod exec;
 mod files;
 mod images;
@@ -116,7 +117,7 @@ fn image_routes() -> Vec<Route> {
         route!(POST "/images/{name...}/push" => images::push),
         route!(POST "/auth" => images::login),
         route!(DELETE "/images/{name...}" => images::remove),
-        route!(GET "/distribution/{name...}/json" => images::distribution),
+        route!(GET "/distribution/{name...}/json" => distribution::inspect),
         route!(POST "/distribution/{name...}/platforms" => images::push_list),
     ]
 }

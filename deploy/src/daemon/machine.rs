@@ -23,6 +23,7 @@ use super::exchange;
 use super::executor::EngineExecutor;
 use super::places::Attachments;
 use super::pulls::HelperLogins;
+use super::tags::EngineTags;
 
 #[derive(Debug)]
 pub(super) struct RealMachine(pub(super) Engine);
@@ -44,6 +45,7 @@ impl Machine for RealMachine {
 
     fn configure_manager(&self, options: &mut ManagerOptions) {
         options.logins = Some(Arc::new(HelperLogins(self.0.registry().clone())));
+        options.tags = Some(Arc::new(EngineTags(self.0.clone())));
     }
 
     fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {

@@ -97,6 +97,9 @@ pub(super) struct Catalog {
     /// Digests of the original manifests or indexes that tags refer to. Tags of images that no
     /// registry or archive has described are missing.
     pub(super) targets: OrdMap<Reference, Digest>,
+    /// Times at which tags got their images on this node. Tags that were copied from other nodes or retired are
+    /// missing.
+    pub(super) given: OrdMap<Reference, Timestamp>,
     /// The stored manifests and indexes, parsed.
     pub(super) manifests: Manifests,
     /// Layers and packed content that may not have been synced to disk yet.
@@ -300,8 +303,8 @@ impl Catalog {
     /// Returns the packed content that this catalog needs in addition to `before`. Returns `None` if the
     /// catalogs differ in more than new images and names: [`Self::settle`] then finds out what is needed.
     pub(super) fn growth_since(&self, before: &Self) -> Option<BTreeSet<Digest>> {
-        // Only `settle` knows which dropped layers are needed again.
-        if !self.dropped.is_empty() {
+        // Only `settle` knows which dropped layers are needed again. The log cannot retire a tag.
+        if !self.dropped.is_empty() || self.given.len() < before.given.len() {
             return None;
         }
         let mut targets = BTreeSet::new();
@@ -345,7 +348,17 @@ impl Catalog {
             Some(target) => self.targets.insert(reference.clone(), target),
             None => self.targets.remove(&reference),
         };
+        if self.references.get(&reference) != Some(&image) {
+            self.given.remove(&reference);
+        }
         self.references.insert(reference, image);
+    }
+
+    /// Notes the time at which a user or a registry has decided what a tag means.
+    pub(super) fn note_given(&mut self, reference: Reference, now: Timestamp) {
+        if reference.digest().is_none() {
+            self.given.insert(reference, now);
+        }
     }
 
     /// Returns the stored references that `reference` means: itself, the names with a tag and the
@@ -388,6 +401,7 @@ impl Catalog {
 
     /// Removes a reference. Returns the image that it pointed to.
     pub(super) fn unname(&mut self, reference: &Reference) -> Option<Digest> {
+        self.given.remove(reference);
         self.targets.remove(reference);
         self.references.remove(reference)
     }

@@ -10,7 +10,7 @@ use super::digest::Digest;
 use super::document::{Document, NewDocument};
 use super::failure::invalid;
 use super::import::new_name;
-use super::inner::{Inner, NewImage};
+use super::inner::{Inner, NewImage, Source};
 use super::layer::{LayerError, LayerPin};
 use shoal_model::{ContainerConfig, ImageConfig};
 use shoal_proto::platform::host_architecture;
@@ -110,7 +110,7 @@ pub(super) fn commit(
             pins,
             names,
             target: None,
-            is_from_registry: false,
+            source: Source::Here,
             packed: Vec::new(),
         }],
         created,

@@ -11,7 +11,7 @@ use super::changes::apply_changes;
 use super::digest::Digest;
 use super::document::{Document, NewDocument};
 use super::failure::invalid;
-use super::inner::{Inner, NewImage};
+use super::inner::{Inner, NewImage, Source};
 use super::reference::Reference;
 use super::types::ImportRequest;
 use shoal_model::ImageConfig;
@@ -81,7 +81,7 @@ pub(super) fn import(
             pins: vec![layer],
             names,
             target: None,
-            is_from_registry: false,
+            source: Source::Here,
             packed: Vec::new(),
         }],
         created,
@@ -157,6 +157,7 @@ pub(super) fn tag(inner: &Inner, source: &str, repository: &str, tag: &str) -> R
         catalog.images.insert(image.id(), Arc::clone(&image));
         let target = catalog.target_of(source, &image.id());
         catalog.name(name.clone(), image.id(), target);
+        catalog.note_given(name.clone(), now);
         Ok(image)
     })?;
 

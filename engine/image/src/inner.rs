@@ -220,7 +220,7 @@ impl Inner {
                 };
                 catalog.images.insert(id, Arc::clone(&entry));
                 if let Some(target) = image.target {
-                    if image.is_from_registry {
+                    if image.source == Source::Registry {
                         catalog.origins.insert(target);
                     }
                     catalog.manifests.read(&self.content, &target);
@@ -230,7 +230,10 @@ impl Inner {
                     packed.extend(image.packed);
                 }
                 for name in image.names {
-                    catalog.name(name, id, image.target);
+                    catalog.name(name.clone(), id, image.target);
+                    if image.source != Source::Peer {
+                        catalog.note_given(name, now);
+                    }
                 }
                 added.push(entry);
             }
@@ -321,8 +324,18 @@ pub(super) struct NewImage {
     pub(super) names: Vec<Reference>,
     /// Original manifest or index of the image, if there is one.
     pub(super) target: Option<Digest>,
-    /// Whether a registry has the image under the digest of `target`.
-    pub(super) is_from_registry: bool,
+    pub(super) source: Source,
     /// Manifests and packed layers. The pins protect them until the catalog names them.
     pub(super) packed: Vec<ContentPin>,
+}
+
+/// Where a new image comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// It was built, loaded, imported or committed on this node.
+    Here,
+    /// A registry has it under the digest of its manifest or index.
+    Registry,
+    /// Another node has sent it.
+    Peer,
 }

@@ -15,7 +15,7 @@ use crate::content::{ContentError, ContentPin};
 use crate::digest::{Digest, Hasher};
 use crate::document::Document;
 use crate::failure::{failed, invalid};
-use crate::inner::{Inner, NewImage};
+use crate::inner::{Inner, NewImage, Source};
 use crate::layer::LayerPin;
 use crate::oci::{Descriptor, Node, media_type_of};
 use crate::platform::Platform;
@@ -67,7 +67,11 @@ pub(super) fn add_pulled(inner: &Arc<Inner>, image: PulledImage) -> Result<(), F
         pins: image.layers,
         names: image.names,
         target: Some(image.target),
-        is_from_registry: image.is_from_registry,
+        source: if image.is_from_registry {
+            Source::Registry
+        } else {
+            Source::Peer
+        },
         packed: image.content,
     };
     inner.add(vec![new], inner.options.clock.now())?;

@@ -322,6 +322,27 @@ impl ImageStore {
         })
     }
 
+    /// Returns the time since a tag got its image on this node. Returns `None` if the tag was copied from
+    /// another node, is retired, or an older release has stored it.
+    pub fn age_of_tag(&self, tag: &Reference) -> Option<Duration> {
+        let given = *self.inner.catalog.load().given.get(tag)?;
+        Some(self.inner.options.clock.now().since(given))
+    }
+
+    /// Forgets the age of a tag that is at least `age` old, because another node has given the tag to a newer
+    /// image. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be written.
+    pub fn retire_tag(&self, tag: &Reference, age: Duration) -> Result<(), Failure> {
+        self.inner.change(|catalog| {
+            if self.age_of_tag(tag).is_some_and(|own| own >= age) {
+                catalog.given.remove(tag);
+            }
+            Ok(())
+        })
+    }
+
     /// Checks an image, and restores damaged parts of which this node has another copy. `seen` collects
     /// the parts that are intact, so that images with common parts are checked faster. Blocks the calling
     /// thread.

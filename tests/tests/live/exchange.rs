@@ -76,3 +76,64 @@ fn an_image_of_one_node_runs_on_every_node() -> anyhow::Result<()> {
     ensure!(refused.contains("without a task"), "w1 says {refused}");
     lab.down()
 }
+
+#[test]
+fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("tags", 3, 0)?;
+    let tag = "127.0.0.1:9/app:latest";
+    let import = |host: &str, length: usize| {
+        let command = lab.docker_command(host, &["import", "-", tag]);
+        run_with_input(command, &image::large(length)?)?.ok()
+    };
+    let deploy = |host: &str| {
+        lab.ok(host, &format!("service update -d --image {tag} app"))?;
+        let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
+        lab.ok(host, &format!("service inspect --format {format} app"))
+    };
+
+    // Without a digest, the tasks leave a copy of the tag on every node.
+    import("m1", 1)?;
+    let create = "service create -d --no-resolve-image --mode global --stop-signal KILL --name app";
+    lab.ok("m1", &format!("{create} {tag} sleep 1000"))?;
+    converged(&lab, "m1", "app", "3/3")?;
+    let first = deploy("m2")?;
+    ensure!(first.contains('@'), "{first} has no digest");
+    ensure!(deploy("m1")? == first);
+
+    import("m2", 2)?;
+    let second = deploy("m3")?;
+    ensure!(second != first && deploy("m1")? == second && deploy("m2")? == second);
+
+    // The older tag of m1 does not count after the newest one has been pruned.
+    lab.ok("m2", &format!("rmi -f {tag}"))?;
+    ensure!(deploy("m1")? == second);
+
+    // A tag that was given again counts as new.
+    import("m3", 3)?;
+    lab.ok("m1", &format!("tag {tag} {tag}"))?;
+    ensure!(deploy("m3")? == first);
+
+    // The older tags of the other managers do not replace that of an absent one.
+    lab.shoal(&["kill", "-9", "m1"])?.ok()?;
+    until(30, "the others have a leader", || {
+        lab.ok("m2", "node ls").map(drop)
+    })?;
+    ensure!(deploy("m2")? == first && deploy("m3")? == first);
+
+    // The time of a tag outlasts a crash.
+    lab.shoal(&["start", "m1"])?.ok()?;
+    lab.ok("m2", "service rm app")?;
+    until(30, "the tag of m1 counts again", || {
+        let found = lab.get("m2", &format!("/distribution/{tag}/json"))?;
+        let digest = found["Descriptor"]["digest"].as_str();
+        ensure!(
+            digest.is_some_and(|digest| first.ends_with(digest)),
+            "{found}"
+        );
+        Ok(())
+    })?;
+    lab.down()
+}

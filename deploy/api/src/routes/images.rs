@@ -192,7 +192,7 @@ async fn import(context: &Context, request: Request) -> Answer {
 }
 
 /// Returns the registry's credentials that the client has sent.
-fn credentials(request: &Request) -> Credentials {
+pub(super) fn credentials(request: &Request) -> Credentials {
     Credentials::from_header(request.header("x-registry-auth"))
 }
 
@@ -315,54 +315,6 @@ async fn save(context: &Context, request: &Request, names: &[String]) -> Answer 
     drop(layers);
     let archive = archive.map_err(|error: io::Error| Failure::internal(&error));
     Ok(response::stream("application/x-tar", archive))
-}
-
-/// Returns the digest and the platforms of an image in its registry. `docker service create` adds
-/// the digest to the service's image.
-pub(super) async fn distribution(context: Arc<Context>, request: Request) -> Answer {
-    let name = request.id();
-    let registry = context.engine.registry();
-    // `shoal manifest inspect` wants to know what the registry has in any case.
-    if request.query.flag("registry-only") {
-        let found = registry.distribution(name, credentials(&request)).await?;
-        return json(&value!({
-            "Descriptor": found.descriptor,
-            "Platforms": found.platforms,
-            "Manifest": String::from_utf8_lossy(&found.manifest),
-        }));
-    }
-    let reference = Reference::parse(name).map(Reference::for_lookup);
-    let is_own = reference.is_ok_and(|reference| context.engine.images().is_own(&reference));
-    let found = if is_own {
-        None
-    } else {
-        Some(registry.distribution(name, credentials(&request)).await)
-    };
-    let found = match found {
-        Some(Ok(found)) => found,
-        // An image that was built or loaded here is in no registry, but the other nodes can load it
-        // from this one.
-        _ if context.engine.images().resolve(name).is_ok() && is_shared(&context) => {
-            registry.describe_own(name).await?
-        }
-        Some(Err(failure)) => return Err(failure.into()),
-        // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
-        None => {
-            let descriptor = value!({ "mediaType": "", "digest": "", "size": 0 });
-            return json(&value!({ "Descriptor": descriptor, "Platforms": [] }));
-        }
-    };
-    json(&value!({ "Descriptor": found.descriptor, "Platforms": found.platforms }))
-}
-
-/// Returns whether this node has a cluster whose nodes can all load images from each other.
-fn is_shared(context: &Context) -> bool {
-    let Some(manager) = context.node.manager() else {
-        return false;
-    };
-    let store = manager.local();
-    let mut descriptions = store.nodes().filter_map(|node| node.description.as_ref());
-    store.nodes().len() > 1 && descriptions.all(|description| description.exchanges_images)
 }
 
 pub(super) fn byte_stream(body: RequestBody) -> ByteStream {

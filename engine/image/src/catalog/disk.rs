@@ -45,6 +45,9 @@ struct Stored {
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     targets: BTreeMap<String, Digest>,
+    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    given: BTreeMap<String, Timestamp>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unsynced: BTreeSet<Digest>,
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
@@ -96,6 +99,7 @@ struct Addition {
     images: BTreeMap<Digest, StoredImage>,
     references: BTreeMap<String, Digest>,
     targets: BTreeMap<String, Digest>,
+    given: BTreeMap<String, Timestamp>,
     origins: BTreeSet<Digest>,
     unsynced: BTreeSet<Digest>,
     /// Content that is no longer unsynced.
@@ -121,6 +125,7 @@ impl Addition {
         }
         addition.references = added_names(&before.references, &after.references);
         addition.targets = added_names(&before.targets, &after.targets);
+        addition.given = added_names(&before.given, &after.given);
         for difference in before.origins.diff(&after.origins) {
             if let SetDiffItem::Add(origin) = difference {
                 addition.origins.insert(*origin);
@@ -139,6 +144,7 @@ impl Addition {
         stored.images.extend(self.images);
         stored.references.extend(self.references);
         stored.targets.extend(self.targets);
+        stored.given.extend(self.given);
         stored.origins.extend(self.origins);
         if !self.unsynced.is_empty() {
             stored.boot = self.boot;
@@ -150,17 +156,29 @@ impl Addition {
     }
 }
 
-fn added_names(
-    before: &OrdMap<Reference, Digest>,
-    after: &OrdMap<Reference, Digest>,
-) -> BTreeMap<String, Digest> {
+/// Returns the names that are new, or have a new value.
+fn added_names<T: Copy + PartialEq>(
+    before: &OrdMap<Reference, T>,
+    after: &OrdMap<Reference, T>,
+) -> BTreeMap<String, T> {
     let added = before
         .diff(after)
         .filter_map(|difference| match difference {
-            DiffItem::Add(reference, digest) => Some((reference.to_string(), *digest)),
-            DiffItem::Update { .. } | DiffItem::Remove(..) => None,
+            DiffItem::Add(reference, value)
+            | DiffItem::Update {
+                new: (reference, value),
+                ..
+            } => Some((reference.to_string(), *value)),
+            DiffItem::Remove(..) => None,
         });
     added.collect()
+}
+
+fn stored_names<T: Copy>(names: &OrdMap<Reference, T>) -> BTreeMap<String, T> {
+    let names = names.iter();
+    names
+        .map(|(reference, value)| (reference.to_string(), *value))
+        .collect()
 }
 
 /// State of the log.
@@ -321,19 +339,19 @@ impl Catalog {
             }
         }
 
-        let targets = stored
-            .targets
-            .into_iter()
-            .filter_map(|(reference, target)| {
-                let reference = Reference::parse(&reference).ok()?;
-                catalog
-                    .references
-                    .contains_key(&reference)
-                    .then_some((reference, target))
-            });
-        catalog.targets = targets.collect();
-
+        catalog.targets = catalog.known_names(stored.targets);
+        catalog.given = catalog.known_names(stored.given);
         Ok(catalog)
+    }
+
+    /// Parses stored names, and leaves out those that refer to no image.
+    fn known_names<T: Clone>(&self, stored: BTreeMap<String, T>) -> OrdMap<Reference, T> {
+        let known = stored.into_iter().filter_map(|(reference, value)| {
+            let reference = Reference::parse(&reference).ok()?;
+            let is_known = self.references.contains_key(&reference);
+            is_known.then_some((reference, value))
+        });
+        known.collect()
     }
 
     /// Notes that only the memory has this catalog. `before` is the previous one if this one has only more
@@ -383,19 +401,12 @@ impl Catalog {
         let images = self.images.iter();
         let images = images.map(|(id, image)| (*id, StoredImage::of(image)));
 
-        let references = self
-            .references
-            .iter()
-            .map(|(reference, id)| (reference.to_string(), *id));
         let stored = Stored {
             version: 1,
             images: images.collect(),
-            references: references.collect(),
-            targets: self
-                .targets
-                .iter()
-                .map(|(reference, target)| (reference.to_string(), *target))
-                .collect(),
+            references: stored_names(&self.references),
+            targets: stored_names(&self.targets),
+            given: stored_names(&self.given),
             boot: if self.unsynced.is_empty() {
                 String::new()
             } else {

@@ -12,7 +12,7 @@ use crate::content::{ContentPin, ContentStore};
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
-use crate::inner::NewImage;
+use crate::inner::{NewImage, Source};
 use crate::layer::LayerStore;
 use crate::oci::{ArchiveItem, Descriptor, IMAGE_NAME, Node, REF_NAME, SOURCE_INDEX, is_image};
 use crate::platform::Platform;
@@ -300,7 +300,7 @@ impl Archive {
             pins,
             names: Vec::new(),
             target: None,
-            is_from_registry: false,
+            source: Source::Here,
             packed: Vec::new(),
         })
     }

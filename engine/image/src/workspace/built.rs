@@ -11,7 +11,7 @@ use crate::content::ContentPin;
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
-use crate::inner::{Inner, NewImage};
+use crate::inner::{Inner, NewImage, Source};
 use crate::oci::Descriptor;
 use crate::platform::Platform;
 use crate::reference::Reference;
@@ -127,7 +127,7 @@ fn add_one(
         parent,
         names,
         target: None,
-        is_from_registry: false,
+        source: Source::Here,
         packed: Vec::new(),
     };
     inner.add(vec![new], inner.options.clock.now()).map(drop)
@@ -158,6 +158,7 @@ fn pack(
         catalog.unsynced.extend(pins.iter().map(ContentPin::digest));
         for name in names {
             catalog.name(name.clone(), *id, Some(top.digest));
+            catalog.note_given(name.clone(), inner.options.clock.now());
         }
         for repository in &packing.repositories {
             let name = repository.clone().repository().with_digest(top.digest);

@@ -1,0 +1,204 @@
+//! The digest and the platforms that a tag stands for. `docker service create` and `docker stack deploy` add the
+//! digest to the image of a service, so that all nodes run the same image.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json as value};
+use shoal_engine::image::platform::Platform;
+use shoal_engine::image::reference::Reference;
+use shoal_manager::{ManagerHandle, TagSearch};
+use shoal_manager_core::store::Store;
+use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::object::Service;
+use shoal_proto::time::Timestamp;
+
+use super::images::credentials;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::request::Request;
+use crate::response::{Response, json};
+
+pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
+    let name = request.id();
+    let registry = context.engine.registry();
+    // `shoal manifest inspect` wants to know what the registry has in any case.
+    if request.query.flag("registry-only") {
+        let found = registry.distribution(name, credentials(&request)).await?;
+        return json(&value!({
+            "Descriptor": found.descriptor,
+            "Platforms": found.platforms,
+            "Manifest": String::from_utf8_lossy(&found.manifest),
+        }));
+    }
+
+    let reference = Reference::parse(name).ok().map(Reference::for_lookup);
+    let images = context.engine.images();
+    let own = reference.as_ref().filter(|name| images.is_own(name));
+    // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
+    let refusal = if own.is_some_and(|name| name.name().starts_with("docker.io/library/")) {
+        None
+    } else {
+        match registry.distribution(name, credentials(&request)).await {
+            Ok(found) => {
+                return json(
+                    &value!({ "Descriptor": found.descriptor, "Platforms": found.platforms }),
+                );
+            }
+            Err(failure) => Some(failure),
+        }
+    };
+
+    // An image that was built or loaded on a manager is in no registry, but the other nodes can load it
+    // from there.
+    let is_outage = refusal.as_ref().is_some_and(is_no_answer);
+    if let Some(reference) = &reference
+        && let Some(manager) = context.node.manager().filter(exchanges_images)
+        && let Some(found) = find_in_cluster(&manager, reference, is_outage).await?
+    {
+        return json(&found);
+    }
+    match refusal.filter(|_| own.is_none()) {
+        Some(failure) => Err(failure.into()),
+        // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
+        None => json(&answer("", "", 0, &[])),
+    }
+}
+
+/// Returns whether a registry may have an image although it has not sent it.
+fn is_no_answer(failure: &Failure) -> bool {
+    !matches!(
+        failure.kind,
+        ErrorKind::NotFound | ErrorKind::PermissionDenied
+    )
+}
+
+fn answer(media_type: &str, digest: &str, size: u64, platforms: &[Platform]) -> Value {
+    let descriptor = value!({ "mediaType": media_type, "digest": digest, "size": size });
+    value!({ "Descriptor": descriptor, "Platforms": platforms })
+}
+
+/// Returns whether the cluster has several nodes, which can all load images from each other.
+fn exchanges_images(manager: &ManagerHandle) -> bool {
+    let store = manager.local();
+    let mut descriptions = store.nodes().filter_map(|node| node.description.as_ref());
+    store.nodes().len() > 1 && descriptions.all(|description| description.exchanges_images)
+}
+
+/// Returns the image that a tag means on the managers. `is_outage` says that the registry has not answered.
+async fn find_in_cluster(
+    manager: &ManagerHandle,
+    tag: &Reference,
+    is_outage: bool,
+) -> Result<Option<Value>, Failure> {
+    let name = tag.to_string();
+    let mut search = manager.find_tag(&name).await;
+    // If no manager has the tag either, the client should warn of the outage.
+    search.is_complete &= !(is_outage && search.latest.is_some());
+    let store = manager.local();
+    let deployed = store
+        .services()
+        .filter_map(|one| Deployed::of(&store, one, tag));
+    if let Some(deployed) = deployed.max_by_key(|deployed| deployed.since)
+        && is_outdated(&search, manager.now().since(deployed.since))
+    {
+        tracing::warn!(
+            tag = tag.familiar(),
+            digest = deployed.digest,
+            "no registry and no reachable manager has a newer image for a tag; keeping the one that services use"
+        );
+        return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
+    }
+
+    let Some((node, _)) = search.latest else {
+        return Ok(None);
+    };
+    let image = manager.describe_tag(node, &name).await?;
+    let platform = Platform {
+        os: image.os,
+        architecture: image.architecture,
+        variant: image.variant,
+        ..Platform::default()
+    };
+    let found = answer(&image.media_type, &image.digest, image.size, &[platform]);
+    Ok(Some(found))
+}
+
+/// Returns whether the managers' knowledge of a tag may be older than a rollout of the tag that began
+/// `rollout` ago.
+fn is_outdated(search: &TagSearch, rollout: Duration) -> bool {
+    let Some((_, origin)) = &search.latest else {
+        return !search.is_complete;
+    };
+    // A later update of the service, for example of its variables, must not hide a new build.
+    let is_certain = origin.is_own && search.is_complete;
+    let is_older = |age| !is_certain && Duration::from_millis(age) > rollout;
+    origin.age_millis.is_none_or(is_older)
+}
+
+/// The image that a service runs under a tag.
+struct Deployed {
+    digest: String,
+    platforms: Vec<Platform>,
+    /// The earliest time at which the service is known to have had this image.
+    since: Timestamp,
+}
+
+impl Deployed {
+    fn of(store: &Store, service: &Service, tag: &Reference) -> Option<Self> {
+        let task = &service.spec.task;
+        let (name, digest) = task.container.image.split_once('@')?;
+        if Reference::parse(name).ok()? != *tag {
+            return None;
+        }
+        let platforms = task.placement.platforms.iter().map(|platform| Platform {
+            os: platform.os.clone(),
+            architecture: platform.architecture.clone(),
+            ..Platform::default()
+        });
+        let tasks = store.tasks_of_service(service.id);
+        let same = tasks.filter(|one| one.spec.container.image == task.container.image);
+        let created = same.map(|one| one.meta.created_at);
+        Some(Self {
+            digest: digest.to_owned(),
+            platforms: platforms.collect(),
+            since: created.fold(service.meta.updated_at, Timestamp::min),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::id::NodeId;
+    use shoal_proto::wire::TagOrigin;
+
+    use super::*;
+
+    #[test]
+    fn a_rollout_counts_only_if_the_managers_may_have_missed_a_newer_tag() {
+        let outdated = |latest: Option<(Option<u64>, bool)>, is_complete| {
+            let latest = latest.map(|(age_millis, is_own)| {
+                let origin = TagOrigin {
+                    age_millis,
+                    is_own,
+                    created: 0,
+                };
+                (NodeId::from_bits(1), origin)
+            });
+            let search = TagSearch {
+                latest,
+                is_complete,
+            };
+            is_outdated(&search, Duration::from_millis(100))
+        };
+        assert!(!outdated(None, true), "the client warns");
+        assert!(outdated(None, false));
+        assert!(!outdated(Some((Some(900), true)), true), "an early build");
+        assert!(outdated(Some((Some(900), true)), false));
+        assert!(!outdated(Some((Some(5), true)), false), "a new build");
+        assert!(outdated(Some((Some(900), false)), true), "an old pull");
+        assert!(!outdated(Some((Some(5), false)), true), "a new pull");
+        assert!(outdated(Some((None, false)), true), "a copy");
+        assert!(outdated(Some((None, true)), true), "a retired tag");
+    }
+}
