@@ -5,17 +5,19 @@
 //! data: fields, variables, literals, pipelines, `if`/`else if`/`else`, `range`, `with`, `{{- -}}`,
 //! comments, the functions of Go (`len index printf print println eq ne lt le gt ge and or not
 //! slice`) and of docker (`json join split lower upper title pad truncate`), and the method `.Label
-//! "key"`.
+//! "key"`. Templates of services have other functions, see [`render_for_service`].
 
 mod ast;
 mod eval;
 mod functions;
 mod lexer;
 mod parser;
+mod service;
 
 use serde_json::Value;
 
 pub use lexer::{Piece, Unclosed, pieces};
+pub use service::{Include, render_for_service};
 
 /// Key under which an object holds the labels for `.Label "key"`. If null is stored instead of
 /// labels, `.Label "key"` returns `key` itself. `{{json .}}` omits the labels under this key.
@@ -32,7 +34,7 @@ impl Template {
     pub fn parse(text: &str) -> Result<Self, String> {
         let tokens = lexer::tokens(text);
         let nodes = tokens
-            .and_then(parser::parse)
+            .and_then(|tokens| parser::parse(&tokens, functions::exists))
             .map_err(|why| format!("template parsing error: {why}"))?;
         Ok(Self {
             nodes,
@@ -56,7 +58,7 @@ impl Template {
 
     /// Renders the template with `data`.
     pub fn render(&self, data: &Value) -> Result<String, String> {
-        eval::render(&self.nodes, data, self.strict).map_err(|why| format!("template: {why}"))
+        eval::render(&self.nodes, data, self.strict, None).map_err(|why| format!("template: {why}"))
     }
 }
 

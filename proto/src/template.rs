@@ -3,10 +3,14 @@
 //!
 //! ## Design notes
 //! Managers and nodes use the same parser, so a node can expand every template that a manager
-//! accepts. The parser accepts only fields, `index .Service.Labels "name"` and trim markers. If a
-//! newer manager accepted more of Go's language, older nodes could not expand its templates.
+//! accepts. Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These
+//! [`Part`]s have messages that list what exists. Other templates go through all of Go's language.
 
-use crate::go_template::{self, Piece};
+use std::cell::Cell;
+
+use serde_json::{Value, json};
+
+use crate::go_template::{self, Include, Piece};
 use crate::spec::{ContainerSpec, Labels};
 
 /// The value that replaces an action in a template.
@@ -84,6 +88,12 @@ pub enum TemplateError {
         /// Position of the opening braces in bytes.
         at: usize,
     },
+    /// A template with conditions, loops or functions is wrong.
+    #[error("{reason}")]
+    Failed { reason: String },
+    /// The same in a secret; the message contains no part of the secret.
+    #[error("the template is wrong: try it as a config to see why")]
+    FailedInIt,
     /// The service does not have this label.
     #[error("the service has no label {name:?}")]
     NoSuchLabel { name: String },
@@ -116,12 +126,23 @@ pub enum TemplateError {
 const QUOTED_CHARACTERS: usize = 64;
 
 impl TemplateError {
+    /// Returns whether the template may be right in the whole language, see [`render`]. A single unknown
+    /// word is not.
+    pub fn needs_language(&self) -> bool {
+        let is_word = |action: &str| {
+            let mut letters = action.chars();
+            letters.all(|letter| letter.is_alphanumeric() || letter == '.')
+        };
+        matches!(self, Self::Unknown { action, .. } if !is_word(action))
+    }
+
     /// Removes the text of the template from the error, because the text may be secret.
     #[must_use]
     pub fn without_text(self) -> Self {
         match self {
             Self::Unknown { at, .. } => Self::UnknownAt { at },
             Self::NoSuchFile { kind, .. } => Self::NoSuchFileInIt { kind },
+            Self::Failed { .. } => Self::FailedInIt,
             other => other,
         }
     }
@@ -141,6 +162,9 @@ impl TemplateError {
             Self::NoSuchFile { kind, name } => Self::NoSuchFile {
                 kind,
                 name: short(name),
+            },
+            Self::Failed { reason } => Self::Failed {
+                reason: short(reason),
             },
             other => other,
         }
@@ -219,14 +243,18 @@ fn label(action: &str) -> Option<Placeholder<'_>> {
     })
 }
 
+fn source_of(function: &str) -> Option<Source> {
+    match function {
+        "secret" => Some(Source::Secret),
+        "config" => Some(Source::Config),
+        "env" => Some(Source::Variable),
+        _ => None,
+    }
+}
+
 fn of_another(action: &str) -> Option<Placeholder<'_>> {
     let (function, argument) = action.split_once(char::is_whitespace)?;
-    let source = match function {
-        "secret" => Source::Secret,
-        "config" => Source::Config,
-        "env" => Source::Variable,
-        _ => return None,
-    };
+    let source = source_of(function)?;
     quoted(argument.trim_start()).map(|name| Placeholder::Of { source, name })
 }
 
@@ -238,9 +266,63 @@ fn quoted(text: &str) -> Option<&str> {
         .filter(|name| !name.contains(['"', '`', '\\']) && !name.contains("}}"))
 }
 
+/// Returns a secret, a config or a variable of the container by its name.
+pub type Find<'a> = &'a dyn Fn(Source, &str) -> Result<String, TemplateError>;
+
+/// Renders a template with conditions, loops or functions. `value` returns the fields. `find` is given for
+/// secrets and configs.
+pub fn render(
+    text: &str,
+    labels: &Labels,
+    value: impl Fn(Placeholder<'_>) -> String,
+    find: Option<Find<'_>>,
+) -> Result<String, TemplateError> {
+    let mut data = json!({
+        "Service": {"ID": value(Placeholder::ServiceId), "Name": value(Placeholder::ServiceName)},
+        "Node": {
+            "ID": value(Placeholder::NodeId),
+            "Hostname": value(Placeholder::NodeHostname),
+            "Platform": {
+                "Architecture": value(Placeholder::NodeArchitecture),
+                "OS": value(Placeholder::NodeOs),
+            },
+        },
+        "Task": {
+            "ID": value(Placeholder::TaskId),
+            "Name": value(Placeholder::TaskName),
+            "Slot": value(Placeholder::TaskSlot),
+        },
+    });
+    if find.is_some() || names_service_labels(text) {
+        data["Service"]["Labels"] = Value::from_iter(labels.clone());
+    }
+
+    let missing = Cell::new(None);
+    let include = find.map(|find| {
+        let missing = &missing;
+        move |function: &str, name: &str| {
+            let found = find(source_of(function).unwrap_or(Source::Variable), name);
+            found.map_err(|error| {
+                missing.set(Some(error));
+                String::new()
+            })
+        }
+    });
+    let include = include.as_ref().map(|include| include as Include<'_>);
+    go_template::render_for_service(text, &data, include)
+        .map_err(|reason| missing.take().unwrap_or(TemplateError::Failed { reason }))
+}
+
 /// Checks whether a template can be expanded for a service with these labels.
 pub fn check(text: &str, labels: &Labels) -> Result<(), TemplateError> {
-    let missing = parse(text)?.into_iter().find_map(|part| match part {
+    let parts = match parse(text) {
+        // The example is as long as an id, which a template may slice.
+        Err(error) if error.needs_language() => {
+            return render(text, labels, |_| "1".repeat(25), None).map(drop);
+        }
+        parts => parts?,
+    };
+    let missing = parts.into_iter().find_map(|part| match part {
         Part::Value(Placeholder::ServiceLabel {
             name,
             required: true,
@@ -271,7 +353,12 @@ pub fn texts(container: &ContainerSpec) -> impl Iterator<Item = &String> {
 
 /// Returns whether a template of the container uses labels of its service.
 pub fn uses_service_labels(container: &ContainerSpec) -> bool {
-    texts(container).any(|text| text.contains(".Service.Labels"))
+    texts(container).any(|text| names_service_labels(text))
+}
+
+/// Returns whether the tasks of a service get its labels because of this template.
+fn names_service_labels(text: &str) -> bool {
+    text.contains(".Service.Labels")
 }
 
 #[cfg(test)]
@@ -408,6 +495,8 @@ mod tests {
         let labels = Labels::from([("tier".to_owned(), "front".to_owned())]);
         assert_eq!(check("{{.Service.Labels.tier}}", &labels), Ok(()));
         assert_eq!(check("{{index .Service.Labels \"zone\"}}", &labels), Ok(()));
+        assert_eq!(check("{{or .Service.Labels.tier 1}}", &labels), Ok(()));
+        assert!(check("{{or .Service.Labels.zone 1}}", &labels).is_err());
         let missing = check("{{.Service.Labels.zone}}", &labels).expect_err("accepted");
         assert_eq!(missing.to_string(), "the service has no label \"zone\"");
     }

@@ -4,7 +4,7 @@
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use shoal_proto::spec::Labels;
-use shoal_proto::template::{self, Part, Placeholder, Source, TemplateError};
+use shoal_proto::template::{self, Find, Part, Placeholder, Source, TemplateError};
 
 /// Maximum length in bytes of a text whose placeholders have been replaced. This is also the
 /// maximum size of an object that a user sends.
@@ -23,7 +23,10 @@ pub(crate) struct Values<'a> {
 impl Values<'_> {
     /// Replaces the placeholders in `text`.
     pub(crate) fn expand(&self, text: &str) -> Result<String, TemplateError> {
-        self.fill(template::parse(text)?, |_, _| Ok(String::new()))
+        match template::parse(text) {
+            Err(error) if error.needs_language() => self.render(text, None),
+            parts => self.fill(parts?, |_, _| Ok(String::new())),
+        }
     }
 
     /// Replaces the placeholders in a secret or config. `find` returns the values of placeholders
@@ -34,8 +37,20 @@ impl Values<'_> {
         find: impl Fn(Source, &str) -> Result<String, TemplateError>,
     ) -> Result<Vec<u8>, TemplateError> {
         let text = std::str::from_utf8(payload).map_err(|_| TemplateError::NotText)?;
-        self.fill(template::parse_payload(text)?, find)
-            .map(String::into_bytes)
+        let filled = match template::parse_payload(text) {
+            Err(error) if error.needs_language() => self.render(text, Some(&find)),
+            parts => self.fill(parts?, find),
+        };
+        filled.map(String::into_bytes)
+    }
+
+    fn render(&self, text: &str, find: Option<Find<'_>>) -> Result<String, TemplateError> {
+        let labels = self.task.service_labels.clone().unwrap_or_default();
+        let filled = template::render(text, &labels, |field| self.value(field), find)?;
+        if filled.len() > LIMIT_BYTES {
+            return Err(TemplateError::TooLong { limit: LIMIT_BYTES });
+        }
+        Ok(filled)
     }
 
     fn fill(
@@ -150,5 +165,17 @@ mod tests {
             expand("{{.Nonsense}}").is_err_and(|error| error.to_string().contains("{{.Nonsense}}"))
         );
         assert!(expand("{{.Task.ID").is_err());
+
+        let role = r#"{{if eq .Task.Slot "3"}}{{.Service.Labels.tier}}{{end}}"#;
+        assert_eq!(expand(role), Ok("front".to_owned()));
+        let payload = br#"{{or (env "A") (secret "key")}}"#;
+        let find = |source, _: &str| match source {
+            Source::Variable => Ok(String::new()),
+            _ => Err(TemplateError::NotText),
+        };
+        assert_eq!(
+            values.expand_payload(payload, find),
+            Err(TemplateError::NotText)
+        );
     }
 }

@@ -4,11 +4,19 @@ use serde_json::Value;
 
 use super::ast::{Node, Operand, Pipeline};
 use super::functions;
+use super::service::Rules;
 
-pub(super) fn render(nodes: &[Node], data: &Value, strict: bool) -> Result<String, String> {
+/// `service` is given for the templates of services.
+pub(super) fn render(
+    nodes: &[Node],
+    data: &Value,
+    strict: bool,
+    service: Option<&Rules<'_>>,
+) -> Result<String, String> {
     let mut state = State {
         root: data,
         strict,
+        service,
         variables: Vec::new(),
         output: String::new(),
     };
@@ -19,12 +27,26 @@ pub(super) fn render(nodes: &[Node], data: &Value, strict: bool) -> Result<Strin
 struct State<'a> {
     root: &'a Value,
     strict: bool,
+    service: Option<&'a Rules<'a>>,
     variables: Vec<(String, Value)>,
     output: String,
 }
 
 impl State<'_> {
+    /// Counts work against the limit for the templates of services.
+    fn spend(&self, bytes: usize) -> Result<(), String> {
+        self.service.map_or(Ok(()), |rules| rules.spend(bytes))
+    }
+
+    fn call(&self, name: &str, arguments: Vec<Value>) -> Result<Value, String> {
+        match self.service {
+            Some(rules) => rules.call(name, arguments),
+            None => functions::call(name, arguments),
+        }
+    }
+
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), String> {
+        self.spend(0)?;
         for node in nodes {
             self.node(node, dot)?;
         }
@@ -42,7 +64,10 @@ impl State<'_> {
     fn node(&mut self, node: &Node, dot: &Value) -> Result<(), String> {
         let depth = self.variables.len();
         match node {
-            Node::Text(text) => self.output.push_str(text),
+            Node::Text(text) => {
+                self.spend(text.len())?;
+                self.output.push_str(text);
+            }
             Node::Action(pipeline) => {
                 let value = self.pipeline(pipeline, dot)?;
                 if pipeline.variables.is_empty() {
@@ -149,7 +174,7 @@ impl State<'_> {
                     .map(|operand| self.operand(operand, dot))
                     .collect::<Result<_, _>>()?;
                 arguments.extend(piped);
-                functions::call(name, arguments)
+                self.call(name, arguments)
             }
             Operand::Field(names)
                 if names.last().is_some_and(|name| name == "Label") && rest.len() == 1 =>
@@ -175,6 +200,15 @@ impl State<'_> {
     }
 
     fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
+        let value = self.value_of(operand, dot)?;
+        if let Some(rules) = self.service {
+            rules.spend(self.variables.len())?;
+            rules.spend_on(&value)?;
+        }
+        Ok(value)
+    }
+
+    fn value_of(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
         match operand {
             Operand::Field(names) => self.walk(dot, names),
             Operand::Variable(name, names) if name.is_empty() => self.walk(self.root, names),
@@ -188,7 +222,7 @@ impl State<'_> {
                 )
             }
             Operand::Literal(value) => Ok(value.clone()),
-            Operand::Function(name) => functions::call(name, Vec::new()),
+            Operand::Function(name) => self.call(name, Vec::new()),
             Operand::Nested(pipeline, names) => self.walk(&self.pipeline(pipeline, dot)?, names),
         }
     }
@@ -202,6 +236,9 @@ impl State<'_> {
                     other => Err(format!("can't evaluate field {name} in {}", show(other))),
                 };
             };
+            if self.service.is_some() && !map.contains_key(name) {
+                return Err(format!("can't evaluate field {name}"));
+            }
             let found = map.get(name).or_else(|| {
                 map.iter()
                     .find(|(key, _)| key.eq_ignore_ascii_case(name))

@@ -1,13 +1,17 @@
 //! Builds the syntax tree of a template from its tokens.
 
+use std::iter::{Cloned, Peekable};
+
 use serde_json::Value;
 
 use super::ast::{Node, Operand, Pipeline};
 use super::lexer::Token;
 
-pub(super) fn parse(tokens: Vec<Token>) -> Result<Vec<Node>, String> {
+/// `is_function` says which functions exist.
+pub(super) fn parse(tokens: &[Token], is_function: fn(&str) -> bool) -> Result<Vec<Node>, String> {
     let mut parser = Parser {
-        tokens: tokens.into_iter().peekable(),
+        tokens: tokens.iter().cloned().peekable(),
+        is_function,
         depth: 0,
     };
     let (nodes, end) = parser.nodes()?;
@@ -32,12 +36,13 @@ enum Stop {
 /// Maximum nesting of blocks and parentheses. The limit keeps a template from exhausting the stack.
 const DEPTH_LIMIT: usize = 100;
 
-struct Parser {
-    tokens: std::iter::Peekable<std::vec::IntoIter<Token>>,
+struct Parser<'a> {
+    tokens: Peekable<Cloned<std::slice::Iter<'a, Token>>>,
+    is_function: fn(&str) -> bool,
     depth: usize,
 }
 
-impl Parser {
+impl Parser<'_> {
     fn deeper<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, String>,
@@ -224,7 +229,7 @@ impl Parser {
                 "false" => Operand::Literal(Value::Bool(false)),
                 "nil" => Operand::Literal(Value::Null),
                 _ => {
-                    if !super::functions::exists(&word) {
+                    if !(self.is_function)(&word) {
                         return Err(format!("function {word:?} not defined"));
                     }
                     Operand::Function(word)
