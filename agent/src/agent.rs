@@ -30,6 +30,9 @@ pub struct AgentOptions {
     /// Addresses of managers for the first session. Later sessions use the list that the previous
     /// session provided.
     pub managers: Vec<String>,
+    /// Returns the advertised address of the manager on this node, if one is ready. A session with it needs no
+    /// network, and outlasts the failure of every other manager.
+    pub own_manager: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     pub clock: Arc<dyn Clock>,
     /// Randomness for the choice of a manager and for delays.
     pub entropy: Entropy,
@@ -235,8 +238,8 @@ impl<E: Executor> Agent<E> {
         token
     }
 
-    /// Selects a manager from the list that the last session provided. Before the first session,
-    /// selects a manager from the options.
+    /// Selects the manager on this node, or else one from the list that the last session provided. Before the
+    /// first session, the list is that of the options.
     fn choose_manager(&self, failed: &mut Vec<String>) -> String {
         let info = self.info.borrow();
         let known = if info.managers.is_empty() {
@@ -244,7 +247,9 @@ impl<E: Executor> Agent<E> {
         } else {
             &info.managers
         };
-        choose(known, failed, self.options.entropy.next_u64())
+        let own = (self.options.own_manager)();
+        let own = own.filter(|own| known.contains(own) && !failed.contains(own));
+        own.unwrap_or_else(|| choose(known, failed, self.options.entropy.next_u64()))
     }
 }
 

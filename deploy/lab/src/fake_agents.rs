@@ -82,6 +82,7 @@ pub(crate) async fn run(
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
             managers: options.remotes.clone(),
+            own_manager: Arc::new(|| None),
             clock: Arc::clone(&clock),
             entropy: entropy.clone(),
             level: LEVEL,

@@ -27,6 +27,9 @@ use super::machine::{AgentStart, Overlays};
 use super::node::NodeOptions;
 use super::node_file::NodeFile;
 
+/// Time in which a healthy manager finds the leader after its start.
+const STARTING: Duration = Duration::from_secs(1);
+
 /// Agent, optional manager and background tasks of a node in a cluster. All of them run until
 /// [`Member::stop`].
 #[derive(Debug)]
@@ -141,7 +144,9 @@ impl Member {
             options: options.clone(),
         });
         let dialling = Arc::clone(&core);
+        let (hosting, started) = (Arc::clone(&core), tokio::time::Instant::now());
         let agent_options = AgentOptions {
+            own_manager: Arc::new(move || hosting.manager_for_session(started)),
             dialer: Arc::new(move |addr: &str| {
                 let path = dialling.path_to(addr);
                 let mut options = DialOptions {
@@ -362,6 +367,15 @@ impl Core {
             .unwrap_or_else(PoisonError::into_inner)
             .as_ref()
             .map(Manager::handle)
+    }
+
+    /// Returns the address of this node's manager, unless it would keep the agent waiting. A manager that has
+    /// just `started` finds its leader in a moment.
+    fn manager_for_session(&self, started: tokio::time::Instant) -> Option<String> {
+        let manager = self.manager()?;
+        let has_leader = manager.leader().is_some() || started.elapsed() < STARTING;
+        let is_ready = has_leader && manager.failure().is_none();
+        is_ready.then(|| self.file().advertise_addr.to_string())
     }
 
     fn set_manager(&self, manager: Option<Manager>) -> Option<Manager> {
