@@ -1,5 +1,6 @@
 //! The interface between the agent and an engine.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -179,4 +180,6 @@ pub struct LogLine {
     pub stderr: bool,
     pub timestamp: Timestamp,
     pub line: Vec<u8>,
+    /// What the options of the log driver add to the line.
+    pub attributes: BTreeMap<String, String>,
 }

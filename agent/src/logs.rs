@@ -159,6 +159,7 @@ async fn read_lines<E: Executor>(
                     stream: if line.stderr { 2 } else { 1 },
                     timestamp: line.timestamp.0,
                     line: line.line.into(),
+                    attributes: line.attributes.into_iter().collect(),
                     ..chunk.clone()
                 },
             ),

@@ -274,6 +274,7 @@ impl Executor for EngineExecutor {
                         stderr: frame.output == OutputKind::Stderr,
                         timestamp: frame.time,
                         line: frame.data.to_vec(),
+                        attributes: frame.attributes,
                     }),
                 })
             })

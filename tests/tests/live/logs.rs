@@ -30,7 +30,8 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
     lab.load_image(&["m1", "m2", "w1"])?;
     let script =
         "n=0; while [ $n -lt 60 ]; do n=$((n+1)); echo line $n; sleep 0.05; done; exec sleep 1000";
-    lab.service("m1", "l", "--mode global", &["sh", "-c", script])?;
+    let options = "--mode global -e SITE=north --log-driver json-file --log-opt env=SITE";
+    lab.service("m1", "l", options, &["sh", "-c", script])?;
     converged(&lab, "m1", "l", "3/3")?;
     let logs = |flags: &str| lab.ok("m1", &format!("service logs --timestamps {flags} l"));
     until(30, "all lines are written", || {
@@ -45,6 +46,9 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
     ensure!(lines.is_sorted(), "not in order of time: {all}");
     let switches = lines.windows(2).filter(|pair| pair[0].1 != pair[1].1);
     ensure!(switches.count() > 20, "the tasks are not merged: {all}");
+
+    let detailed = logs("--details")?;
+    ensure!(detailed.matches("SITE=north").count() == 180, "{detailed}");
 
     // The last lines of the whole service, not of each task.
     let last = |text: &str| {

@@ -158,11 +158,12 @@ impl Render {
         } else {
             OutputKind::Stdout
         };
+        let ids = attributes(store, &chunk.task_id);
         let frame = LogFrame {
             output,
             time: Timestamp(chunk.timestamp),
             data: chunk.line,
-            attributes: attributes(store, &chunk.task_id),
+            attributes: chunk.attributes.into_iter().chain(ids).collect(),
         };
         stdcopy::frame_if(
             !self.tty,
