@@ -11,6 +11,7 @@ use shoal_engine_sys::netlink::link::{self, Mac};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
 
+use super::addresses::overlap;
 use super::core::Core;
 use super::dns::zone::Zone;
 use super::error::{Collected, Result};
@@ -394,6 +395,11 @@ impl Core {
         let observed = self.observe_overlays(scope, &mut count, &mut errors);
         let actions = plan(&desired, &observed, &in_use);
         count += actions.len();
+        for action in &actions {
+            if let Action::CreateNetwork(id, _) = action {
+                self.warn_of_overlap(*id);
+            }
+        }
         let mut overlays = lock(&self.overlays);
         let mut tables: BTreeMap<NetworkId, Tables> = BTreeMap::new();
         let mut failed = BTreeSet::new();
@@ -418,6 +424,26 @@ impl Core {
         }
 
         errors.finish().map(|()| count)
+    }
+
+    /// Warns if containers on an overlay network would have the same subnet on two interfaces.
+    fn warn_of_overlap(&self, id: NetworkId) {
+        let state = lock(&self.state);
+        let network = state.cluster.as_ref().and_then(|all| all.networks.get(&id));
+        let Some(subnet) = network.and_then(|network| network.record.subnet) else {
+            return;
+        };
+        for (local, bridge) in state.bridges() {
+            if overlap(&subnet, &bridge.subnet) {
+                tracing::warn!(
+                    network = %id,
+                    %subnet,
+                    local = local.name,
+                    "an overlay network overlaps a local network, so containers on both lose connections: \
+                     create one of them again with another --subnet"
+                );
+            }
+        }
     }
 
     /// Applies one action of a plan. Changes of forwarding and neighbour tables are only collected

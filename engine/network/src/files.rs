@@ -59,10 +59,13 @@ pub(super) fn hosts(
     }
 
     if !hostname.is_empty() {
-        let names = match hostname.split_once('.') {
-            _ if !domain.is_empty() => format!("{hostname}.{domain} {hostname}"),
-            Some((short, _)) => format!("{hostname} {short}"),
-            None => hostname.to_owned(),
+        let full = match domain {
+            "" => hostname.to_owned(),
+            domain => format!("{hostname}.{domain}"),
+        };
+        let names = match full.split_once('.') {
+            Some((short, _)) => format!("{full} {short}"),
+            None => full,
         };
 
         for addr in addrs {

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use ipnet::Ipv4Net;
-use shoal_engine_sys::netlink::address::{self, Address};
+use shoal_engine_sys::netlink::address::{self, Address, Route};
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
 use shoal_proto::error::Failure;
@@ -109,7 +109,10 @@ impl Core {
     fn apply_ingress(&self, wanted: Option<Ingress>) -> Result<bool> {
         let found = link::find(&mut lock(&self.route), &self.ingress_link())?;
         match (&found, wanted) {
-            (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => return Ok(false),
+            (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
+                self.write_route(self.host_address(found.index, wanted))?;
+                return Ok(false);
+            }
             (None, None) if !self.router_path().exists() => return Ok(false),
             _ => {}
         }
@@ -137,6 +140,22 @@ impl Core {
             && found.mac == mac_of(wanted.addr.addr())
             && addresses.contains(&self.host_address(found.index, wanted))
             && self.has_ingress_port(wanted.network, found.mtu)?)
+    }
+
+    /// Writes the route to the subnet of the host's link, which another program may have removed. This costs less
+    /// than searching a large routing table for it.
+    fn write_route(&self, own: Address) -> Result<()> {
+        // The route of a direct link could replace that to a network of the site.
+        if !ALIASES.contains(&own.addr) {
+            return Ok(());
+        }
+        let subnet = Ipv4Net::new_assert(own.addr, own.prefix_len);
+        Ok(lock(&self.route).request(address::put_route(Route {
+            destination: subnet.network(),
+            prefix_len: own.prefix_len,
+            gateway: None,
+            link: own.link,
+        }))?)
     }
 
     /// Returns whether the network's bridge has this MTU and a port for the host. The port is missing after

@@ -7,7 +7,7 @@
 //!   relay therefore frees the port at once.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -52,18 +52,37 @@ thread_local! {
 
 /// The containers behind a port, which get new clients in turn. Clones share the list.
 #[derive(Debug, Clone)]
-struct Targets(Arc<Mutex<VecDeque<SocketAddrV4>>>);
+struct Targets(Arc<Mutex<Turns>>);
+
+#[derive(Debug, Default)]
+struct Turns {
+    sorted: Vec<SocketAddrV4>,
+    next: usize,
+}
 
 impl Targets {
+    fn new(targets: &[SocketAddrV4]) -> Self {
+        let new = Self(Arc::default());
+        new.set(targets);
+        new
+    }
+
+    fn set(&self, targets: &[SocketAddrV4]) {
+        let mut turns = lock(&self.0);
+        turns.sorted = targets.to_vec();
+        turns.sorted.sort_unstable();
+    }
+
     fn next(&self) -> io::Result<SocketAddrV4> {
-        let mut targets = lock(&self.0);
-        let target = targets.pop_front().ok_or(io::ErrorKind::NotConnected)?;
-        targets.push_back(target);
-        Ok(target)
+        let mut turns = lock(&self.0);
+        let place = turns.next.checked_rem(turns.sorted.len());
+        let place = place.ok_or(io::ErrorKind::NotConnected)?;
+        turns.next = place + 1;
+        Ok(turns.sorted[place])
     }
 
     fn contains(&self, target: SocketAddrV4) -> bool {
-        lock(&self.0).contains(&target)
+        lock(&self.0).sorted.binary_search(&target).is_ok()
     }
 }
 
@@ -100,7 +119,7 @@ impl Relay {
         protocol: Protocol,
         targets: &[SocketAddrV4],
     ) -> io::Result<Self> {
-        let targets = Targets(Arc::new(Mutex::new(targets.iter().copied().collect())));
+        let targets = Targets::new(targets);
         let leave = Arc::new(Notify::new());
         let (socket, task) = if protocol == Protocol::Udp {
             let socket = Arc::new(UdpSocket::from_std(socket.into())?);
@@ -123,7 +142,7 @@ impl Relay {
 
     /// Replaces the containers that get new clients. Open TCP connections continue.
     pub(super) fn set_targets(&self, targets: &[SocketAddrV4]) {
-        *lock(&self.targets.0) = targets.iter().copied().collect();
+        self.targets.set(targets);
     }
 
     /// Returns a second handle of the socket.

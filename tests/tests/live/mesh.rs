@@ -69,6 +69,8 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
     ensure!(over_ipv6()? != over_ipv6()?, "one task gets all clients");
 
     let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
+    shell(&lab, "w1", &format!("ip route flush dev $({link})"))?;
+    until(20, "the route is written again", reaches_both_tasks)?;
     shell(&lab, "w1", &format!("ip link delete $({link})"))?;
     until(20, "the link is created again", reaches_both_tasks)?;
 

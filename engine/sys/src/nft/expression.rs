@@ -26,12 +26,9 @@ pub(super) enum Expression {
     AddressType {
         register: u32,
     },
+    /// Keeps the bits of `mask` in a register, and then flips those of `flip`.
     Mask {
         register: u32,
-        mask: Vec<u8>,
-    },
-    /// Keeps the bits of `mask` in register 1, and then flips those of `flip`.
-    Replace {
         mask: [u8; 4],
         flip: [u8; 4],
     },
@@ -133,16 +130,21 @@ impl Field {
     }
 }
 
+fn keep(register: u32, mask: [u8; 4]) -> Expression {
+    Expression::Mask {
+        register,
+        mask,
+        flip: [0; 4],
+    }
+}
+
 fn load_key(fields: &[Field], out: &mut Vec<Expression>) {
     let mut quarters = 0;
     for field in fields {
         let register = register(quarters);
         out.push(field.load(register));
         if let Field::SourceNetwork(length) = field {
-            out.push(Expression::Mask {
-                register,
-                mask: netmask(*length).to_be_bytes().to_vec(),
-            });
+            out.push(keep(register, netmask(*length).to_be_bytes()));
         }
 
         quarters += field.quarters();
@@ -199,10 +201,7 @@ fn subnet(field: Field, addr: Ipv4Addr, length: u8, equal: bool, out: &mut Vec<E
     }
 
     out.push(field.load(1));
-    out.push(Expression::Mask {
-        register: 1,
-        mask: mask.to_be_bytes().to_vec(),
-    });
+    out.push(keep(1, mask.to_be_bytes()));
     out.push(Expression::Compare {
         equal,
         data: network.to_vec(),
@@ -211,10 +210,7 @@ fn subnet(field: Field, addr: Ipv4Addr, length: u8, equal: bool, out: &mut Vec<E
 
 fn bits(load: Expression, mask: u32, out: &mut Vec<Expression>) {
     out.push(load);
-    out.push(Expression::Mask {
-        register: 1,
-        mask: mask.to_ne_bytes().to_vec(),
-    });
+    out.push(keep(1, mask.to_ne_bytes()));
     out.push(Expression::Compare {
         equal: false,
         data: vec![0; 4],
@@ -337,7 +333,8 @@ impl Action {
             Self::RedirectInto(addr, length) => {
                 let network = netmask(*length);
                 out.push(Field::Destination.load(1));
-                out.push(Expression::Replace {
+                out.push(Expression::Mask {
+                    register: 1,
                     mask: (!network).to_be_bytes(),
                     flip: (u32::from(*addr) & network).to_be_bytes(),
                 });

@@ -347,7 +347,7 @@ impl Expression {
             Self::Payload { .. } => "payload",
             Self::Connection { .. } => "ct",
             Self::AddressType { .. } => "fib",
-            Self::Mask { .. } | Self::Replace { .. } => "bitwise",
+            Self::Mask { .. } => "bitwise",
             Self::Compare { .. } => "cmp",
             Self::Lookup { .. } => "lookup",
             Self::Data { .. } | Self::Verdict(_) => "immediate",
@@ -379,17 +379,12 @@ impl Expression {
             Self::Connection { key, register } => numbers(&[(2, *key), (1, *register)]),
             // Result 3 is the type of an address. Flag 2 selects the destination address.
             Self::AddressType { register } => numbers(&[(1, *register), (2, 3), (3, 2)]),
-            Self::Mask { register, mask } => {
-                numbers(&[
-                    (1, *register),
-                    (2, *register),
-                    (3, u32::try_from(mask.len()).unwrap_or(4)),
-                ]);
-                attrs.put_nest(4, |data| data.put(1, mask));
-                attrs.put_nest(5, |data| data.put(1, &vec![0; mask.len()]));
-            }
-            Self::Replace { mask, flip } => {
-                numbers(&[(1, 1), (2, 1), (3, 4)]);
+            Self::Mask {
+                register,
+                mask,
+                flip,
+            } => {
+                numbers(&[(1, *register), (2, *register), (3, 4)]);
                 attrs.put_nest(4, |data| data.put(1, mask));
                 attrs.put_nest(5, |data| data.put(1, flip));
             }
