@@ -159,6 +159,15 @@ impl Registry {
         for broken in &self.broken {
             message.push_str(&format!("; cannot read {broken}"));
         }
+        message.push_str("; a file in /etc/cdi has to describe each device");
+        if unresolved
+            .iter()
+            .any(|name| name.starts_with("nvidia.com/"))
+        {
+            message.push_str(
+                ", and `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` writes one",
+            );
+        }
         Err(Failure::new(ErrorKind::InvalidArgument, message))
     }
 

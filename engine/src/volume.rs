@@ -34,6 +34,20 @@ use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, Volume
 mod name;
 mod options;
 
+/// Hides the passwords in mount options. Two commas stand for a comma in a password.
+fn without_passwords(options: &str) -> String {
+    let escaped = options.replace(",,", "\0");
+    let hidden = escaped
+        .split(',')
+        .map(|option| match option.split_once('=') {
+            Some((name @ ("pass" | "password" | "password2" | "secret"), _)) => {
+                format!("{name}=********")
+            }
+            _ => option.replace('\0', ",,"),
+        });
+    hidden.collect::<Vec<_>>().join(",")
+}
+
 /// Replaces the host name in the option `addr` of a network file system by an address, because the kernel
 /// resolves no names.
 fn with_address(kind: &str, options: &str) -> io::Result<String> {
@@ -285,7 +299,8 @@ impl VolumeStore {
         let driver = &request.driver;
         if !driver.is_empty() && driver != "local" {
             return Err(Failure::not_found(format!(
-                "error looking up volume plugin {driver}: plugin \"{driver}\" not found"
+                "error looking up volume plugin {driver}: plugin \"{driver}\" not found: the only \
+                 driver is local, which also mounts NFS and CIFS with the options type, device and o"
             )));
         }
         let anonymous = request.name.is_empty();
@@ -489,7 +504,7 @@ impl VolumeStore {
                     "failed to mount local volume: mount {}:{}, flags: {}: {}",
                     source.device,
                     path.display(),
-                    source.options,
+                    without_passwords(&source.options),
                     chain(&error)
                 ),
             )

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use crate::ca::service::token_digest;
 use crate::inner::Inner;
 use crate::peers::Lane;
+use crate::raft::node::FULL_DISK;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome, RequestMark};
 
@@ -383,6 +384,9 @@ fn no_manager() -> Failure {
 /// Returns the error for a cluster without a leader. The text follows Swarm's message, which users
 /// search for.
 pub(crate) fn no_leader(reason: &str) -> Failure {
+    if reason.starts_with(FULL_DISK) {
+        return Failure::unavailable(format!("this manager cannot store changes: {reason}"));
+    }
     Failure::unavailable(format!(
         "the cluster has no leader that can act: it's possible that too few managers are online; \
          make sure more than half of the managers are online ({reason})"

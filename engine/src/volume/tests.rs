@@ -163,7 +163,8 @@ fn wrong_requests_are_refused() {
         .unwrap_err();
     assert_eq!(
         error.message,
-        "error looking up volume plugin nfs: plugin \"nfs\" not found"
+        "error looking up volume plugin nfs: plugin \"nfs\" not found: the only driver is \
+         local, which also mounts NFS and CIFS with the options type, device and o"
     );
     assert!(fixture.names(&Filters::default()).is_empty());
 }
@@ -297,4 +298,12 @@ fn servers_are_found_by_name() {
         assert_eq!(with(kind, options).unwrap(), options);
     }
     assert!(with("cifs", "addr=nowhere.invalid").is_err());
+}
+
+#[test]
+fn messages_have_no_passwords() {
+    assert_eq!(
+        without_passwords("user=u,password=a,,b,ro,pass=c"),
+        "user=u,password=********,ro,pass=********"
+    );
 }

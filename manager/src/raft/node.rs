@@ -620,11 +620,14 @@ fn explain(reason: String) -> String {
     .iter()
     .any(|words| reason.contains(words))
     {
-        return format!("the disk is full: free some space ({reason})");
+        return format!("{FULL_DISK} ({reason})");
     }
 
     reason
 }
+
+/// Beginning of the reason why a manager with a full disk has stopped.
+pub(crate) const FULL_DISK: &str = "the disk is full: free some space";
 
 /// Interval between two checks whether a snapshot is due.
 const COMPACTION: Duration = Duration::from_secs(1);

@@ -49,9 +49,8 @@ impl Registries {
     /// Reads and checks the options. Errors have the same texts as in dockerd.
     pub(super) fn read(reader: &Reader) -> anyhow::Result<Self> {
         let insecure = reader.list("insecure-registries");
-        insecure
-            .iter()
-            .try_for_each(|registry| check_insecure(registry))?;
+        let insecure = insecure.iter().map(|registry| insecure_registry(registry));
+        let insecure = insecure.collect::<Result<_, _>>()?;
         let positive = |key: &str, default: i64, least: i64| match reader.number(key) {
             Some(number) if number < least => bail!("invalid {}: {number}", key.replace('-', " ")),
             Some(0) | None => Ok(default),
@@ -229,6 +228,15 @@ fn mirror(text: &str) -> anyhow::Result<String> {
     Ok(format!("{}/", text.trim_end_matches('/')))
 }
 
+/// Returns the host or subnet of an insecure registry. As in dockerd, it may be written as a URL.
+fn insecure_registry(text: &str) -> anyhow::Result<String> {
+    let is_http = |scheme: &str| ["http", "https"].contains(&scheme.to_lowercase().as_str());
+    let url = text.split_once("://").filter(|(scheme, _)| is_http(scheme));
+    let registry = url.map_or(text, |(_, rest)| rest.trim_end_matches('/'));
+    check_insecure(registry)?;
+    Ok(registry.to_owned())
+}
+
 fn check_insecure(registry: &str) -> anyhow::Result<()> {
     if registry.parse::<IpNet>().is_ok() {
         return Ok(());
@@ -275,8 +283,9 @@ mod tests {
         for fine in ["reg.local:5000", "10.0.0.0/8", "fd00::/8", "localhost"] {
             assert!(check_insecure(fine).is_ok(), "{fine}");
         }
-        for wrong in ["http://x", "-x", "reg:99999x", "a b"] {
-            assert!(check_insecure(wrong).is_err(), "{wrong}");
+        assert_eq!(insecure_registry("HTTP://x:5/").expect("a URL"), "x:5");
+        for wrong in ["ftp://x", "-x", "reg:99999x", "a b"] {
+            assert!(insecure_registry(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -135,8 +135,8 @@ fn driver(kind: &str, given: &Given) -> Result<Driver, Failure> {
 
     let (unknown, driver) = match kind {
         "none" => return Ok(Driver::None),
-        "" | "json-file" => (unknown(&[SELECTION, FILES, MODE]), Driver::JsonFile),
-        "local" => (unknown(&[FILES, MODE]), Driver::Local),
+        "" | "json-file" => (unknown(&[SELECTION, FILES, CACHE, MODE]), Driver::JsonFile),
+        "local" => (unknown(&[FILES, CACHE, MODE]), Driver::Local),
         "journald" => (unknown(&[SELECTION, CACHE, MODE]), Driver::Journald),
         "syslog" => {
             if let Some(name) = given.keys().find(|name| name.starts_with("syslog-tls-")) {
@@ -352,6 +352,7 @@ mod tests {
             (Some(1536), 5, true)
         );
 
+        assert!(read("local", &[("cache-disabled", "true")]).is_ok());
         let cache = read("journald", &[("cache-max-file", "2")]).unwrap();
         assert_eq!(
             (cache.max_size_bytes, cache.max_file, cache.cached),
