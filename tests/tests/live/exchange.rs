@@ -4,6 +4,7 @@ use anyhow::{Context, anyhow, ensure};
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::{self, NAME};
 use shoal_tests::lab::{Lab, live};
+use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait::until;
 
 use super::service::converged;
@@ -135,5 +136,42 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
         );
         Ok(())
     })?;
+    lab.down()
+}
+
+#[test]
+fn a_trial_build_does_not_replace_the_image_of_a_registry() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("trial", 1, 1)?;
+    let registry = Registry::start_shoal(&lab, "m1", LOCAL, &[])?;
+    let tag = format!("{LOCAL}/app:latest");
+    let import = |length| {
+        let command = lab.docker_command("m1", &["import", "-", &tag]);
+        run_with_input(command, &image::large(length)?)?.ok()
+    };
+    import(1)?;
+    let pushed = lab.ok("m1", &format!("push {tag}"))?;
+    import(2)?;
+
+    let has_pushed_image = || {
+        let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
+        let image = lab.ok("m1", &format!("service inspect --format {format} app"))?;
+        let (_, digest) = image.split_once('@').context("no digest")?;
+        ensure!(pushed.contains(digest), "{image}, but pushed: {pushed}");
+        Ok(())
+    };
+    lab.ok(
+        "m1",
+        &format!("service create -d --replicas 0 --name app {tag} true"),
+    )?;
+    has_pushed_image()?;
+
+    drop(registry);
+    for _ in 0..2 {
+        lab.ok("m1", &format!("service update -d --image {tag} app"))?;
+        has_pushed_image()?;
+    }
     lab.down()
 }
