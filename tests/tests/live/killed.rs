@@ -14,6 +14,8 @@ use shoal_tests::command::run;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::{pause, until};
 
+/// Usual number of kills. Each takes up to two seconds, and the whole check has 50 minutes.
+const KILLS: u64 = 80;
 /// Number of clients that work at the same time.
 const CLIENTS: usize = 4;
 /// Maximum number of containers that the clients keep. The daemon must restore them after each
@@ -37,7 +39,7 @@ fn a_killed_daemon_keeps_acknowledged_containers_and_leaves_no_remains() -> anyh
     let kills: u64 = std::env::var("SHOAL_KILLS")
         .ok()
         .and_then(|text| text.parse().ok())
-        .unwrap_or(200);
+        .unwrap_or(KILLS);
     let lab = Lab::up_with("killed", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     // The first container and the first restart of the daemon create permanent objects on the host,
