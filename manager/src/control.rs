@@ -24,8 +24,7 @@ use tokio::time::Instant;
 use crate::ca::service::token_digest;
 use crate::inner::Inner;
 use crate::peers::Lane;
-use crate::raft::node::FULL_DISK;
-use crate::raft::node::ProposeError;
+use crate::raft::node::{FULL_DISK, ProposeError};
 use crate::raft::types::{BatchBody, Outcome, RequestMark};
 
 /// Time that a request waits for a leader with a majority.

@@ -196,17 +196,12 @@ impl Inner {
 
     /// Asks all nodes of the cluster for an image, through the managers that hold their sessions.
     async fn ask_all(&self, image: &str) -> Vec<NodeId> {
-        let own = self.raft.id();
-        let members = self.raft.view().members();
-        let others = members.into_iter().filter(|(id, _)| *id != own);
-        let answers = others.map(|(_, member)| async move {
-            let client = self
-                .peers
-                .client(member.node_id, member.addr, Lane::Requests);
+        let others = self.other_managers().into_iter();
+        let answers = others.map(|(_, client)| async move {
             let request = ImageHoldersRequest {
                 image: image.to_owned(),
             };
-            let answer = tokio::time::timeout(ANSWER, client.ok()?.image_holders(request)).await;
+            let answer = tokio::time::timeout(ANSWER, client?.image_holders(request)).await;
             // Managers of older releases do not know this request.
             Some(answer.ok()?.ok()?.into_inner().node_ids)
         });

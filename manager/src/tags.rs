@@ -88,7 +88,7 @@ impl Inner {
     }
 
     /// Returns a client for each other manager, if one can be made.
-    fn other_managers(&self) -> Vec<(NodeId, Option<PeerClient>)> {
+    pub(crate) fn other_managers(&self) -> Vec<(NodeId, Option<PeerClient>)> {
         let members = self.raft.view().members().into_iter();
         let others = members.filter(|(id, _)| *id != self.raft.id());
         let clients = others.map(|(_, member)| {

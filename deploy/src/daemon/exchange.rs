@@ -134,8 +134,12 @@ async fn open(
         match Listener::bind(addr, Arc::clone(identity), options) {
             Ok(listener) => return Some(listener),
             Err(error) if !is_known => {
-                tracing::warn!(%addr, %error, "this node cannot send images to other nodes: if the machine is still in a Docker swarm, \
-                     leave it, because overlay networks fail, too");
+                tracing::warn!(
+                    %addr,
+                    %error,
+                    "this node cannot send images to other nodes: if the machine is still in a Docker \
+                     swarm, leave it, because overlay networks fail, too"
+                );
                 is_known = true;
             }
             Err(_) => {}

@@ -5,9 +5,13 @@ use anyhow::bail;
 
 use super::options::Settings;
 
-/// Files that only dockerd has in its data root, and in its exec root.
-const DATA: [&str; 2] = ["network/files/local-kv.db", "containerd/daemon"];
-const EXEC: [&str; 2] = ["containerd/containerd.toml", "libnetwork"];
+/// Files that only dockerd has in its data root or its exec root.
+const MARKS: [&str; 4] = [
+    "network/files/local-kv.db",
+    "containerd/daemon",
+    "containerd/containerd.toml",
+    "libnetwork",
+];
 
 /// Fails if one of the folders belongs to Docker. Changes nothing.
 pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
@@ -18,7 +22,7 @@ pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
         let remapped = inner.filter(|entry| is_id_pair(&entry.file_name().to_string_lossy()));
         let places = remapped.map(|entry| entry.path());
         let places: Vec<_> = places.chain([folder.to_owned()]).collect();
-        let marks = DATA.iter().chain(&EXEC);
+        let marks = MARKS.iter();
         let mut files = marks.flat_map(|mark| places.iter().map(move |place| place.join(mark)));
         if let Some(file) = files.find(|file| file.exists()) {
             bail!(
