@@ -2,9 +2,9 @@
 //! as in Swarm. Secrets and configs can be templates, too.
 //!
 //! ## Design notes
-//! Managers and nodes use the same parser, so a node can expand every template that a manager
-//! accepts. Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These
-//! [`Part`]s have messages that list what exists. Other templates go through all of Go's language.
+//! Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These [`Part`]s have
+//! messages that list what exists. Other templates go to [`go_template`], and nodes of that release refuse them.
+//! A manager checks such a template with example values, so an error in another branch shows only in the task.
 
 use std::cell::Cell;
 
@@ -126,8 +126,7 @@ pub enum TemplateError {
 const QUOTED_CHARACTERS: usize = 64;
 
 impl TemplateError {
-    /// Returns whether the template may be right in the whole language, see [`render`]. A single unknown
-    /// word is not.
+    /// Returns whether the template may be right for [`render`]. A single unknown word is not.
     pub fn needs_language(&self) -> bool {
         let is_word = |action: &str| {
             let mut letters = action.chars();
