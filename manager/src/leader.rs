@@ -324,8 +324,13 @@ impl Inner {
                 }
             }
 
-            // With the usual times, each check falls together with a heartbeat.
-            let pause = (period / 5).clamp(Duration::from_millis(20), Duration::from_secs(1));
+            // A member becomes unreachable more than a second after the last pulse.
+            let longest = Duration::from_secs(1);
+            let pause = if suspects.is_empty() && self.raft.leads_healthy_group() {
+                longest
+            } else {
+                (period / 5).clamp(Duration::from_millis(20), longest)
+            };
             tokio::time::sleep_until(self.raft.pace.next(pause)).await;
         }
     }

@@ -2,6 +2,7 @@
 
 mod format;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -144,12 +145,13 @@ impl NodeFile {
     /// Returns whether this host may have lost one of the addresses. Cheap, but it does not notice
     /// everything that [`NodeFile::follow`] does.
     pub(crate) fn may_have_moved(&self, machine: &dyn Machine) -> bool {
-        let addrs = [
+        let addrs = BTreeSet::from([
             self.advertise_addr.ip(),
             self.data_path_addr,
             self.listen_addr.ip(),
-        ];
-        !addrs.into_iter().all(|addr| machine.has_address(addr))
+        ]);
+        let is_lost = |addr: IpAddr| !addr.is_unspecified() && !machine.has_address(addr);
+        addrs.into_iter().any(is_lost)
     }
 
     /// Replaces the addresses that this host has lost. Returns whether one has changed. `elsewhere` allows

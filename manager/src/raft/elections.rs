@@ -56,7 +56,11 @@ impl RaftNode {
 
             // The time counts, not the number of pulses, because a busy manager misses some of them.
             loop {
-                let pause = self.pace.heartbeat();
+                let pause = if self.leads_healthy_group() {
+                    self.pace.pulse()
+                } else {
+                    self.pace.heartbeat()
+                };
                 tokio::time::sleep_until(self.pace.next(pause)).await;
                 if sent.elapsed() > pause * PULSES + pause / 2 || !self.send_pulse(sent) {
                     break;

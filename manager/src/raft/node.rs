@@ -139,7 +139,7 @@ impl View {
     }
 
     /// Returns whether this manager has been the only member of the group, with or without a vote.
-    fn is_only_member(&self, id: u64) -> bool {
+    pub(super) fn is_only_member(&self, id: u64) -> bool {
         let mut members = self.membership.nodes().map(|(member, _)| *member);
         members.next() == Some(id) && members.next().is_none()
     }

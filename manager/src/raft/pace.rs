@@ -49,6 +49,8 @@ const MEMORY: Duration = Duration::from_secs(60);
 pub struct Timing {
     /// Interval between two heartbeats of the leader.
     pub heartbeat: Duration,
+    /// The same while the leader sends pulses. They wait for no raft core, so they need less time to spare.
+    pub pulse: Duration,
     /// Time limit for the answer to a heartbeat.
     pub answer: Duration,
     /// The leader's lease: a follower that had contact with the leader within this time does not
@@ -60,10 +62,11 @@ pub struct Timing {
 
 impl Default for Timing {
     /// With these values, a failed leader is replaced after about half a second, and a slow one has
-    /// 0.3 s to respond.
+    /// at least 0.25 s to respond.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(200),
+            pulse: Duration::from_millis(250),
             answer: Duration::from_millis(250),
             lease: Duration::from_millis(500),
             stagger: Duration::from_millis(60),
@@ -294,6 +297,11 @@ impl Pace {
         pause.max(self.timing.heartbeat)
     }
 
+    /// Returns the interval between two messages of a leader that sends pulses.
+    pub(crate) fn pulse(&self) -> Duration {
+        self.timing.pulse
+    }
+
     /// Returns whether messages have the timing of a fast local network.
     pub(crate) fn is_local(&self) -> bool {
         self.lease() == self.timing.lease
@@ -354,7 +362,7 @@ impl Pace {
         self.stretch.answers.set_percent(both);
 
         // Followers confirm the leader's lease only after a sync, and not at all while it sends pulses.
-        let pulses = (self.timing.heartbeat * PULSES).div_duration_f64(self.timing.lease);
+        let pulses = (self.timing.pulse * PULSES).div_duration_f64(self.timing.lease);
         let leading = both + (pulses * 100.0).round() as u32;
         let lease = if state.leads { leading } else { messages };
         self.stretch.lease.set_percent(lease);
@@ -499,7 +507,7 @@ mod tests {
         assert_eq!(pace.stretch().lease.apply(EASY), EASY, "as a follower");
         pace.set_leads(true);
         let lease = pace.stretch().lease.apply(EASY);
-        assert_eq!(lease, EASY * 116 / 10, "as the leader");
+        assert_eq!(lease, EASY * 115 / 10, "as the leader");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Pulses: cheap signs of life that the leader sends in the place of most heartbeats.
 //!
 //! ## Design notes
-//! Followers replace a leader that has been silent for half a second, so the leader has to send five messages a
+//! Followers replace a leader that has been silent for half a second, so the leader has to send four messages a
 //! second. A heartbeat passes through the raft cores of both sides and is answered, which takes most of the
 //! processor time of an idle manager. A pulse is a few bytes on an open stream, without an answer.
 //!
@@ -25,7 +25,7 @@ use crate::raft::node::{RaftNode, View};
 use crate::raft::types::RaftMember;
 
 /// Largest number of pulses between two heartbeats.
-pub(super) const PULSES: u32 = 4;
+pub(super) const PULSES: u32 = 3;
 /// Pause before a follower opens the stream again.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -110,6 +110,13 @@ impl RaftNode {
                 .and_then(|all| all.get(member)?.as_ref());
             answered.is_some_and(|sent| sent.elapsed() <= since.elapsed())
         })
+    }
+
+    /// Returns whether this manager is alone, or knows from a recent pulse that all members answer it.
+    pub(crate) fn leads_healthy_group(&self) -> bool {
+        let sent = self.pulses.sent();
+        sent.is_some_and(|at| at.elapsed() < self.pace.lease())
+            || self.view.borrow().is_only_member(self.id())
     }
 
     /// Returns whether a recent pulse shows that the leader is alive. The core knows only of heartbeats.
