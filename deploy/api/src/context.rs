@@ -8,6 +8,8 @@ use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
+use crate::kept::KeptDigests;
+
 /// A function that describes the daemon's internal state: what its threads and containers are
 /// doing.
 pub type Dump = Arc<dyn Fn() -> String + Send + Sync>;
@@ -54,6 +56,7 @@ pub(crate) struct Context {
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,
     pub entropy: Entropy,
+    pub kept_digests: KeptDigests,
     /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
     /// may then have changed.
     pub membership_changed: Notify,

@@ -23,6 +23,7 @@ mod context;
 mod error;
 mod gate;
 mod hijack;
+mod kept;
 mod query;
 mod request;
 mod response;
@@ -84,6 +85,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         facts,
         dump,
         entropy,
+        kept_digests: kept::KeptDigests::default(),
         membership_changed: tokio::sync::Notify::new(),
     });
     let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());

@@ -112,6 +112,19 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
     lab.ok("m2", &format!("rmi -f {tag}"))?;
     ensure!(deploy("m1")? == second);
 
+    // Nor is the digest lost if no manager has the tag. The client is told that nothing changes.
+    let only = "127.0.0.1:9/only:latest";
+    lab.ok("m1", &format!("tag {tag} {only}"))?;
+    lab.ok(
+        "m1",
+        &format!("service create -d --replicas 0 --name only {only} true"),
+    )?;
+    lab.ok("m1", &format!("rmi {only}"))?;
+    let update = ["service", "update", "-d", "--image", only, "only"];
+    let told = lab.docker_command("m2", &update).output()?.stderr;
+    let told = String::from_utf8_lossy(&told);
+    ensure!(told.starts_with("keeping the image that runs as"), "{told}");
+
     // A tag that was given again counts as new.
     import("m3", 3)?;
     lab.ok("m1", &format!("tag {tag} {tag}"))?;

@@ -33,10 +33,13 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     }
 
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
+    if let Some(reference) = &reference {
+        context.kept_digests.forget(reference);
+    }
     let images = context.engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
-    let refusal = if own.is_some_and(|name| name.name().starts_with("docker.io/library/")) {
+    let refusal = if own.is_some_and(is_plain) {
         None
     } else {
         match registry.distribution(name, credentials(&request)).await {
@@ -51,10 +54,10 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
 
     // An image that was built or loaded on a manager is in no registry, but the other nodes can load it
     // from there.
-    let is_outage = refusal.as_ref().is_some_and(is_no_answer);
     if let Some(reference) = &reference
         && let Some(manager) = context.node.manager().filter(exchanges_images)
-        && let Some(found) = find_in_cluster(&manager, reference, is_outage).await?
+        && let Some(found) =
+            find_in_cluster(&context, &manager, reference, refusal.as_ref()).await?
     {
         return json(&found);
     }
@@ -63,6 +66,11 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
         None => json(&answer("", "", 0, &[])),
     }
+}
+
+/// Returns whether a name has neither a registry nor an owner.
+fn is_plain(name: &Reference) -> bool {
+    name.name().starts_with("docker.io/library/")
 }
 
 /// Returns whether a registry may have an image although it has not sent it.
@@ -85,16 +93,23 @@ fn exchanges_images(manager: &ManagerHandle) -> bool {
     store.nodes().len() > 1 && descriptions.all(|description| description.exchanges_images)
 }
 
-/// Returns the image that a tag means on the managers. `is_outage` says that the registry has not answered.
+/// Returns the image that a tag means on the managers. `refusal` is the answer of the registry.
 async fn find_in_cluster(
+    context: &Context,
     manager: &ManagerHandle,
     tag: &Reference,
-    is_outage: bool,
+    refusal: Option<&Failure>,
 ) -> Result<Option<Value>, Failure> {
     let name = tag.to_string();
     let mut search = manager.find_tag(&name).await;
-    // If no manager has the tag either, the client should warn of the outage.
-    search.is_complete &= !(is_outage && search.latest.is_some());
+    // The nodes may have a login that the client lacks, and pull a newer image by the tag.
+    let is_private = refusal.is_some_and(|why| why.kind == ErrorKind::PermissionDenied);
+    if is_private && !is_plain(tag) && search.is_complete && search.latest.is_none() {
+        return Ok(None);
+    }
+
+    let outage = refusal.filter(|why| is_no_answer(why));
+    search.is_complete &= outage.is_none();
     let store = manager.local();
     let deployed = store
         .services()
@@ -102,11 +117,12 @@ async fn find_in_cluster(
     if let Some(deployed) = deployed.max_by_key(|deployed| deployed.since)
         && is_outdated(&search, manager.now().since(deployed.since))
     {
-        tracing::warn!(
-            tag = tag.familiar(),
-            digest = deployed.digest,
-            "no registry and no reachable manager has a newer image for a tag; keeping the one that services use"
+        let reason = outage.map_or_else(String::new, |why| format!(" ({why})"));
+        let warning = format!(
+            "keeping the image that runs as {}: no registry and no reachable manager has a newer one{reason}",
+            tag.familiar()
         );
+        context.kept_digests.note(tag, &deployed.digest, warning);
         return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
     }
 
@@ -128,7 +144,7 @@ async fn find_in_cluster(
 /// `rollout` ago.
 fn is_outdated(search: &TagSearch, rollout: Duration) -> bool {
     let Some((_, origin)) = &search.latest else {
-        return !search.is_complete;
+        return true;
     };
     // A later update of the service, for example of its variables, must not hide a new build.
     let is_certain = origin.is_own && search.is_complete;
@@ -191,7 +207,7 @@ mod tests {
             };
             is_outdated(&search, Duration::from_millis(100))
         };
-        assert!(!outdated(None, true), "the client warns");
+        assert!(outdated(None, true), "pruned everywhere");
         assert!(outdated(None, false));
         assert!(!outdated(Some((Some(900), true)), true), "an early build");
         assert!(outdated(Some((Some(900), true)), false));

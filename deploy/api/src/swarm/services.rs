@@ -164,6 +164,16 @@ fn free_name(context: &Context, store: &Store) -> String {
     }
 }
 
+/// Adds this daemon's warning to those of the leader. Returns `None` if there are none.
+fn all_warnings(context: &Context, service: &Service, mut all: Vec<String>) -> Option<Vec<String>> {
+    all.extend(
+        context
+            .kept_digests
+            .take(&service.spec.task.container.image),
+    );
+    Some(all).filter(|all| !all.is_empty())
+}
+
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let mut spec = spec(&context, &mut request).await?;
@@ -177,7 +187,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         .await?
     {
         ControlResponse::Service(service, warnings) => {
-            let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
+            let warnings = all_warnings(&context, &service, warnings);
             let body = serde_json::json!({ "ID": service.id.to_string(), "Warnings": warnings });
             json_status(StatusCode::CREATED, &body)
         }
@@ -222,8 +232,8 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
         }
     };
     match cluster.control(change).await? {
-        ControlResponse::Service(_, warnings) => {
-            let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
+        ControlResponse::Service(service, warnings) => {
+            let warnings = all_warnings(&context, &service, warnings);
             json(&serde_json::json!({ "Warnings": warnings }))
         }
         other => Err(unexpected(&other)),
