@@ -23,6 +23,7 @@ use super::mesh::Ingress;
 use super::overlay::device::Overlay;
 use super::rules::firewalld::Firewalld;
 use super::rules::host::{BridgeRules, HostRules, MeshPort, lost_backends};
+use super::rules::legacy;
 use super::rules::sandbox::SandboxRules;
 use super::spares::NewNamespace;
 use super::state::{SandboxKernel, State, lock, rotation};
@@ -245,7 +246,12 @@ impl Core {
             return Ok(false);
         }
         if self.options.local.rules && self.options.local.drop_strangers {
-            foreign::drop_forwarded(lock(&self.rules).socket())?;
+            if legacy::is_selected() {
+                self.in_host_namespace(legacy::drop_forwarded)?
+                    .map_err(NetworkError::io("set the policy of chain FORWARD"))?;
+            } else {
+                foreign::drop_forwarded(lock(&self.rules).socket())?;
+            }
         }
         self.in_host_namespace(|| netns::write_setting(SETTING_FORWARD, "1"))?
             .map_err(NetworkError::io("enable net.ipv4.ip_forward"))?;

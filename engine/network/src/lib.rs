@@ -20,7 +20,7 @@
 //! - A periodic comparison (`resync`) repairs the kernel's tables. API calls use the same functions
 //!   as this comparison, so both produce the same state.
 //! - Each netlink socket stays open in the network namespace in which it was opened. Threads of the
-//!   tokio runtime never change their namespace. Only firewalld needs a helper process.
+//!   tokio runtime never change their namespace. Only firewalld and `iptables-legacy` need helper processes.
 //! - DNS servers and the sockets of published ports live in a process of their own, the [`companion`],
 //!   because containers need them while the daemon restarts.
 //! - The daemon puts all links that it creates into one device group. A new daemon uses this group

@@ -15,12 +15,13 @@ use shoal_proto::error::Failure;
 
 use super::cluster::Scope;
 use super::core::Core;
-use super::dns::forward::read_servers;
+use super::dns::forward::servers_of;
 use super::dns::zone::Zone;
 use super::error::{Collected, NetworkError, Result};
 use super::files;
 use super::mesh::ROUTER_FILE;
 use super::overlay::device::Overlay;
+use super::rules::legacy;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
 use super::types::NetworkStatus;
@@ -110,8 +111,9 @@ impl Core {
 
     /// Reads the host's name servers, which answer queries for names outside Shoal.
     pub(super) fn read_host_servers(&self) {
+        let text = files::read(&self.options.resolv_conf);
         let servers = if self.options.dns.is_empty() {
-            read_servers(&self.options.resolv_conf)
+            servers_of(&text)
         } else {
             self.options
                 .dns
@@ -123,8 +125,7 @@ impl Core {
         if **self.host_servers.load() != servers {
             self.host_servers.store(Arc::new(servers));
         }
-        let text = files::without_stub(files::read(&self.options.resolv_conf));
-        lock(&self.state).relays_names = files::needs_relay(&text);
+        lock(&self.state).relays_names = files::needs_relay(&files::without_stub(text));
     }
 
     fn ensure_forwarding_if_needed(&self) -> Result<usize> {
@@ -252,7 +253,20 @@ impl Core {
         };
 
         let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
-        Ok(zone?.unwrap_or(0) + changed?)
+        let in_legacy = self.accept_in_legacy_rules(&links);
+        Ok(zone?.unwrap_or(0) + changed? + in_legacy?)
+    }
+
+    fn accept_in_legacy_rules(&self, links: &BTreeSet<String>) -> Result<usize> {
+        if !self.options.local.rules {
+            return Ok(0);
+        }
+
+        let owner = lock(&self.rules).name().to_owned();
+        self.in_host_namespace(|| legacy::accept_forwarding(&owner, links))?
+            .map_err(NetworkError::io(
+                "let containers pass the rules of iptables-legacy",
+            ))
     }
 
     /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
@@ -452,6 +466,7 @@ impl Core {
             "",
         ));
         errors.note(self.sync_firewalld(&BTreeSet::new()));
+        errors.note(self.accept_in_legacy_rules(&BTreeSet::new()));
 
         match lock(&self.route).request(link::delete_group(self.group)) {
             Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),

@@ -151,11 +151,30 @@ fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Resu
     ] {
         ensure!(rules.contains("iifname \"lan\" accept"), "{rules}");
     }
+
+    // The legacy program has rules of its own. Restoring the others changes the form of their comments.
+    run(&[
+        "sh",
+        "-c",
+        "saved=$(iptables-nft-save -t filter); echo \"$saved\" | iptables-nft-restore",
+    ])?;
+    run(&["iptables-legacy", "--policy", "FORWARD", "DROP"])?;
+    let accepting = |wanted: usize| {
+        for program in ["iptables-legacy", "iptables-nft"] {
+            let rules = run(&[program, "--list-rules", "FORWARD"])?;
+            ensure!(
+                rules.matches(" lan -m comment").count() == wanted,
+                "{program}: {rules}"
+            );
+        }
+        Ok(())
+    };
+    until(10, "both programs show the rules once", || accepting(2))?;
     daemon.ok(&["network", "rm", "lan"])?;
     until(10, "the rules of the removed network are gone", || {
         let rules = run(&["nft", "list", "ruleset"])?;
         ensure!(!rules.contains("\"lan\""), "{rules}");
-        Ok(())
+        accepting(0)
     })?;
 
     // Nobody needs the default bridge any more.

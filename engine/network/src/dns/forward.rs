@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use shoal_engine_sys::netns::Namespace;
 use shoal_kit::entropy::Entropy;
-use shoal_proto::text::decode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
@@ -148,11 +147,4 @@ pub fn servers_of(resolv_conf: &str) -> Vec<SocketAddr> {
     };
 
     resolv_conf.lines().filter_map(server).collect()
-}
-
-/// Returns the name servers in a `resolv.conf` file. Returns an empty list if the file cannot be
-/// read.
-pub fn read_servers(path: &Path) -> Vec<SocketAddr> {
-    let text = std::fs::read(path).map(|bytes| decode(&bytes));
-    text.map(|text| servers_of(&text)).unwrap_or_default()
 }

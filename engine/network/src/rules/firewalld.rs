@@ -15,6 +15,8 @@ use std::process::{Child, Output, Stdio};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use shoal_engine_sys::{namespace, process};
 
+use super::find_program;
+
 const ZONE: &str = "docker";
 /// Policy that lets forwarded packets from all zones pass to the zone `docker`. Shoal's own rules decide
 /// about these packets.
@@ -189,7 +191,7 @@ impl Firewalld {
     fn run<T: AsRef<str>>(&self, arguments: &[T]) -> Result<String> {
         let program = match &self.program {
             Some(program) => program.clone(),
-            None => find_program().ok_or(FirewalldError::Missing)?,
+            None => find_program("firewall-cmd").ok_or(FirewalldError::Missing)?,
         };
 
         let arguments: Vec<&str> = arguments.iter().map(AsRef::as_ref).collect();
@@ -232,13 +234,6 @@ fn output_within_limit(mut child: Child) -> io::Result<Output> {
     }
 
     child.wait_with_output()
-}
-
-fn find_program() -> Option<PathBuf> {
-    let folders = std::env::var_os("PATH")?;
-    std::env::split_paths(&folders)
-        .map(|folder| folder.join("firewall-cmd"))
-        .find(|path| path.is_file())
 }
 
 #[cfg(test)]

@@ -92,9 +92,7 @@ fn accept_in_chain(
         };
         let is_wanted =
             is_refusing && last.is_none_or(|last| position < last) && wanted.contains(comment);
-        if is_wanted {
-            have.insert(comment);
-        } else {
+        if !is_wanted || !have.insert(comment) {
             messages.push(remove_rule(found, rule.handle));
         }
     }
@@ -190,11 +188,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(Found, bool)>,
             "list chains".to_owned(),
         ))? {
             let body = answer.body.get(4..).unwrap_or(&[]);
-            let find = |wanted| {
-                attributes(body)
-                    .find(|(kind, _)| *kind == wanted)
-                    .map(|(_, value)| value)
-            };
+            let find = |wanted| attribute(body, wanted);
 
             let Some(hook) = find(4) else { continue };
             let number = attributes(hook)
@@ -233,18 +227,14 @@ fn rules_of(
     let mut rules = Vec::new();
     for answer in socket.dump(&request)? {
         let body = answer.body.get(4..).unwrap_or(&[]);
-        let find = |wanted| {
-            attributes(body)
-                .find(|(kind, _)| *kind == wanted)
-                .map(|(_, value)| value)
-        };
+        let find = |wanted| attribute(body, wanted);
         if find(2).map(text_of).as_deref() != Some(found.chain.as_str()) {
             continue;
         }
 
         let comment = match find(7) {
             Some([0, _, comment @ ..]) => Some(text_of(comment)),
-            _ => None,
+            _ => find(4).and_then(comment_of_iptables),
         };
         let is_ours = |comment: &String| {
             comment
@@ -263,18 +253,29 @@ fn rules_of(
     Ok(rules)
 }
 
-/// Returns whether the expressions of a rule refuse every packet. Counters and logs do not matter.
+/// Returns the comment among the expressions of a rule. `iptables-restore` writes comments so.
+fn comment_of_iptables(expressions: &[u8]) -> Option<String> {
+    attributes(expressions).find_map(|(_, expression)| {
+        let data = attribute(expression, 2)?;
+        let is_match = attribute(expression, 1).map(text_of)? == "match";
+        let is_comment = is_match && attribute(data, 1).map(text_of)? == "comment";
+        attribute(data, 3).filter(|_| is_comment).map(text_of)
+    })
+}
+
+fn attribute(data: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(data).find_map(|(kind, value)| (kind == wanted).then_some(value))
+}
+
+/// Returns whether the expressions of a rule refuse every packet. Counters, logs and comments do not matter.
 fn refuses_all(expressions: &[u8]) -> bool {
     let mut refuses = false;
     for (_, expression) in attributes(expressions) {
-        let find = |wanted| {
-            attributes(expression)
-                .find(|(kind, _)| *kind == wanted)
-                .map(|(_, value)| value)
-        };
+        let find = |wanted| attribute(expression, wanted);
         let data = find(2).unwrap_or_default();
         match find(1).map(text_of).as_deref() {
             Some("counter" | "log") => {}
+            Some("match") if attribute(data, 1).is_some_and(|name| text_of(name) == "comment") => {}
             Some("reject") => refuses = true,
             Some("immediate") if is_drop(data) => refuses = true,
             // A target of iptables, whose name is the first attribute.
@@ -294,14 +295,10 @@ fn refuses_all(expressions: &[u8]) -> bool {
 
 /// Returns whether an expression sets the verdict `drop`.
 fn is_drop(immediate: &[u8]) -> bool {
-    let nested = |data: &[u8], wanted| {
-        let found = attributes(data).find(|(kind, _)| *kind == wanted);
-        found.map(|(_, value)| value.to_vec())
-    };
-    let code = nested(immediate, 2)
-        .and_then(|data| nested(&data, 2))
-        .and_then(|verdict| nested(&verdict, 1));
-    code.is_some_and(|code| be32(&code) == 0)
+    let code = attribute(immediate, 2)
+        .and_then(|data| attribute(data, 2))
+        .and_then(|verdict| attribute(verdict, 1));
+    code.is_some_and(|code| be32(code) == 0)
 }
 
 fn remove_rule(found: &Found, handle: u64) -> Request {
