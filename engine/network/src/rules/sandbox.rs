@@ -55,10 +55,20 @@ impl SandboxRules {
 
         if !self.virtual_addresses.is_empty() {
             self.balancing(&mut ruleset);
-            rules.push(Rule::new(
-                [],
-                Action::Lookup(vec![Field::Destination], "virtual".to_owned()),
-            ));
+            let lookup = Action::Lookup(vec![Field::Destination], "virtual".to_owned());
+            let lookup = Rule::new([], lookup);
+            rules.push(lookup.clone());
+
+            // A container may route for others: the clients of a VPN, or containers of its own.
+            ruleset.chain(
+                "prerouting",
+                Chain::base(
+                    Purpose::Nat,
+                    Hook::Prerouting,
+                    PRIORITY_DESTINATION,
+                    vec![lookup],
+                ),
+            );
         }
 
         ruleset.chain(
