@@ -58,9 +58,10 @@ pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<Log
 
     let attributes = attributes(record, &options)?;
     let cache = options.cached.then(|| file(folder.join(CACHE_FILE)));
+    let fields = tag_data(record, &attributes, hostname);
     let tag = |default: &str| {
         tag(
-            record,
+            &fields,
             options
                 .tag
                 .as_deref()
@@ -214,13 +215,12 @@ fn journal_fields(
 }
 
 /// Expands the template of a log tag, such as `{{.Name}}`. Supports the same fields as dockerd.
-fn tag(record: &Record, template: &str) -> Result<String, Failure> {
-    let expanded =
-        Template::parse(template).and_then(|template| template.strict().render(&tag_data(record)));
+fn tag(fields: &Value, template: &str) -> Result<String, Failure> {
+    let expanded = Template::parse(template).and_then(|template| template.strict().render(fields));
     expanded.map_err(|reason| failed(format_args!("log-tag: {reason}")))
 }
 
-fn tag_data(record: &Record) -> Value {
+fn tag_data(record: &Record, attributes: &[(String, String)], hostname: &str) -> Value {
     let image = record.image.to_string();
     let image_digest = image.trim_start_matches("sha256:");
     let command: Vec<&str> = std::iter::once(&record.path)
@@ -244,6 +244,8 @@ fn tag_data(record: &Record) -> Value {
         "ContainerEnv": record.config.env,
         "ContainerLabels": record.config.labels,
         "DaemonName": "docker",
+        "ExtraAttributes": Value::from_iter(attributes.iter().cloned()),
+        "Hostname": hostname,
     })
 }
 
@@ -292,7 +294,7 @@ mod tests {
                 ("env-regex", "^SI"),
                 (
                     "tag",
-                    "{{.Name}}/{{ .ID }}{{index .ContainerLabels \"com.a\"}}",
+                    "{{.Name}}/{{ .ID }}{{index .ContainerLabels \"com.a\"}}{{(.ExtraAttributes nil).SIZE}}@{{.Hostname}}",
                 ),
             ],
         );
@@ -304,7 +306,7 @@ mod tests {
             ("COLOUR", "red"),
             ("SIZE", "9"),
             ("com.a", "1"),
-            ("tag", "web/a1a1a1a1a1a11"),
+            ("tag", "web/a1a1a1a1a1a119@node"),
         ];
         assert_eq!(
             attributes,

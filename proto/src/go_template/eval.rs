@@ -194,6 +194,12 @@ impl State<'_> {
                 };
                 Ok(label.cloned().unwrap_or_else(|| Value::from("")))
             }
+            // In the tags of log lines, this method takes a function that changes the names.
+            Operand::Field(names)
+                if names == &["ExtraAttributes"] && rest == [Operand::Literal(Value::Null)] =>
+            {
+                self.operand(first, dot)
+            }
             _ if rest.is_empty() && piped.is_none() => self.operand(first, dot),
             _ => Err("can't give argument to non-function".to_owned()),
         }
