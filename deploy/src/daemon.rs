@@ -18,7 +18,6 @@ mod reload;
 mod signals;
 mod sockets;
 mod tags;
-mod template;
 mod tls;
 
 pub(crate) use options::{AS_DOCKERD, DaemonOptions, size};

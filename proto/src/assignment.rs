@@ -117,8 +117,8 @@ pub struct EndpointRecord {
     /// DNS name: `<service>.<slot>.<task id>` for a task, the container's name for an attached
     /// container, and empty for a node.
     pub name: String,
-    /// Additional DNS names: the aliases of an attached container, or the short id of a running
-    /// task's container.
+    /// Additional DNS names: the aliases of an attached container, or the short id and the host name
+    /// of a running task's container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
     /// Whether the endpoint receives traffic: the task is running and is not being stopped.

@@ -2,9 +2,11 @@
 //! as in Swarm. Secrets and configs can be templates, too.
 //!
 //! ## Design notes
-//! Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These [`Part`]s have
+//! Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These `Part`s have
 //! messages that list what exists. Other templates go to [`go_template`], and nodes of that release refuse them.
 //! A manager checks such a template with example values, so an error in another branch shows only in the task.
+
+mod values;
 
 use std::cell::Cell;
 
@@ -13,9 +15,11 @@ use serde_json::{Value, json};
 use crate::go_template::{self, Include, Piece};
 use crate::spec::{ContainerSpec, Labels};
 
+pub use values::Values;
+
 /// The value that replaces an action in a template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Placeholder<'a> {
+enum Placeholder<'a> {
     ServiceId,
     ServiceName,
     /// All labels of the service, in the format in which Go prints a map.
@@ -56,7 +60,7 @@ pub enum Source {
 
 /// A part of a parsed template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part<'a> {
+enum Part<'a> {
     /// Literal text.
     Text(&'a str),
     Value(Placeholder<'a>),
@@ -127,7 +131,7 @@ const QUOTED_CHARACTERS: usize = 64;
 
 impl TemplateError {
     /// Returns whether the template may be right for [`render`]. A single unknown word is not.
-    pub fn needs_language(&self) -> bool {
+    fn needs_language(&self) -> bool {
         let is_word = |action: &str| {
             let mut letters = action.chars();
             letters.all(|letter| letter.is_alphanumeric() || letter == '.')
@@ -171,13 +175,13 @@ impl TemplateError {
 }
 
 /// Parses a template.
-pub fn parse(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
+fn parse(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
     take_apart(text, placeholder)
 }
 
 /// Parses the contents of a secret or config. They can include others: `{{secret "key"}}`,
 /// `{{config "page"}}`, `{{env "HOME"}}`.
-pub fn parse_payload(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
+fn parse_payload(text: &str) -> Result<Vec<Part<'_>>, TemplateError> {
     take_apart(text, |action| {
         of_another(action).or_else(|| placeholder(action))
     })
@@ -266,11 +270,11 @@ fn quoted(text: &str) -> Option<&str> {
 }
 
 /// Returns a secret, a config or a variable of the container by its name.
-pub type Find<'a> = &'a dyn Fn(Source, &str) -> Result<String, TemplateError>;
+type Find<'a> = &'a dyn Fn(Source, &str) -> Result<String, TemplateError>;
 
 /// Renders a template with conditions, loops or functions. `value` returns the fields. `find` is given for
 /// secrets and configs.
-pub fn render(
+fn render(
     text: &str,
     labels: &Labels,
     value: impl Fn(Placeholder<'_>) -> String,
@@ -348,6 +352,11 @@ pub fn texts(container: &ContainerSpec) -> impl Iterator<Item = &String> {
     std::iter::once(&container.hostname)
         .chain(&container.env)
         .chain(mounts)
+}
+
+/// Returns whether a template has conditions, loops or functions, which nodes of the first level refuse.
+pub fn uses_language(text: &str) -> bool {
+    parse_payload(text).is_err_and(|error| error.needs_language())
 }
 
 /// Returns whether a template of the container uses labels of its service.

@@ -16,9 +16,7 @@ use shoal_proto::spec::{
     self, ConfigReference, ConfigSpec, ContainerSpec, FileTarget, MountKind, Protocol, PublishMode,
     SeccompMode, SecretReference, SecretSpec,
 };
-use shoal_proto::template::{Source, TemplateError};
-
-use super::template::Values;
+use shoal_proto::template::{Source, TemplateError, Values};
 
 /// Driver and name of each cluster network that this node knows.
 pub(crate) type NetworkNames = BTreeMap<NetworkId, (String, String)>;

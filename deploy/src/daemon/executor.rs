@@ -22,13 +22,13 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, Protocol, PublishMode, ResourceAmount};
+use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 
 use super::container_spec::{NetworkNames, create_request};
 use super::places::{Held, HeldPlaces};
 use super::pulls::Pulls;
-use super::template::Values;
 
 /// Maximum time between a health check that failed because the container exited, and the engine's
 /// report of that exit.

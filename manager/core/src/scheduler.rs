@@ -66,7 +66,10 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
-    let needs = Needs::of(first);
+    let needs = Needs {
+        is_newer: draft.store.has_newer_templates(&first.spec.container),
+        ..Needs::of(first)
+    };
     cluster.enter_group(&draft.store, service, first.spec_version, draft.now);
     for task in tasks.iter().filter(|task| task.node_id.is_some()) {
         place_bound(draft, cluster, &needs, task);

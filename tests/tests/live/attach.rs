@@ -60,12 +60,18 @@ fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Re
     );
 
     // Containers on a worker and on a manager can reach services, tasks and each other by name.
-    run(&lab, "w1", "one", "--network app --network-alias first")?;
+    run(
+        &lab,
+        "w1",
+        "one",
+        "--network app --network-alias first --hostname uno",
+    )?;
     run(&lab, "m2", "two", "--network app")?;
     for (host, container, other) in [
         ("w1", "one", "two"),
         ("m2", "two", "one"),
         ("m2", "two", "first"),
+        ("m2", "two", "uno"),
     ] {
         reaches(&lab, host, container, other)?;
         until(10, "the service's page is available", || {

@@ -142,9 +142,22 @@ fn names_resolve_and_the_client_keeps_its_address() -> anyhow::Result<()> {
     lab.service(
         "m1",
         "client",
-        "--mode global --network app",
+        "--mode global --network app --hostname on-{{.Node.Hostname}}",
         &["sleep", "1000"],
     )?;
+    lab.service(
+        "m1",
+        "db",
+        "--network name=app,alias=shared --hostname db",
+        &["sleep", "1000"],
+    )?;
+    lab.service(
+        "m1",
+        "idle",
+        "--network name=app,alias=shared --replicas 0",
+        &["true"],
+    )?;
+    converged(&lab, "m1", "db", "1/1")?;
     converged(&lab, "m1", "web", "3/3")?;
     converged(&lab, "m1", "client", "3/3")?;
     for host in ["m1", "w1", "w2"] {
@@ -163,6 +176,14 @@ fn names_resolve_and_the_client_keeps_its_address() -> anyhow::Result<()> {
             virtual_address.lines().count() == 1,
             "expected one virtual address, found {virtual_address}"
         );
+        // Host names are known on all nodes, but do not add to the address of a service. A service
+        // without tasks has an address, but not under an alias that leads to tasks.
+        for name in ["on-m1", "on-w1", "on-w2", "db", "shared", "idle"] {
+            let found = inside(&format!(
+                "nslookup {name} 127.0.0.11 | grep -c '^Address.*10\\.'"
+            ))?;
+            ensure!(found == "1", "{name} has {found} addresses on {host}");
+        }
         let mut seen: Vec<String> = (0..20)
             .map(|_| inside("timeout 2 wget -q -O - http://web/"))
             .collect::<Result<_, _>>()?;

@@ -95,6 +95,7 @@ impl Zone {
             }
         }
 
+        let mut idle = Vec::new();
         for (id, service) in &network.services {
             let tasks = backends.get(id).map(Vec::as_slice).unwrap_or_default();
             let names = std::iter::once(&service.name).chain(&service.aliases);
@@ -103,6 +104,7 @@ impl Zone {
                 zone.announce(name);
                 zone.announce(&own);
                 match (service.mode, service.virtual_ip) {
+                    (EndpointMode::Vip, Some(addr)) if tasks.is_empty() => idle.push((name, addr)),
                     (EndpointMode::Vip, Some(addr)) => zone.add(name, addr),
                     _ => tasks.iter().for_each(|addr| zone.add(name, *addr)),
                 }
@@ -115,13 +117,25 @@ impl Zone {
             }
         }
 
+        // Several services may share an alias. One without tasks would refuse its part of the connections.
+        idle.retain(|(name, _)| {
+            zone.resolve(&name.to_ascii_lowercase())
+                .is_none_or(BTreeSet::is_empty)
+        });
+        idle.into_iter()
+            .for_each(|(name, addr)| zone.add(name, addr));
+
+        let of_services: BTreeSet<String> = zone.names.keys().cloned().collect();
         for (owner, endpoint) in &network.endpoints {
             if matches!(owner, EndpointOwner::Task(_) | EndpointOwner::Attachment(_)) {
                 zone.add(&endpoint.name, endpoint.addr);
-                endpoint
-                    .aliases
-                    .iter()
-                    .for_each(|alias| zone.add(alias, endpoint.addr));
+                // A service often gives its tasks its own name as their host name.
+                let is_free = |alias: &&String| {
+                    endpoint.service.is_none() || !of_services.contains(&alias.to_ascii_lowercase())
+                };
+                for alias in endpoint.aliases.iter().filter(is_free) {
+                    zone.add(alias, endpoint.addr);
+                }
 
                 zone.own(endpoint.addr, &endpoint.name);
             }

@@ -68,7 +68,11 @@ fn request(
         )));
     }
 
-    let options = endpoint::options(settings, &[&record.id[..12]])?;
+    let mut options = endpoint::options(settings, &[&record.id[..12]])?;
+    let hostname = &record.config.hostname;
+    if !hostname.is_empty() && !options.aliases.contains(hostname) {
+        options.aliases.push(hostname.clone());
+    }
     Ok(AttachmentWish {
         network: name.to_owned(),
         container_id: record.id.clone(),

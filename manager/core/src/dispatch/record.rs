@@ -10,11 +10,14 @@ use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Attachment, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
+use shoal_proto::template::Values;
 
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.
 const SHORT_ID: usize = 12;
+/// The kernel refuses longer host names.
+const LONGEST_HOSTNAME: usize = 64;
 
 /// Returns whether the task is in the assignment set of its node. A terminated task stays in the
 /// set until it is deleted. An orphaned task is not in the set, so that its node deletes the
@@ -57,7 +60,13 @@ fn is_reachable(node: &Node) -> bool {
 
 /// Returns whether a node changed in a way that affects other nodes.
 pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
+    let hostname = |node: &Node| {
+        node.description
+            .as_ref()
+            .map(|known| known.hostname.clone())
+    };
     data_address(old) != data_address(new)
+        || hostname(old) != hostname(new)
         || is_reachable(old) != is_reachable(new)
         || old.ingress_address != new.ingress_address
 }
@@ -151,6 +160,11 @@ pub(super) fn task_endpoint(
     // others as an address. So other containers must be able to resolve it.
     let container = task.status.container.as_ref().filter(|_| serving);
     let short_id = container.and_then(|container| container.container_id.get(..SHORT_ID));
+    // The members of a database look for each other before they are healthy.
+    let is_started = is_wanted && task.status.state >= TaskState::Starting;
+    let hostname = node
+        .filter(|_| is_started)
+        .and_then(|node| hostname(task, node));
     Some(AssignmentItem::Endpoint(EndpointRecord {
         network,
         owner: EndpointOwner::Task(task.id),
@@ -159,9 +173,27 @@ pub(super) fn task_endpoint(
         node_addr: node.and_then(|node| data_address(node)),
         service: Some(task.service_id),
         name: task.name(),
-        aliases: short_id.map(str::to_owned).into_iter().collect(),
+        aliases: short_id
+            .map(str::to_owned)
+            .into_iter()
+            .chain(hostname)
+            .collect(),
         serving,
     }))
+}
+
+/// Returns the host name that the service gives the container of a task.
+fn hostname(task: &Task, node: &Node) -> Option<String> {
+    let description = node.description.as_ref()?;
+    let values = Values {
+        task,
+        node_id: node.id,
+        node_hostname: &description.hostname,
+        architecture: &description.platform.architecture,
+        os: &description.platform.os,
+    };
+    let name = values.expand(&task.spec.container.hostname).ok()?;
+    (1..=LONGEST_HOSTNAME).contains(&name.len()).then_some(name)
 }
 
 pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> AssignmentItem {

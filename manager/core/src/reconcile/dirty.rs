@@ -210,7 +210,7 @@ fn matters(old: &Node, new: &Node) -> bool {
     let resources = |node: &Node| {
         node.description
             .as_ref()
-            .map(|d| (d.resources.clone(), d.platform.clone()))
+            .map(|d| (d.resources.clone(), d.platform.clone(), d.level))
     };
     let words = |node: &Node| {
         node.description

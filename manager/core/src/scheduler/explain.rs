@@ -14,6 +14,7 @@ enum Obstacle {
     Generic(String),
     Constraint(String),
     Platform(String),
+    Release,
     Image,
     Port(String),
     MaxReplicas,
@@ -105,6 +106,9 @@ fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
             0,
         ));
     }
+    if candidate.is_too_old(needs) {
+        return Some((Obstacle::Release, 0));
+    }
     if candidate.lacks_image {
         return Some((Obstacle::Image, 0));
     }
@@ -152,6 +156,9 @@ fn sentence(obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
         }
         Obstacle::Platform(platform) => {
             format!("{nodes} {have} an unsupported platform ({platform})")
+        }
+        Obstacle::Release => {
+            format!("{nodes} {have} a release that is too old for the templates of the service")
         }
         Obstacle::Image => {
             let lack = if many { "lack" } else { "lacks" };

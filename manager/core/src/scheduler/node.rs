@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeState, Task};
 use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::time::Timestamp;
@@ -32,6 +33,8 @@ pub(super) struct Needs {
     pub(super) max_replicas: u64,
     /// Name of the image without a digest.
     pub(super) image: String,
+    /// Whether nodes of the first level would refuse the task.
+    pub(super) is_newer: bool,
 }
 
 impl Needs {
@@ -47,6 +50,7 @@ impl Needs {
             host_ports: crate::store::host_ports(&task.ports).collect(),
             max_replicas: placement.max_replicas,
             image: without_digest(&task.spec.container.image).to_owned(),
+            is_newer: false,
         }
     }
 }
@@ -100,11 +104,18 @@ impl Candidate {
         self.of_service
     }
 
+    /// Returns whether the node's release would refuse the task.
+    pub(super) fn is_too_old(&self, needs: &Needs) -> bool {
+        let description = self.node.description.as_ref();
+        needs.is_newer && description.is_none_or(|known| known.level <= FIRST_LEVEL)
+    }
+
     /// Returns whether the node is ready and satisfies the constraints and the platform. The result
     /// does not depend on the load, so it is the same for all tasks of a group.
     pub(super) fn suits(&self, needs: &Needs) -> bool {
         self.ready
             && !self.lacks_image
+            && !self.is_too_old(needs)
             && needs
                 .constraints
                 .as_ref()

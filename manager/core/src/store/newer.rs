@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, NodeDescription, Service, UpdateStatus};
+use shoal_proto::spec::ContainerSpec;
+use shoal_proto::template;
 
 use super::Store;
 use crate::change::{Change, Expect, NodePatch, Object};
@@ -52,6 +54,22 @@ impl Store {
     pub fn level(&self) -> u32 {
         let level = self.cluster().map_or(0, |cluster| cluster.level);
         level.max(FIRST_LEVEL)
+    }
+
+    /// Returns whether a container has a template that nodes of the first level refuse, in its settings or
+    /// in one of its files.
+    pub(crate) fn has_newer_templates(&self, container: &ContainerSpec) -> bool {
+        let secrets = container.secrets.iter().filter_map(|one| {
+            let spec = &self.secret(one.id)?.spec;
+            spec.is_template.then_some(&spec.data[..])
+        });
+        let configs = container.configs.iter().filter_map(|one| {
+            let spec = &self.config(one.id)?.spec;
+            spec.is_template.then_some(&spec.data[..])
+        });
+        let files = secrets.chain(configs).flat_map(str::from_utf8);
+        let settings = template::texts(container).map(String::as_str);
+        settings.chain(files).any(template::uses_language)
     }
 }
 

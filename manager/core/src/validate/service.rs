@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, FailureAction, Placement, PublishMode, ResourceAmount, ServiceMode,
@@ -50,6 +51,9 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
     }
 
     task(spec, store)?;
+    if own.is_none_or(|own| own.spec.task != spec.task) {
+        level(&spec.task, store)?;
+    }
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
     if spec
@@ -89,6 +93,18 @@ fn task(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
     }
 
     container::check(&task.container, &spec.labels, store)
+}
+
+/// Refuses what a manager of the cluster's level would not understand.
+fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
+    if store.level() == FIRST_LEVEL && store.has_newer_templates(&task.container) {
+        return Err(Failure::invalid(
+            "ContainerSpec: templates can have conditions, loops and functions only after all \
+             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}",
+        ));
+    }
+
+    Ok(())
 }
 
 fn duration(what: &str, value: Duration) -> Result<(), Failure> {

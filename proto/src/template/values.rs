@@ -1,10 +1,9 @@
-//! Replaces the placeholders in a task's specification by their values on this node.
-//! [`shoal_proto::template`] parses the placeholders.
+//! Replaces the placeholders in a task's specification by their values.
 
-use shoal_proto::id::NodeId;
-use shoal_proto::object::Task;
-use shoal_proto::spec::Labels;
-use shoal_proto::template::{self, Find, Part, Placeholder, Source, TemplateError};
+use super::{Find, Part, Placeholder, Source, TemplateError};
+use crate::id::NodeId;
+use crate::object::Task;
+use crate::spec::Labels;
 
 /// Maximum length in bytes of a text whose placeholders have been replaced. This is also the
 /// maximum size of an object that a user sends.
@@ -12,18 +11,18 @@ const LIMIT_BYTES: usize = 3 << 19;
 
 /// Task and node from which the values of placeholders are taken.
 #[derive(Debug, Clone)]
-pub(crate) struct Values<'a> {
-    pub(crate) task: &'a Task,
-    pub(crate) node_id: NodeId,
-    pub(crate) node_hostname: &'a str,
-    pub(crate) architecture: &'a str,
-    pub(crate) os: &'a str,
+pub struct Values<'a> {
+    pub task: &'a Task,
+    pub node_id: NodeId,
+    pub node_hostname: &'a str,
+    pub architecture: &'a str,
+    pub os: &'a str,
 }
 
 impl Values<'_> {
     /// Replaces the placeholders in `text`.
-    pub(crate) fn expand(&self, text: &str) -> Result<String, TemplateError> {
-        match template::parse(text) {
+    pub fn expand(&self, text: &str) -> Result<String, TemplateError> {
+        match super::parse(text) {
             Err(error) if error.needs_language() => self.render(text, None),
             parts => self.fill(parts?, |_, _| Ok(String::new())),
         }
@@ -31,13 +30,13 @@ impl Values<'_> {
 
     /// Replaces the placeholders in a secret or config. `find` returns the values of placeholders
     /// that refer to environment variables, other secrets or other configs.
-    pub(crate) fn expand_payload(
+    pub fn expand_payload(
         &self,
         payload: &[u8],
         find: impl Fn(Source, &str) -> Result<String, TemplateError>,
     ) -> Result<Vec<u8>, TemplateError> {
         let text = std::str::from_utf8(payload).map_err(|_| TemplateError::NotText)?;
-        let filled = match template::parse_payload(text) {
+        let filled = match super::parse_payload(text) {
             Err(error) if error.needs_language() => self.render(text, Some(&find)),
             parts => self.fill(parts?, find),
         };
@@ -46,7 +45,7 @@ impl Values<'_> {
 
     fn render(&self, text: &str, find: Option<Find<'_>>) -> Result<String, TemplateError> {
         let labels = self.task.service_labels.clone().unwrap_or_default();
-        let filled = template::render(text, &labels, |field| self.value(field), find)?;
+        let filled = super::render(text, &labels, |field| self.value(field), find)?;
         if filled.len() > LIMIT_BYTES {
             return Err(TemplateError::TooLong { limit: LIMIT_BYTES });
         }
