@@ -34,8 +34,8 @@ pub struct EngineOptions {
     /// Program that runs as the shim of each container. The engine passes `shim` as the first
     /// argument.
     pub shim_program: PathBuf,
-    /// Init process for `docker run --init`. If `None`, the engine searches for `tini-static`,
-    /// `docker-init` and `tini` when a container needs the program.
+    /// Init process for `docker run --init`. If `None`, the engine searches for `tini-static` and
+    /// `docker-init` when a container needs the program.
     pub init_program: Option<PathBuf>,
     /// Whether `docker info` reports debug mode.
     pub debug: bool,

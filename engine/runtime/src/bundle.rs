@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use oci_spec::runtime::{
@@ -13,7 +14,7 @@ use serde::de::DeserializeOwned;
 use crate::shim::client::{ShimError, write_file, write_json};
 use crate::shim::config::{RuntimeKind, SECCOMP_FILE, SPEC_FILE, ShimConfig};
 use crate::shim::protocol::{FailureKind, RuntimeFailure};
-use crate::spec::{BuiltSpec, INIT_PATH};
+use crate::spec::{BuiltSpec, INIT_PATH, THIS_PROGRAM};
 
 /// Annotation that makes the built-in runtime start an init process, which runs the container's
 /// program as its child.
@@ -56,8 +57,14 @@ pub(crate) fn write(dir: &Path, config: &ShimConfig, built: BuiltSpec) -> Result
     write_json(&path, &spec)
 }
 
-/// Replaces the init program in the specification by [`INIT_ANNOTATION`]. The built-in runtime acts
-/// as the init process itself, so the container needs no init program.
+/// Returns whether a path leads to the program of this process.
+fn is_this_program(path: &Path) -> bool {
+    let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+    id(path).is_some_and(|found| Some(found) == id(Path::new(THIS_PROGRAM)))
+}
+
+/// Replaces the init program in the specification by [`INIT_ANNOTATION`], if it is this program. It would
+/// not find its libraries in the container, so the built-in runtime acts as the init process itself.
 fn use_built_in_init(spec: &mut Spec) {
     let args = spec
         .process()
@@ -67,7 +74,10 @@ fn use_built_in_init(spec: &mut Spec) {
     let [first, second, rest @ ..] = args.as_slice() else {
         return;
     };
-    let is_init = |mount: &Mount| mount.destination() == Path::new(INIT_PATH);
+    let is_init = |mount: &Mount| {
+        mount.destination() == Path::new(INIT_PATH)
+            && mount.source().as_deref().is_some_and(is_this_program)
+    };
     if first != INIT_PATH || second != "--" || !spec.mounts().iter().flatten().any(is_init) {
         return;
     }

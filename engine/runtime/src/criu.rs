@@ -13,6 +13,7 @@ use crate::bundle::INIT_ANNOTATION;
 use crate::cgroup::Cgroup;
 use crate::cgroup::tree::Layout;
 use crate::shim::config::{Restore, SPEC_FILE, ShimConfig};
+use crate::spec::INIT_PATH;
 use crate::{DEFAULT_PATH, STATE_DIRECTORY};
 
 /// Name of the network namespace in CRIU's arguments. The engine creates the namespace, not CRIU.
@@ -102,7 +103,12 @@ fn obstacle(spec: &Spec, config: &ShimConfig) -> Option<&'static str> {
     let has_init = spec
         .annotations()
         .as_ref()
-        .is_some_and(|annotations| annotations.contains_key(INIT_ANNOTATION));
+        .is_some_and(|annotations| annotations.contains_key(INIT_ANNOTATION))
+        || spec
+            .mounts()
+            .iter()
+            .flatten()
+            .any(|mount| mount.destination() == INIT_PATH);
 
     [
         (config.terminal, "it has a terminal"),

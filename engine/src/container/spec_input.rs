@@ -19,7 +19,7 @@ use shoal_network::Sandbox;
 use shoal_runtime::cgroup::limits::{DeviceWeight, Limits, Throttle};
 use shoal_runtime::spec::{
     CapabilityChange, DeviceInput, MountInput, MountKind as SpecMount, NamespaceMode, Propagation,
-    Shm, SpecInput, UlimitInput,
+    Shm, SpecInput, THIS_PROGRAM, UlimitInput,
 };
 use shoal_runtime::user::ContainerUser;
 
@@ -152,8 +152,9 @@ fn user_namespace(
     Ok(Some((path, map.clone())))
 }
 
-/// Returns the program that runs as process 1 with `--init`. The built-in runtime uses Shoal's own
-/// binary. Other runtimes need a static program, which is mounted into the container.
+/// Returns the program that runs as process 1 with `--init`. A static program of the host is mounted
+/// into the container. Without one, the built-in runtime is the init process. That process holds data of
+/// the host, so the container cannot use its files in `/proc/1`.
 fn init_program(inner: &Arc<Inner>, host: &HostConfig) -> Result<Option<PathBuf>, Failure> {
     if !host.init.unwrap_or(inner.options.containers.init) {
         return Ok(None);
@@ -161,13 +162,11 @@ fn init_program(inner: &Arc<Inner>, host: &HostConfig) -> Result<Option<PathBuf>
     if let Some(program) = &inner.options.init_program {
         return Ok(Some(program.clone()));
     }
-    if host.runtime.is_empty() || inner.current().is_inner_runtime(&host.runtime) {
-        return Ok(Some(inner.options.shim_program.clone()));
-    }
-    let found = INIT_PROGRAMS
-        .iter()
-        .map(PathBuf::from)
-        .find(|path| path.exists());
+    let is_built_in = host.runtime.is_empty() || inner.current().is_inner_runtime(&host.runtime);
+    let mut installed = INIT_PROGRAMS.iter().map(PathBuf::from);
+    let found = installed
+        .find(|path| path.exists())
+        .or_else(|| is_built_in.then(|| THIS_PROGRAM.into()));
 
     found.map(Some).ok_or_else(|| {
         Failure::invalid(format!(

@@ -52,6 +52,8 @@ fn containers_as_docker_runs_them() -> anyhow::Result<()> {
         "echo from libcontainer",
     ];
     ensure!(run(&runtime)?.ok()? == "from libcontainer");
+    let to_log = "echo through init > /proc/1/fd/1";
+    ensure!(run(&["--init", image::NAME, "sh", "-c", to_log])?.ok()? == "through init");
     ensure!(
         run(&["--runtime", "nosuch", image::NAME, "true"])?
             .refused()?

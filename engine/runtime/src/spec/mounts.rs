@@ -8,6 +8,8 @@ use super::{MountInput, MountKind, NamespaceMode, Propagation, Shm, SpecError, S
 
 /// Path in the container at which the init program is mounted.
 pub(crate) const INIT_PATH: &str = "/sbin/docker-init";
+/// As the init program, this selects the init process of the built-in runtime.
+pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Paths that are hidden by default, as in dockerd.
 pub const MASKED_PATHS: &[&str] = &[
