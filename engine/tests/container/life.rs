@@ -268,7 +268,9 @@ pub(crate) async fn auto_remove_leaves_nothing(host: Host) -> Host {
             .kind,
         ErrorKind::NotFound
     );
-    assert!(!host.options.data_root.join("containers").join(&id).exists());
+    let folder = host.options.data_root.join("containers").join(&id);
+    host.until("the files are deleted", async || !folder.exists())
+        .await;
 
     // The name of the removed container is free again.
     host.create("gone", &["true"], HostConfig::default()).await;

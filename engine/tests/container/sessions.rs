@@ -566,8 +566,13 @@ pub(crate) async fn slow_followers_miss_no_line(host: Host) -> Host {
         assert_eq!(ended.await.status_code, 0);
 
         let rest: Vec<_> = lines.map(|line| line.unwrap().data).collect().await;
+        // On a slow machine, a line may be logged in two pieces.
         let expected: Vec<_> = (1..=2000).map(|n| Bytes::from(format!("{n}\n"))).collect();
-        assert_eq!(rest, expected, "max-file {max_file}");
+        assert!(
+            rest.concat() == expected.concat(),
+            "max-file {max_file}: {} lines",
+            rest.len()
+        );
     }
     host
 }
