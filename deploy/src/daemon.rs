@@ -15,6 +15,7 @@ mod options;
 mod places;
 mod pulls;
 mod reload;
+mod roots;
 mod signals;
 mod sockets;
 mod tags;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use futures::future::OptionFuture;
 use shoal_api::Dump;
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
@@ -84,11 +86,10 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     if given.teardown {
         return tear_down(&settings).await;
     }
+    roots::pair(&settings.engine.data_root, &settings.engine.exec_root)?;
     check_registry(&settings)?;
-    let metrics = match settings.metrics_addr {
-        Some(addr) => Some(metrics::bind(addr).await?),
-        None => None,
-    };
+    let metrics = OptionFuture::from(settings.metrics_addr.map(metrics::bind));
+    let metrics = metrics.await.transpose()?;
     let listeners = sockets::bind(&settings).await?;
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings).await?;

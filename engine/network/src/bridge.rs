@@ -89,6 +89,9 @@ impl Core {
             // containers on it have no connection.
             (network.driver, network.options) = (Driver::Null, Default::default());
             let before = network.bridge.take();
+            if self.has_to_stay(before.as_ref())? {
+                return Ok(());
+            }
             if known.as_ref() != Some(&network) {
                 self.insert_network(network)?;
             }
@@ -136,6 +139,15 @@ impl Core {
             ..requested.bridge(subnet, link, mtu)
         };
 
+        let place = |bridge: &Bridge| (bridge.link.clone(), bridge.subnet, bridge.gateway);
+        let former = network
+            .bridge
+            .as_ref()
+            .filter(|old| place(old) != place(&bridge));
+        if self.has_to_stay(former)? {
+            return Ok(());
+        }
+
         network.driver = Driver::Bridge;
         network.options = default_bridge_options(&bridge);
         network.bridge = Some(bridge);
@@ -144,6 +156,30 @@ impl Core {
         } else {
             self.insert_network(network)
         }
+    }
+
+    /// Returns whether running containers use the former default bridge, and warns of this. They would lose
+    /// their gateway.
+    fn has_to_stay(&self, former: Option<&Bridge>) -> Result<bool> {
+        let Some(former) = former else {
+            return Ok(false);
+        };
+
+        let links = link::list(&mut lock(&self.route))?;
+        let bridge = links.iter().find(|link| link.name == former.link);
+        let ports = links.iter().filter(|link| {
+            link.group == self.group && bridge.is_some_and(|bridge| link.master == bridge.index)
+        });
+        let containers = ports.count();
+        if containers > 0 {
+            tracing::warn!(
+                containers,
+                subnet = %former.subnet,
+                "the default bridge keeps its settings while containers use it: stop them, and restart the daemon"
+            );
+        }
+
+        Ok(containers > 0)
     }
 
     /// Returns the address and subnet of an existing bridge that the user created (`--bridge`).

@@ -346,6 +346,57 @@ fn fetch(host: &Host, port: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("moving")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    serve(&daemon, "8080")?;
+    daemon.ok(&["update", "--restart", "unless-stopped", "web"])?;
+    daemon.stop()?;
+
+    let other = ["--bip", "192.168.200.1/24"];
+    let daemon = host.start("a", &other)?;
+    ensure!(
+        daemon
+            .log()
+            .contains("the default bridge keeps its settings")
+    );
+    until(10, "the page is served", || fetch(&host, "8080").map(drop))?;
+    daemon.stop()?;
+
+    let (data, former) = (host.path("a/data"), host.path("a/former"));
+    let dockerd = host.dockerd()?;
+    std::fs::rename(&data, &former)?;
+    run("cp", &["-a", &former, &data])?.ok()?;
+    let said = host.run(&host.words(&dockerd, "a", &[]))?.refused()?;
+    ensure!(
+        said.contains("still write to the former data root"),
+        "{said}"
+    );
+    let teardown = [
+        "--teardown",
+        "--shutdown-timeout",
+        "0",
+        "--data-root",
+        &former,
+    ];
+    host.run(&host.words(&dockerd, "a", &teardown))?.ok()?;
+    std::fs::remove_dir_all(&data)?;
+    run("cp", &["-a", &former, &data])?.ok()?;
+
+    let daemon = host.start("a", &other)?;
+    until(10, "the page is served again", || {
+        fetch(&host, "8080").map(drop)
+    })?;
+    let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
+    ensure!(addr == "192.168.200.2", "{addr}");
+    Ok(())
+}
+
+#[test]
 fn two_daemons_on_one_host_do_not_disturb_each_other() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

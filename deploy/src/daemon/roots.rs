@@ -1,0 +1,87 @@
+//! Refuses another data root or exec root while containers still run with the former one.
+//!
+//! Containers outlive the daemon. After a copy of the data root, they would go on writing to the old folder,
+//! and lose these writes at their next start. So each of the two folders has a file that names the other one.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+use shoal_engine::shim::client::{Presence, presence};
+
+/// Name of the file that describes the other folder.
+const PARTNER: &str = "partner.json";
+
+/// A folder. Its path alone does not tell it from a copy that took its place.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Folder {
+    path: String,
+    device: u64,
+    inode: u64,
+}
+
+impl Folder {
+    fn at(path: &Path) -> std::io::Result<Self> {
+        let found = path.metadata()?;
+        Ok(Self {
+            path: path.to_string_lossy().into_owned(),
+            device: found.dev(),
+            inode: found.ino(),
+        })
+    }
+
+    /// Returns the path of the last partner of `root`, unless this folder is that partner.
+    fn replaces_partner_of(&self, root: &Path) -> Option<PathBuf> {
+        let former: Self = serde_json::from_slice(&std::fs::read(root.join(PARTNER)).ok()?).ok()?;
+        let is_same = (former.device, former.inode) == (self.device, self.inode);
+        (!is_same).then(|| former.path.into())
+    }
+}
+
+/// Returns the number of containers of a data root that run in an exec root.
+fn running(data_root: &Path, exec_root: &Path) -> usize {
+    let shims = std::fs::read_dir(exec_root.join("shim"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let ours = shims.filter(|shim| data_root.join("containers").join(shim.file_name()).exists());
+    ours.filter(|shim| presence(&shim.path()) == Presence::There)
+        .count()
+}
+
+/// Checks that no container runs with other folders, and records these ones.
+pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
+    let read =
+        |path: &Path| Folder::at(path).with_context(|| format!("cannot read {}", path.display()));
+    let (data, exec) = (read(data_root)?, read(exec_root)?);
+    if let Some(former) = data.replaces_partner_of(exec_root)
+        && running(data_root, exec_root) + running(&former, exec_root) > 0
+    {
+        bail!(
+            "running containers still write to the former data root, which was at {0}: stop them with \
+             `shoal daemon --teardown --data-root {0}`, and copy that folder only then",
+            former.display()
+        );
+    }
+    if let Some(former) = exec.replaces_partner_of(data_root)
+        && running(data_root, &former) > 0
+    {
+        bail!(
+            "containers still run with the former exec root: stop them with \
+             `shoal daemon --teardown --exec-root {}`",
+            former.display()
+        );
+    }
+
+    // A daemon has to start on a full disk, too.
+    for (root, partner) in [(exec_root, &data), (data_root, &exec)] {
+        let (path, text) = (root.join(PARTNER), serde_json::to_vec(partner)?);
+        if std::fs::read(&path).ok().as_ref() != Some(&text)
+            && let Err(error) = std::fs::write(&path, text)
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot record the daemon's folders");
+        }
+    }
+    Ok(())
+}
