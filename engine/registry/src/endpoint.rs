@@ -33,7 +33,7 @@ pub(crate) enum Role {
 /// A server that has the images of a registry.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
-    /// URL without a path, such as `https://registry.example:5000/`.
+    /// URL before `v2/`, such as `https://registry.example:5000/`.
     pub(crate) base: Url,
     /// Whether the server may lack valid TLS.
     pub(crate) insecure: bool,

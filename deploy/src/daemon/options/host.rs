@@ -69,6 +69,16 @@ pub(super) fn parse(host: &str, guard: Guard) -> anyhow::Result<Listen> {
     Ok(Listen::Tcp(addr))
 }
 
+/// Parses `--metrics-addr`. As in dockerd, a port alone means all addresses.
+pub(super) fn parse_metrics(text: &str) -> anyhow::Result<SocketAddr> {
+    let addr = match text.split_once(':') {
+        Some(("", port)) => format!("0.0.0.0:{port}").parse().ok(),
+        Some(_) => parse_tcp(text, false),
+        None => None,
+    };
+    addr.with_context(|| format!("invalid metrics-addr {text:?}: expected address:port"))
+}
+
 /// Parses the address of a TCP socket. As in dockerd, the default address is loopback, and the
 /// default port is 2375 without and 2376 with TLS.
 fn parse_tcp(text: &str, has_tls: bool) -> Option<SocketAddr> {
@@ -97,6 +107,14 @@ mod tests {
         open_on_purpose: false,
         verifies: false,
     };
+
+    #[test]
+    fn metrics_need_a_port() {
+        let parsed = |text| parse_metrics(text).ok().map(|addr| addr.to_string());
+        assert_eq!(parsed(":9323").as_deref(), Some("0.0.0.0:9323"));
+        assert_eq!(parsed("localhost:9323").as_deref(), Some("127.0.0.1:9323"));
+        assert_eq!(parsed("127.0.0.1"), None);
+    }
 
     #[test]
     fn hosts_are_read_as_dockerd_reads_them() {

@@ -222,8 +222,8 @@ fn mirror(text: &str) -> anyhow::Result<String> {
             super::merge::mask_credentials(text)
         );
     }
-    if !matches!(parsed.path(), "" | "/") || parsed.query().is_some() {
-        bail!("invalid mirror: path, query, or fragment at end of the URI {text:?}");
+    if text.contains(['?', '#']) {
+        bail!("invalid mirror: query or fragment at end of the URI {text:?}");
     }
     Ok(format!("{}/", text.trim_end_matches('/')))
 }
@@ -266,13 +266,13 @@ mod tests {
     #[test]
     fn mirrors_and_registries_are_checked_as_dockerd_checks_them() {
         assert_eq!(
-            mirror("https://mirror.local").expect("mirror"),
-            "https://mirror.local/"
+            mirror("https://mirror.local/hub").expect("mirror"),
+            "https://mirror.local/hub/"
         );
         for (text, expected) in [
             ("ftp://x", "unsupported scheme \"ftp\" in \"ftp://x\""),
             ("https://u:secret@x", "username/password not allowed"),
-            ("https://x/y", "path, query, or fragment at end"),
+            ("https://x/y?z", "query or fragment at end"),
         ] {
             let error = mirror(text).expect_err(text).to_string();
             assert!(

@@ -171,6 +171,13 @@ impl Settings {
             engine: engine(reader, debug)?,
             listen: hosts
                 .iter()
+                .map(|host| {
+                    if host == "unix://" {
+                        default_host
+                    } else {
+                        host
+                    }
+                })
                 .map(|host| host::parse(host, guard))
                 .collect::<anyhow::Result<_>>()?,
             guard,
@@ -184,8 +191,10 @@ impl Settings {
                 .unwrap_or_default(),
             backups: backups::read(reader)?,
             metrics_addr: reader
-                .parsed("metrics-addr")
-                .context("expected address:port")?,
+                .text("metrics-addr")
+                .as_deref()
+                .map(host::parse_metrics)
+                .transpose()?,
             shutdown_timeout: match reader.number("shutdown-timeout") {
                 None => Some(Duration::from_secs(15)),
                 Some(seconds) => u64::try_from(seconds).ok().map(Duration::from_secs),
@@ -550,6 +559,7 @@ fn log_level(level: Option<String>, debug: bool) -> anyhow::Result<String> {
     let level = match level.as_deref() {
         None => "info",
         Some(known @ ("debug" | "info" | "warn" | "error")) => known,
+        Some("trace") => "debug",
         Some("warning") => "warn",
         Some("fatal" | "panic") => "error",
         Some(other) => bail!("invalid logging level: {other}"),
