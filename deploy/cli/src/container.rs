@@ -3,6 +3,7 @@
 
 pub(crate) mod body;
 pub(crate) mod copy;
+mod devices;
 pub(crate) mod exec;
 pub(crate) mod files;
 pub(crate) mod lifecycle;

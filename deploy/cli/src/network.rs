@@ -15,7 +15,6 @@ use super::listing::{Listing, Row, row, with_labels};
 use super::look::{Look as _, set, set_list, set_some};
 use super::output;
 use super::parse::pair;
-use super::refused;
 
 const LISTING: Listing = Listing {
     headers: &[
@@ -317,8 +316,8 @@ struct ConnectArgs {
     /// negative values
     #[arg(long, value_name = "N")]
     gw_priority: Option<i64>,
-    /// Add a link-local address for the container (not supported)
-    #[arg(long, hide = true)]
+    /// Add a link-local address for the container
+    #[arg(long, value_name = "IP")]
     link_local_ip: Vec<String>,
     /// IPv4 address (e.g., 172.30.100.104)
     #[arg(long, value_name = "IP")]
@@ -337,14 +336,13 @@ struct ConnectArgs {
 
 impl ConnectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let why = "link-local addresses are not supported";
-        refused::check(&[("--link-local-ip", !self.link_local_ip.is_empty(), why)])?;
         let mut endpoint = json!({});
         set_some(&mut endpoint, "GwPriority", self.gw_priority);
         set_list(&mut endpoint, "Aliases", self.alias);
         set_list(&mut endpoint, "Links", self.link);
         set_some(&mut endpoint, "IPAMConfig.IPv4Address", self.ip);
         set_some(&mut endpoint, "IPAMConfig.IPv6Address", self.ip6);
+        set_list(&mut endpoint, "IPAMConfig.LinkLocalIPs", self.link_local_ip);
         if !self.driver_opt.is_empty() {
             set(&mut endpoint, "DriverOpts", pair::map(&self.driver_opt));
         }

@@ -55,12 +55,6 @@ pub(crate) struct RunFlags {
     /// Kernel memory limit
     #[arg(long, hide = true)]
     kernel_memory: Option<String>,
-    /// GPU devices to add to the container
-    #[arg(long, hide = true)]
-    gpus: Vec<String>,
-    /// Container IPv4/IPv6 link-local addresses
-    #[arg(long, hide = true)]
-    link_local_ip: Vec<String>,
     /// Bind mount Docker API socket and required auth
     #[arg(long, hide = true)]
     use_api_socket: bool,
@@ -89,16 +83,6 @@ impl RunFlags {
                 "--kernel-memory",
                 self.kernel_memory.is_some(),
                 "the kernel no longer has this limit",
-            ),
-            (
-                "--gpus",
-                !self.gpus.is_empty(),
-                "GPUs are not supported; pass their device files with --device",
-            ),
-            (
-                "--link-local-ip",
-                !self.link_local_ip.is_empty(),
-                "link-local addresses are not supported",
             ),
             (
                 "--use-api-socket",

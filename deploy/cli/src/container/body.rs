@@ -4,6 +4,7 @@
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value, json};
 
+use super::devices;
 use super::options::ContainerOptions;
 use crate::look::{Look as _, set, set_list, set_some};
 use crate::parse::{csv, pair, port, size, volume};
@@ -217,6 +218,11 @@ impl ContainerOptions {
                     "IPAMConfig.IPv6Address",
                     options.ip6.map(|ip| ip.to_string()),
                 );
+                set_list(
+                    &mut endpoint,
+                    "IPAMConfig.LinkLocalIPs",
+                    options.link_local_ip.clone(),
+                );
                 set_some(&mut endpoint, "MacAddress", options.mac_address.clone());
                 mode = Some(name.clone());
             }
@@ -358,9 +364,12 @@ impl ContainerOptions {
             options
                 .device
                 .iter()
+                .filter(|flag| !devices::is_of_vendor(flag))
                 .map(|flag| device(flag))
                 .collect::<anyhow::Result<Vec<_>>>()?,
         );
+        let requests = devices::requests(&options.gpus, &options.device)?;
+        set_list(body, "HostConfig.DeviceRequests", requests);
         set_list(
             body,
             "HostConfig.DeviceCgroupRules",

@@ -144,6 +144,9 @@ pub(crate) struct NetworkOptions {
     /// IPv6 address (e.g., 2001:db8::33)
     #[arg(long, value_name = "IP")]
     pub(crate) ip6: Option<std::net::Ipv6Addr>,
+    /// Container link-local addresses
+    #[arg(long, value_name = "IP")]
+    pub(crate) link_local_ip: Vec<String>,
     /// Container MAC address (e.g., 92:d0:c6:0a:29:33)
     #[arg(long, value_name = "MAC")]
     pub(crate) mac_address: Option<String>,
@@ -280,6 +283,9 @@ pub(crate) struct SecurityOptions {
     /// Add a host device to the container
     #[arg(long, value_name = "DEVICE")]
     pub(crate) device: Vec<String>,
+    /// GPU devices to add to the container ('all' to pass all GPUs)
+    #[arg(long, value_name = "GPUS")]
+    pub(crate) gpus: Vec<String>,
     /// Add a rule to the cgroup allowed devices list
     #[arg(long, value_name = "RULE")]
     pub(crate) device_cgroup_rule: Vec<String>,

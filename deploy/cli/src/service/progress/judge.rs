@@ -140,9 +140,7 @@ impl State {
             }
         }
 
-        slots.retain(|_, task| {
-            job || task.text("DesiredState") == "running" || task.text("DesiredState") == "ready"
-        });
+        slots.retain(|_, task| job || is_present(task));
         let running = slots.values().filter(|task| done(task, job)).count();
         let places = match wanted {
             0..=BARS => (1..=wanted)
@@ -177,7 +175,7 @@ impl State {
             }
         }
 
-        by_node.retain(|_, task| job || ["running", "ready"].contains(&task.text("DesiredState")));
+        by_node.retain(|_, task| job || is_present(task));
         let running = by_node.values().filter(|task| done(task, job)).count();
         let label = |id: &str| {
             let node = nodes.iter().find(|node| node.text("ID") == id);
@@ -252,8 +250,19 @@ fn newer(task: &Value, old: &Value) -> bool {
     (wanted(task), task.text("CreatedAt")) > (wanted(old), old.text("CreatedAt"))
 }
 
+/// Returns whether a task has done its work, and gets no successor.
+fn is_finished(task: &Value) -> bool {
+    let condition = task.text("Spec.RestartPolicy.Condition");
+    task.text("Status.State") == "complete" && ["none", "on-failure"].contains(&condition)
+}
+
+/// Returns whether a task fills its slot.
+fn is_present(task: &Value) -> bool {
+    ["running", "ready"].contains(&task.text("DesiredState")) || is_finished(task)
+}
+
 fn done(task: &Value, job: bool) -> bool {
-    task.text("Status.State") == if job { "complete" } else { "running" }
+    task.text("Status.State") == if job { "complete" } else { "running" } || is_finished(task)
 }
 
 fn place(label: String, task: Option<&Value>, job: bool) -> Place {
@@ -270,11 +279,7 @@ fn place(label: String, task: Option<&Value>, job: bool) -> Place {
         .iter()
         .position(|step| *step == state)
         .map_or(0, |index| index + 1);
-    let step = if job && state == "complete" {
-        STEPS.len()
-    } else {
-        step
-    };
+    let step = if done(task, job) { STEPS.len() } else { step };
 
     let error = task.text("Status.Err");
     let words = match (error, state) {
@@ -394,5 +399,19 @@ mod tests {
             Verdict::RollingBack
         );
         assert_eq!(status(&status_of("rollback_started"), true), Verdict::Wait);
+    }
+
+    #[test]
+    fn a_service_that_runs_once_converges_when_its_task_is_complete() {
+        let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 1}}}});
+        for (condition, expected) in [("none", true), ("any", false)] {
+            let task = json!({
+                "Slot": 1,
+                "Spec": {"RestartPolicy": {"Condition": condition}},
+                "DesiredState": "shutdown",
+                "Status": {"State": "complete"},
+            });
+            assert_eq!(State::new(&service, &[task], &[]).converged(), expected);
+        }
     }
 }
