@@ -119,6 +119,9 @@ fn config(task: &Task, values: &Values<'_>) -> Result<ContainerConfig, SpecError
         ("task.name", task.name()),
     ];
     labels.extend(swarm.map(|(name, value)| (format!("com.docker.swarm.{name}"), value)));
+    let reserved = task.spec.resources.reservations.generic.iter();
+    let reserved = reserved
+        .map(|(kind, amount)| Ok(format!("DOCKER_RESOURCE_{}={amount}", kind.to_uppercase())));
     Ok(ContainerConfig {
         hostname: values.expand(&container.hostname)?,
         user: container.user.clone(),
@@ -129,6 +132,7 @@ fn config(task: &Task, values: &Values<'_>) -> Result<ContainerConfig, SpecError
                 .env
                 .iter()
                 .map(|pair| values.expand(pair))
+                .chain(reserved)
                 .collect::<Result<_, _>>()?,
         ),
         cmd: list(&container.args),
