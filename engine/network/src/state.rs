@@ -281,9 +281,18 @@ impl State {
     /// server.
     pub(super) fn resolver(&self, id: &str) -> Option<Resolver> {
         let record = self.records.get(id)?;
-        let zones: Vec<_> = record
-            .endpoints
-            .iter()
+        // As in Docker, this order decides if several networks have the same name.
+        let mut endpoints = Vec::from_iter(&record.endpoints);
+        endpoints.sort_by_key(|endpoint| {
+            let priority = std::cmp::Reverse(endpoint.gateway_priority);
+            (
+                priority,
+                self.is_internal(endpoint),
+                &endpoint.info.network_name,
+            )
+        });
+        let zones: Vec<_> = endpoints
+            .into_iter()
             .filter(|endpoint| self.has_names(endpoint))
             .flat_map(|endpoint| {
                 let id = &endpoint.info.network_id;
@@ -313,6 +322,15 @@ impl State {
             forward: forward || !dns.is_empty(),
             servers: servers.map(|addr| SocketAddr::new(addr, 53)).collect(),
         })
+    }
+
+    fn is_internal(&self, endpoint: &Endpoint) -> bool {
+        match &endpoint.target {
+            Target::Local(_) => !self.leads_out(endpoint),
+            Target::Cluster { network, .. } => self
+                .cluster_network(*network)
+                .is_some_and(|known| known.record.internal),
+        }
     }
 
     fn leads_out(&self, endpoint: &Endpoint) -> bool {

@@ -306,6 +306,18 @@ fn volumes_keep_files_and_networks_resolve_names() -> anyhow::Result<()> {
             .refused()?
             .contains("No such container: user/shop")
     );
+
+    // If several networks have a name, priority and the networks' names decide, not the order of the flags.
+    for network in ["one", "two"] {
+        lab.ok("m1", &format!("network create {network}"))?;
+        let flags = format!("--name in-{network} --network {network} --network-alias db");
+        lab.ok("m1", &format!("run -d {flags} {} sleep 1000", image::NAME))?;
+    }
+    lab.ok("m1", "network connect one in-two")?;
+    let first = lab.ok("m1", "exec in-two nslookup db")?;
+    let format = "{{.NetworkSettings.Networks.one.IPAddress}}";
+    let wanted = lab.ok("m1", &format!("inspect --format {format} in-one"))?;
+    ensure!(first.contains(&wanted), "{first}");
     lab.down()
 }
 
