@@ -56,7 +56,8 @@ pub(crate) fn open(inner: &Inner, node: NodeId, handle: &SessionHandle) {
     let mut sessions = inner.dispatcher.sessions();
     sessions.ended.remove(&node);
     if let Some(older) = sessions.live.insert(node, handle.clone()) {
-        older.close(Status::aborted("this node opened a newer session"));
+        older.close(Status::aborted("this node opened a newer session. If this repeats, a copy of the machine has the same identity: \
+             run `swarm leave --force` on the copy, and join it again"));
     }
 }
 
