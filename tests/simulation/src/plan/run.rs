@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use rand::RngExt;
 use shoal_manager_core::store::Store;
 use shoal_proto::level::LEVEL;
 use shoal_proto::spec::NodeRole;
@@ -27,6 +28,9 @@ pub(super) const FAILOVER: Duration = Duration::from_secs(20);
 const FAST_FAILOVER: Duration = Duration::from_millis(800);
 /// Time after which the managers have forgotten the delays that they measured during the faults.
 const CALM: Duration = Duration::from_secs(60);
+
+/// Time for which some clusters are left alone. It is longer than the longest interval of regular work.
+const REST: Duration = Duration::from_secs(660);
 
 pub(super) struct Run {
     pub(super) world: World,
@@ -70,6 +74,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
             .crash_one(&mut run.world.random("last crash"));
     }
     run.heal("failed containers").await?;
+    run.rest().await?;
     if run.plan.managers > 1 && run.plan.disaster != Some(Disaster::LostHost) {
         run.fail_over().await?;
     }
@@ -97,6 +102,30 @@ impl Run {
             events.await
         };
         tokio::join!(join_all(clients), events).1
+    }
+
+    /// Checks that a cluster without clients and faults writes nothing: it elects no leader, loses no node and
+    /// replaces no task.
+    async fn rest(&self) -> Result<(), String> {
+        if self.plan.conditions.link.loss > 0.0 || !self.world.random("rest").random_ratio(1, 4) {
+            return Ok(());
+        }
+
+        let version = || {
+            let manager = self.world.leader().and_then(|host| host.manager());
+            manager.map(|manager| manager.local().version())
+        };
+        sleep(CALM).await;
+        self.world.event("the cluster has to rest");
+        let before = version();
+        sleep(REST).await;
+        let after = version();
+        if after != before {
+            return Err(format!(
+                "does not rest: the store went from {before:?} to {after:?}"
+            ));
+        }
+        Ok(())
     }
 
     /// Lets the leader fail for good, and checks that the other managers serve meanwhile.
