@@ -59,8 +59,8 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
         && running(data_root, exec_root) + running(&former, exec_root) > 0
     {
         bail!(
-            "running containers still write to the former data root, which was at {0}: stop them with \
-             `shoal daemon --teardown --data-root {0}`, and copy that folder only then",
+            "running containers still write to the former data root, which was at {}, and not to a copy of \
+             it: go back to that folder, stop them with `shoal daemon --teardown`, and copy it only then",
             former.display()
         );
     }
@@ -68,8 +68,8 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
         && running(data_root, &former) > 0
     {
         bail!(
-            "containers still run with the former exec root: stop them with \
-             `shoal daemon --teardown --exec-root {}`",
+            "containers still run with the former exec root {}: go back to that folder, and stop them \
+             with `shoal daemon --teardown`",
             former.display()
         );
     }

@@ -133,7 +133,7 @@ impl Core {
             (None, _) => self.default_mtu()?,
         };
 
-        let bridge = Bridge {
+        let mut bridge = Bridge {
             route_via: local.default_gateway,
             mtu_given: local.mtu.is_some(),
             ..requested.bridge(subnet, link, mtu)
@@ -144,8 +144,11 @@ impl Core {
             .bridge
             .as_ref()
             .filter(|old| place(old) != place(&bridge));
-        if self.has_to_stay(former)? {
-            return Ok(());
+        if self.has_to_stay(former)?
+            && let Some(former) = former
+        {
+            (bridge.link, bridge.subnet, bridge.gateway) = place(former);
+            (bridge.range, bridge.route_via) = (former.range, former.route_via);
         }
 
         network.driver = Driver::Bridge;
@@ -175,7 +178,7 @@ impl Core {
             tracing::warn!(
                 containers,
                 subnet = %former.subnet,
-                "the default bridge keeps its settings while containers use it: stop them, and restart the daemon"
+                "the default bridge keeps its addresses while containers use it: stop them, and restart the daemon"
             );
         }
 

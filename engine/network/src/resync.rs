@@ -21,6 +21,7 @@ use super::error::{Collected, NetworkError, Result};
 use super::files;
 use super::mesh::ROUTER_FILE;
 use super::overlay::device::Overlay;
+use super::rules::firewalld::Firewalld;
 use super::rules::legacy;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
@@ -227,6 +228,8 @@ impl Core {
     }
 
     pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
+        // With this lock, no call removes the rules of a network that a later call knows.
+        let mut firewalld = lock(&self.firewalld);
         let mut links: BTreeSet<String> = lock(&self.state)
             .bridges()
             .map(|(_, bridge)| bridge.link.clone())
@@ -246,7 +249,7 @@ impl Core {
 
         // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
         // still help.
-        let zone = self.sync_firewalld(&links);
+        let zone = self.sync_firewalld(&mut firewalld, &links);
         let skipped = match &zone {
             Ok(Some(_)) => FIREWALLD_TABLE,
             _ => "",
@@ -270,13 +273,17 @@ impl Core {
     }
 
     /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
-    fn sync_firewalld(&self, links: &BTreeSet<String>) -> Result<Option<usize>> {
+    fn sync_firewalld(
+        &self,
+        firewalld: &mut Firewalld,
+        links: &BTreeSet<String>,
+    ) -> Result<Option<usize>> {
         let read_table = || {
             let mut rules = lock(&self.rules);
             Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
         };
 
-        lock(&self.firewalld).sync(links, read_table)
+        firewalld.sync(links, read_table)
     }
 
     fn verify_sandboxes(&self) -> Result<usize> {
@@ -465,7 +472,7 @@ impl Core {
             &BTreeSet::new(),
             "",
         ));
-        errors.note(self.sync_firewalld(&BTreeSet::new()));
+        errors.note(self.sync_firewalld(&mut lock(&self.firewalld), &BTreeSet::new()));
         errors.note(self.accept_in_legacy_rules(&BTreeSet::new()));
 
         match lock(&self.route).request(link::delete_group(self.group)) {

@@ -286,6 +286,7 @@ impl State {
         endpoints.sort_by_key(|endpoint| {
             let priority = std::cmp::Reverse(endpoint.gateway_priority);
             (
+                matches!(endpoint.target, Target::Local(_)),
                 priority,
                 self.is_internal(endpoint),
                 &endpoint.info.network_name,

@@ -156,7 +156,8 @@ fn user_namespace(
 /// into the container. Without one, the built-in runtime is the init process. That process holds data of
 /// the host, so the container cannot use its files in `/proc/1`.
 fn init_program(inner: &Arc<Inner>, host: &HostConfig) -> Result<Option<PathBuf>, Failure> {
-    if !host.init.unwrap_or(inner.options.containers.init) {
+    // As in dockerd, a container that shares a PID namespace gets none, because it has no process 1.
+    if !host.init.unwrap_or(inner.options.containers.init) || !host.pid_mode.is_empty() {
         return Ok(None);
     }
     if let Some(program) = &inner.options.init_program {

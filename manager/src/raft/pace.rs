@@ -49,7 +49,7 @@ const MEMORY: Duration = Duration::from_secs(60);
 pub struct Timing {
     /// Interval between two heartbeats of the leader.
     pub heartbeat: Duration,
-    /// The same while the leader sends pulses. They wait for no raft core, so they need less time to spare.
+    /// The same for all messages to a healthy group, most of which are pulses.
     pub pulse: Duration,
     /// Time limit for the answer to a heartbeat.
     pub answer: Duration,

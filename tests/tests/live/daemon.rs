@@ -362,7 +362,7 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
     ensure!(
         daemon
             .log()
-            .contains("the default bridge keeps its settings")
+            .contains("the default bridge keeps its addresses")
     );
     until(10, "the page is served", || fetch(&host, "8080").map(drop))?;
     daemon.stop()?;
@@ -376,15 +376,11 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
         said.contains("still write to the former data root"),
         "{said}"
     );
-    let teardown = [
-        "--teardown",
-        "--shutdown-timeout",
-        "0",
-        "--data-root",
-        &former,
-    ];
-    host.run(&host.words(&dockerd, "a", &teardown))?.ok()?;
     std::fs::remove_dir_all(&data)?;
+    std::fs::rename(&former, &data)?;
+    let teardown = ["--teardown", "--shutdown-timeout", "0"];
+    host.run(&host.words(&dockerd, "a", &teardown))?.ok()?;
+    std::fs::rename(&data, &former)?;
     run("cp", &["-a", &former, &data])?.ok()?;
 
     let daemon = host.start("a", &other)?;

@@ -243,6 +243,9 @@ impl ContainerOptions {
             if options.ip.is_some() || options.ip6.is_some() || !options.network_alias.is_empty() {
                 bail!("--ip, --ip6 and --network-alias need --network with a user-defined network");
             }
+            if !options.link_local_ip.is_empty() {
+                bail!("--link-local-ip needs --network");
+            }
             if let Some(address) = &options.mac_address {
                 endpoints.insert("default".to_owned(), json!({"MacAddress": address}));
             }

@@ -129,7 +129,7 @@ impl Zone {
         for (owner, endpoint) in &network.endpoints {
             if matches!(owner, EndpointOwner::Task(_) | EndpointOwner::Attachment(_)) {
                 zone.add(&endpoint.name, endpoint.addr);
-                // A service often gives its tasks its own name as their host name.
+                // The host name of a task does not change the name of a service.
                 let is_free = |alias: &&String| {
                     endpoint.service.is_none() || !of_services.contains(&alias.to_ascii_lowercase())
                 };

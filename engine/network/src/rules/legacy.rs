@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::Stdio;
+use std::sync::Once;
 
 use shoal_engine_sys::process;
 
@@ -21,6 +22,13 @@ const READER: &str = "iptables-legacy-save";
 pub(crate) fn accept_forwarding(owner: &str, links: &BTreeSet<String>) -> io::Result<usize> {
     let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
     if !tables.lines().any(|table| table == "filter") {
+        return Ok(0);
+    }
+
+    // A container may have created an empty table on a host that never had these programs.
+    if find_program(READER).is_none() {
+        static TOLD: Once = Once::new();
+        TOLD.call_once(|| tracing::warn!("cannot read the host's rules of {PROGRAM}: if containers have no connection, install that program"));
         return Ok(0);
     }
 
@@ -114,11 +122,7 @@ fn own_rule(rule: &str, owner: &str) -> Option<(&'static str, String)> {
 }
 
 fn run<T: AsRef<str>>(name: &str, arguments: &[T]) -> io::Result<String> {
-    let missing = || {
-        io::Error::other(format!(
-            "the host has such rules, but no program {name}: install it"
-        ))
-    };
+    let missing = || io::Error::other(format!("cannot find the program {name}: install it"));
     // `command_of_others` would copy the daemon's memory tables at each comparison.
     let output = process::command(&find_program(name).ok_or_else(missing)?)
         .args(arguments.iter().map(AsRef::as_ref))

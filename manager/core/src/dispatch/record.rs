@@ -193,7 +193,12 @@ fn hostname(task: &Task, node: &Node) -> Option<String> {
         os: &description.platform.os,
     };
     let name = values.expand(&task.spec.container.hostname).ok()?;
-    (1..=LONGEST_HOSTNAME).contains(&name.len()).then_some(name)
+
+    // Nodes of release 485eb5d would add the task's address to the virtual address under such a name.
+    let aliases = task.spec.networks.iter().flat_map(|one| &one.aliases);
+    let mut of_service = aliases.map(String::as_str).chain([&*task.service_name]);
+    let is_free = !of_service.any(|taken| taken.eq_ignore_ascii_case(&name));
+    (is_free && (1..=LONGEST_HOSTNAME).contains(&name.len())).then_some(name)
 }
 
 pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> AssignmentItem {
