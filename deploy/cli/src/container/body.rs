@@ -180,6 +180,18 @@ impl ContainerOptions {
         Ok(())
     }
 
+    /// Refuses the options that need `--network`.
+    fn check_default_network(&self) -> anyhow::Result<()> {
+        let options = &self.network;
+        if options.ip.is_some() || options.ip6.is_some() || !options.network_alias.is_empty() {
+            bail!("--ip, --ip6 and --network-alias need --network with a user-defined network");
+        }
+        if !options.link_local_ip.is_empty() {
+            bail!("--link-local-ip needs --network");
+        }
+        Ok(())
+    }
+
     fn networks(&self, body: &mut Value) -> anyhow::Result<()> {
         let options = &self.network;
         set_some(body, "Hostname", options.hostname.clone());
@@ -240,12 +252,7 @@ impl ContainerOptions {
         }
 
         if mode.is_none() {
-            if options.ip.is_some() || options.ip6.is_some() || !options.network_alias.is_empty() {
-                bail!("--ip, --ip6 and --network-alias need --network with a user-defined network");
-            }
-            if !options.link_local_ip.is_empty() {
-                bail!("--link-local-ip needs --network");
-            }
+            self.check_default_network()?;
             if let Some(address) = &options.mac_address {
                 endpoints.insert("default".to_owned(), json!({"MacAddress": address}));
             }
