@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod client;
+mod folders;
 mod host;
 mod released;
 
@@ -16,29 +17,6 @@ use shoal_tests::lab::{binary, live};
 use shoal_tests::wait::until;
 
 use host::{Daemon, Host};
-
-#[test]
-fn the_folders_of_docker_are_refused_and_unchanged() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("foreign")?;
-    let container = format!("docker/data/containers/{}", "a".repeat(64));
-    for folder in [&container, "docker/data/network/files"] {
-        std::fs::create_dir_all(host.path(folder))?;
-    }
-    let record = host.write(&format!("{container}/config.v2.json"), "{}")?;
-    host.write("docker/data/network/files/local-kv.db", "")?;
-    host.write("docker.json", "{}")?;
-    for more in [&[][..], &["--validate"], &["--teardown"]] {
-        let words = host.words(&host.dockerd()?, "docker", more);
-        let said = host.run(&words)?.refused()?;
-        ensure!(said.contains("belongs to Docker"), "{said}");
-    }
-    ensure!(Path::new(&record).exists());
-    ensure!(std::fs::read_dir(host.path("docker/data"))?.count() == 2);
-    Ok(())
-}
 
 #[test]
 fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
@@ -343,53 +321,6 @@ fn fetch(host: &Host, port: &str) -> anyhow::Result<String> {
         &format!("http://127.0.0.1:{port}/"),
     ])?
     .ok()
-}
-
-#[test]
-fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("moving")?;
-    let daemon = host.start("a", &[])?;
-    daemon.load_image()?;
-    serve(&daemon, "8080")?;
-    daemon.ok(&["update", "--restart", "unless-stopped", "web"])?;
-    daemon.stop()?;
-
-    let other = ["--bip", "192.168.200.1/24"];
-    let daemon = host.start("a", &other)?;
-    ensure!(
-        daemon
-            .log()
-            .contains("the default bridge keeps its addresses")
-    );
-    until(10, "the page is served", || fetch(&host, "8080").map(drop))?;
-    daemon.stop()?;
-
-    let (data, former) = (host.path("a/data"), host.path("a/former"));
-    let dockerd = host.dockerd()?;
-    std::fs::rename(&data, &former)?;
-    run("cp", &["-a", &former, &data])?.ok()?;
-    let said = host.run(&host.words(&dockerd, "a", &[]))?.refused()?;
-    ensure!(
-        said.contains("still write to the former data root"),
-        "{said}"
-    );
-    std::fs::remove_dir_all(&data)?;
-    std::fs::rename(&former, &data)?;
-    let teardown = ["--teardown", "--shutdown-timeout", "0"];
-    host.run(&host.words(&dockerd, "a", &teardown))?.ok()?;
-    std::fs::rename(&data, &former)?;
-    run("cp", &["-a", &former, &data])?.ok()?;
-
-    let daemon = host.start("a", &other)?;
-    until(10, "the page is served again", || {
-        fetch(&host, "8080").map(drop)
-    })?;
-    let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
-    ensure!(addr == "192.168.200.2", "{addr}");
-    Ok(())
 }
 
 #[test]
