@@ -14,7 +14,7 @@ use shoal_engine::shim::client::{Presence, presence};
 const PARTNER: &str = "partner.json";
 
 /// A folder. Its path alone does not tell it from a copy that took its place.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Folder {
     path: String,
     device: u64,
@@ -39,15 +39,15 @@ impl Folder {
     }
 }
 
-/// Returns the number of containers of a data root that run in an exec root.
-fn running(data_root: &Path, exec_root: &Path) -> usize {
+/// Returns whether a container of a data root runs in an exec root.
+fn is_running(data_root: &Path, exec_root: &Path) -> bool {
     let shims = std::fs::read_dir(exec_root.join("shim"))
         .into_iter()
         .flatten()
         .flatten();
-    let ours = shims.filter(|shim| data_root.join("containers").join(shim.file_name()).exists());
-    ours.filter(|shim| presence(&shim.path()) == Presence::There)
-        .count()
+    let mut ours =
+        shims.filter(|shim| data_root.join("containers").join(shim.file_name()).exists());
+    ours.any(|shim| presence(&shim.path()) == Presence::There)
 }
 
 /// Checks that no container runs with other folders, and records these ones.
@@ -56,7 +56,7 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
         |path: &Path| Folder::at(path).with_context(|| format!("cannot read {}", path.display()));
     let (data, exec) = (read(data_root)?, read(exec_root)?);
     if let Some(former) = data.replaces_partner_of(exec_root)
-        && running(data_root, exec_root) + running(&former, exec_root) > 0
+        && (is_running(data_root, exec_root) || is_running(&former, exec_root))
     {
         bail!(
             "running containers still write to the former data root, which was at {}, and not to a copy of \
@@ -65,7 +65,7 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
         );
     }
     if let Some(former) = exec.replaces_partner_of(data_root)
-        && running(data_root, &former) > 0
+        && is_running(data_root, &former)
     {
         bail!(
             "containers still run with the former exec root {}: go back to that folder, and stop them \

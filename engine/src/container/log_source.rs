@@ -58,10 +58,9 @@ pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<Log
 
     let attributes = attributes(record, &options)?;
     let cache = options.cached.then(|| file(folder.join(CACHE_FILE)));
-    let fields = tag_data(record, &attributes, hostname);
     let tag = |default: &str| {
         tag(
-            &fields,
+            &tag_data(record, &attributes, hostname),
             options
                 .tag
                 .as_deref()
@@ -73,7 +72,7 @@ pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<Log
     Ok(match &options.driver {
         Driver::None => LogSink::None,
         Driver::JsonFile => {
-            let mut attributes = attributes;
+            let mut attributes = attributes.clone();
             if options.tag.as_ref().is_some_and(|tag| !tag.is_empty()) {
                 attributes.push(("tag".to_owned(), tag("")?));
             }
