@@ -9,13 +9,13 @@ use std::sync::{Arc, PoisonError};
 use shoal_engine_sys::fs;
 
 use super::follower::{Follower, Progress};
-use super::{ContentError, ContentPin, ContentStore, PARTIAL_LIFE, SPACE_STEP};
+use super::{ContentError, ContentPin, ContentStore, LARGE, PARTIAL_LIFE, SPACE_STEP};
 use crate::digest::{Digest, Hasher};
 
 /// A content that is being received. All methods block.
 ///
 /// Dropping the value keeps the received bytes, and the next [`ContentStore::ingest`] of the same
-/// digest continues after them.
+/// digest continues after them. Less than [`LARGE`] is not worth a file.
 #[derive(Debug)]
 pub struct Ingest {
     store: Arc<ContentStore>,
@@ -198,9 +198,36 @@ impl Drop for Ingest {
     fn drop(&mut self) {
         // Has no effect after the content has been completed.
         self.progress.fail();
+        if self.written < LARGE
+            && let Err(error) = self.store.partial.remove_tree(&self.name)
+        {
+            tracing::warn!(digest = %self.digest, %error, "cannot remove unused content");
+        }
+
         drop(Claim {
             store: &self.store,
             digest: self.digest,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layer::stream::Limits;
+
+    #[test]
+    fn a_stopped_transfer_is_kept_only_if_it_has_come_far() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = ContentStore::open_alone(folder.path(), Limits::default()).unwrap();
+        let begin = || store.ingest(Digest::of(b"layer"), LARGE * 2).unwrap();
+        let large = vec![0; usize::try_from(LARGE).unwrap()];
+        for length in [0, large.len() - 1] {
+            begin().write(&large[..length]).unwrap();
+            assert!(store.partial.entries().unwrap().is_empty(), "{length}");
+        }
+
+        begin().write(&large).unwrap();
+        assert_eq!(begin().written(), LARGE);
     }
 }
