@@ -318,17 +318,7 @@ impl Inner {
     pub(crate) async fn linearize(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + DEADLINE;
         loop {
-            let read = if self.raft.leading().is_some() {
-                self.raft
-                    .read_index(TRY)
-                    .await
-                    .map_err(|error| error.to_string())
-            } else {
-                self.while_same_leader(self.read_index_there())
-                    .await
-                    .flatten()
-            };
-            let reason = match read {
+            let reason = match self.read_index().await {
                 Ok(index) => {
                     let applied = self.raft.cell().wait_for(index);
                     let waited = tokio::select! {
@@ -352,6 +342,24 @@ impl Inner {
 
             self.wait_for_leader_change(Duration::from_millis(25)).await;
         }
+    }
+
+    /// Returns whether a majority of the managers confirms the leader without delay.
+    pub(crate) async fn has_majority(&self) -> bool {
+        let read = tokio::time::timeout(self.raft.pace.election(), self.read_index());
+        read.await.is_ok_and(|read| read.is_ok())
+    }
+
+    /// Returns the index that a linearizable read has to wait for, or the reason why no leader tells it.
+    async fn read_index(&self) -> Result<u64, String> {
+        if self.raft.leading().is_some() {
+            let read = self.raft.read_index(TRY).await;
+            return read.map_err(|error| error.to_string());
+        }
+
+        self.while_same_leader(self.read_index_there())
+            .await
+            .flatten()
     }
 
     async fn read_index_there(&self) -> Result<u64, String> {

@@ -221,7 +221,12 @@ async fn act(inner: &Inner, found: Found, reported: &mut HashMap<NodeId, Instant
     }
 
     if !gone.is_empty() {
-        submit(inner, gone).await;
+        if inner.has_majority().await {
+            submit(inner, gone).await;
+        } else {
+            let period = inner.heartbeat_period();
+            inner.dispatcher.standing().doubt(Instant::now(), period);
+        }
     }
 
     for node in found.unready {

@@ -1,4 +1,4 @@
-//! Managers with long round trips between them, and with slow disks.
+//! Managers with long round trips between them, with interrupted networks, and with slow disks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,17 +8,43 @@ use std::time::Duration;
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
+use shoal_proto::object::NodeState;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc};
 use tokio::time::Instant;
 
 use crate::disk::copy;
-use crate::harness::{Cluster, eventually, free_addr, has_secret, write};
+use crate::harness::{Agent, Cluster, eventually, free_addr, has_secret, write};
 
-/// Forwards the connections to `target`. Each byte arrives `delay` later, in both directions.
-async fn relay(listener: TcpListener, target: SocketAddr, delay: Duration) {
+/// The network in front of the managers.
+#[derive(Clone, Default)]
+struct Line {
+    /// Each byte arrives this much later, in both directions.
+    delay: Duration,
+    /// Nothing arrives while a test holds the lock for writing.
+    switch: Arc<RwLock<()>>,
+}
+
+impl Line {
+    fn delayed(millis: u64) -> Self {
+        Self {
+            delay: Duration::from_millis(millis),
+            ..Self::default()
+        }
+    }
+
+    async fn cluster(&self) -> Cluster {
+        let line = self.clone();
+        let adjust = move |options| behind_relay(options, line.clone());
+        Cluster::with_all(3, Box::new(adjust)).await
+    }
+}
+
+/// Forwards the connections to `target`.
+async fn relay(listener: TcpListener, target: SocketAddr, line: Line) {
     while let Ok((client, _)) = listener.accept().await {
+        let line = line.clone();
         tokio::spawn(async move {
             let Ok(server) = TcpStream::connect(target).await else {
                 return;
@@ -26,19 +52,19 @@ async fn relay(listener: TcpListener, target: SocketAddr, delay: Duration) {
             let (from_client, to_client) = client.into_split();
             let (from_server, to_server) = server.into_split();
             tokio::join!(
-                carry(from_client, to_server, delay),
-                carry(from_server, to_client, delay)
+                carry(from_client, to_server, &line),
+                carry(from_server, to_client, &line)
             );
         });
     }
 }
 
-async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, delay: Duration) {
+async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, line: &Line) {
     let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(1024);
     let reading = async move {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            let arrival = Instant::now() + delay;
+            let arrival = Instant::now() + line.delay;
             let bytes = buffer[..length].to_vec();
             if sender.send((arrival, bytes)).await.is_err() {
                 return;
@@ -48,6 +74,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
     let writing = async move {
         while let Some((arrival, bytes)) = receiver.recv().await {
             tokio::time::sleep_until(arrival).await;
+            drop(line.switch.read().await);
             if to.write_all(&bytes).await.is_err() {
                 return;
             }
@@ -59,13 +86,13 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
 }
 
 /// Makes the manager reachable only through a relay.
-fn behind_relay(options: ManagerOptions, delay: Duration) -> ManagerOptions {
+fn behind_relay(options: ManagerOptions, line: Line) -> ManagerOptions {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let advertise_addr = listener.local_addr().unwrap();
     let listener = TcpListener::from_std(listener).unwrap();
     let listen_addr = free_addr();
-    tokio::spawn(relay(listener, listen_addr, delay));
+    tokio::spawn(relay(listener, listen_addr, line));
     ManagerOptions {
         advertise_addr,
         listen_addr,
@@ -101,16 +128,45 @@ async fn serves_and_replaces_its_leader(mut cluster: Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_far_apart_serve_and_replace_their_leader() {
-    let delay = Duration::from_millis(150);
-    let adjust = move |options| behind_relay(options, delay);
-    serves_and_replaces_its_leader(Cluster::with_all(3, Box::new(adjust)).await).await;
+    serves_and_replaces_its_leader(Line::delayed(150).cluster().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_at_twice_that_distance_do_so_too() {
-    let delay = Duration::from_millis(300);
-    let adjust = move |options| behind_relay(options, delay);
-    serves_and_replaces_its_leader(Cluster::with_all(3, Box::new(adjust)).await).await;
+    serves_and_replaces_its_leader(Line::delayed(300).cluster().await).await;
+}
+
+/// Between two heartbeats, the leader does not know that it is cut off as well.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_is_down_because_the_whole_network_was_away() {
+    let line = Line::default();
+    let cluster = line.cluster().await;
+    let identity = cluster.worker().await;
+    let leader = &cluster.members[cluster.leader().await];
+    let addr = leader.options.advertise_addr.to_string();
+    let _first = Agent::connect(&identity, &addr).await.unwrap();
+    let before = cluster
+        .wait_node(identity.node_id(), NodeState::Ready)
+        .await;
+    let follower = cluster.members[cluster.follower().await].handle();
+    eventually("pulses begin", async || {
+        follower.feels_pulse().then_some(())
+    })
+    .await;
+
+    let away = line.switch.write().await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    drop(away);
+    let _second = eventually("a new session", async || {
+        Agent::connect(&identity, &addr).await.ok()
+    })
+    .await;
+    write(&cluster.any(), "after").await.unwrap();
+    let after = cluster
+        .wait_node(identity.node_id(), NodeState::Ready)
+        .await;
+    assert_eq!(after.status.since, before.status.since, "it was down");
+    cluster.shutdown().await;
 }
 
 #[derive(Debug)]
