@@ -56,19 +56,22 @@ pub struct Timing {
     /// The leader's lease: a follower that had contact with the leader within this time does not
     /// vote for another manager. An election gets as much time.
     pub lease: Duration,
+    /// The same for a follower whose connection to the leader is still open.
+    pub patience: Duration,
     /// Time from one follower's election to the next follower's election.
     pub stagger: Duration,
 }
 
 impl Default for Timing {
-    /// With these values, a failed leader is replaced after about half a second, and a slow one has
-    /// at least 0.25 s to respond.
+    /// With these values, a killed leader is replaced after about half a second, and a silent one after 0.8 s.
+    /// A slow one has 0.4 s to respond. Every third pulse falls together with the work that is due each second.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(200),
-            pulse: Duration::from_millis(250),
+            pulse: Duration::from_secs(1) / 3,
             answer: Duration::from_millis(250),
             lease: Duration::from_millis(500),
+            patience: Duration::from_millis(750),
             stagger: Duration::from_millis(60),
         }
     }
@@ -320,6 +323,12 @@ impl Pace {
         self.messages.apply(self.timing.lease)
     }
 
+    /// Returns how long a follower waits while its stream of pulses is open. Pulses are sent only in a local
+    /// network, so the time needs no factor.
+    pub(crate) fn patience(&self) -> Duration {
+        self.lease().max(self.timing.patience)
+    }
+
     /// Returns the time without an answer after which a member counts as unreachable.
     pub(crate) fn silence(&self) -> Duration {
         self.lease() * 2 + self.election()
@@ -507,7 +516,7 @@ mod tests {
         assert_eq!(pace.stretch().lease.apply(EASY), EASY, "as a follower");
         pace.set_leads(true);
         let lease = pace.stretch().lease.apply(EASY);
-        assert_eq!(lease, EASY * 115 / 10, "as the leader");
+        assert_eq!(lease, EASY * 1333 / 100, "as the leader");
     }
 
     #[tokio::test(start_paused = true)]

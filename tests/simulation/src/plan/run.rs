@@ -22,10 +22,11 @@ use crate::world::World;
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// Time in which everything runs as it should. Rolling updates of slow containers need minutes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(300);
-/// Time in which the other managers answer after the leader has failed, and the same for a killed leader
-/// in a fast network. Both include a read and a write.
+/// Time in which the other managers answer after the leader has failed, and the same in a fast network
+/// for a killed leader and for one without power. All include a read and a write.
 pub(super) const FAILOVER: Duration = Duration::from_secs(20);
-const FAST_FAILOVER: Duration = Duration::from_millis(800);
+const AFTER_KILL: Duration = Duration::from_millis(800);
+const AFTER_POWER_CUT: Duration = Duration::from_secs(1);
 /// Time after which the managers have forgotten the delays that they measured during the faults.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -113,13 +114,14 @@ impl Run {
 
         let version = || {
             let manager = self.world.leader().and_then(|host| host.manager());
-            manager.map(|manager| manager.local().version())
+            let version = manager.map(|manager| manager.local().version());
+            version.ok_or("does not rest: there is no leader")
         };
         sleep(CALM).await;
         self.world.event("the cluster has to rest");
-        let before = version();
+        let before = version()?;
         sleep(REST).await;
-        let after = version();
+        let after = version()?;
         if after != before {
             return Err(format!(
                 "does not rest: the store went from {before:?} to {after:?}"
@@ -142,10 +144,13 @@ impl Run {
         let fault = pick(&mut self.world.random("failover"), &faults);
         let conditions = self.plan.conditions;
         let is_fast = conditions.link == Link::default() && conditions.sync.as_millis() <= 1;
-        let mut limit = FAILOVER;
-        if is_fast && matches!(fault, Fault::Kill | Fault::PowerCut) {
+        let limit = match fault {
+            Fault::Kill if is_fast => AFTER_KILL,
+            Fault::PowerCut if is_fast => AFTER_POWER_CUT,
+            _ => FAILOVER,
+        };
+        if limit < FAILOVER {
             sleep(CALM).await;
-            limit = FAST_FAILOVER;
         }
 
         let mut others = self.managers();
