@@ -12,6 +12,20 @@ pub fn decode(bytes: &[u8]) -> String {
     }
 }
 
+/// Returns the passphrase in a file: its first line, whichever editor has saved it.
+///
+/// # Errors
+/// Returns the reason if the line is empty or is no text. Replaced bytes would make a weak passphrase.
+pub fn passphrase(file: &[u8]) -> Result<String, &'static str> {
+    match decode(file).lines().next() {
+        None | Some("") => Err("its first line is empty"),
+        Some(line) if line.contains(char::REPLACEMENT_CHARACTER) => {
+            Err("its first line is neither UTF-8 nor UTF-16")
+        }
+        Some(line) => Ok(line.to_owned()),
+    }
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
     let (pairs, _) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
@@ -21,6 +35,21 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_passphrase_does_not_depend_on_the_editor() {
+        for file in [
+            &b"a "[..],
+            b"a \r\n\xe9",
+            b"\xef\xbb\xbfa \n",
+            b"\xff\xfea\0 \0\r\0\n\0",
+        ] {
+            assert_eq!(passphrase(file).unwrap(), "a ");
+        }
+        for file in [&b""[..], b"\xef\xbb\xbf\r\nsecond", b"caf\xe9"] {
+            assert!(passphrase(file).is_err(), "{file:?}");
+        }
+    }
 
     #[test]
     fn every_common_encoding_is_read() {

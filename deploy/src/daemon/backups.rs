@@ -121,20 +121,15 @@ async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> any
 
 /// Writes a backup under a temporary name, syncs and renames it.
 fn write(backup: &Backup, passphrase_file: &Path, file: &Path) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(passphrase_file).with_context(|| {
+    let unusable = || {
         format!(
-            "cannot read the passphrase file {}",
+            "cannot use the passphrase file {}",
             passphrase_file.display()
         )
-    })?;
-    let line = text.lines().next().unwrap_or_default();
-    anyhow::ensure!(
-        !line.is_empty(),
-        "the first line of {} is empty",
-        passphrase_file.display()
-    );
-
-    let passphrase = Passphrase::new(line.to_owned());
+    };
+    let content = std::fs::read(passphrase_file).with_context(unusable)?;
+    let line = shoal_proto::text::passphrase(&content).map_err(anyhow::Error::msg);
+    let passphrase = Passphrase::new(line.with_context(unusable)?);
     let partial = file.with_extension("partial");
     let written = (|| {
         let mut sink = std::fs::OpenOptions::new()

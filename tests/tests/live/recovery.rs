@@ -7,9 +7,6 @@ use shoal_tests::wait::until;
 
 use crate::service::converged;
 
-/// Time in seconds in which a recovered cluster has to accept a request.
-const RECOVERY: u64 = 10;
-
 /// Runs a command of `shoal` for the daemon of `host`.
 fn shoal(lab: &Lab, host: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
     let socket = lab.socket(host);
@@ -38,13 +35,10 @@ fn until_shown(lab: &Lab, ask: &str, node: &str, expected: &str) -> anyhow::Resu
     .map(drop)
 }
 
-/// Changes the number of replicas, which fails until the cluster serves, and waits for the tasks. They
-/// run on the worker, which must accept new assignments.
+/// Changes the number of replicas, and waits for the tasks. They run on the worker, which must accept new
+/// assignments. The first attempt has to succeed: a cluster serves when the command of its recovery ends.
 fn scales(lab: &Lab, host: &str, replicas: u32) -> anyhow::Result<()> {
-    until(RECOVERY, "the cluster accepts a request", || {
-        let command = format!("service scale -d s={replicas}");
-        lab.ok(host, &command).map(drop)
-    })?;
+    lab.ok(host, &format!("service scale -d s={replicas}"))?;
     converged(lab, host, "s", &format!("{replicas}/{replicas}"))
 }
 
@@ -137,6 +131,52 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     until_shown(&lab, "m1", "w1", "Ready,")?;
     lab.shoal(&["start", "m2"])?.ok()?;
     until_shown(&lab, "m1", "m2", "Ready,")?;
+    lab.down()
+}
+
+#[test]
+fn regular_backups_replace_each_other_and_can_be_restored() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let place = tempfile::tempdir()?;
+    let path = |name: &str| format!("{}/{name}", place.path().display());
+    let (folder, saved, typed) = (path("backups"), path("saved"), path("typed"));
+    std::fs::write(&saved, "\u{feff}correct horse\r\n")?;
+    std::fs::write(&typed, "correct horse")?;
+    let flags = [
+        format!("--daemon-argument=--backup-to={folder}"),
+        format!("--daemon-argument=--backup-passphrase-file={saved}"),
+        "--daemon-argument=--backup-every=1s".to_owned(),
+        "--daemon-argument=--backup-keep=2".to_owned(),
+    ];
+    let lab = Lab::up_with("regular", 1, 0, &flags.each_ref().map(String::as_str))?;
+    lab.ok("m1", "network create -d overlay kept")?;
+
+    let backups = || -> anyhow::Result<Vec<String>> {
+        let found = run("find", &[&folder, "-name", "*.backup"])?.ok()?;
+        Ok(found.lines().map(str::to_owned).collect())
+    };
+    until(60, "the first backup is written", || {
+        backups()?.first().map(drop).context("no backup")
+    })?;
+
+    // The next backup may have begun before the network existed.
+    let early = backups()?;
+    until(60, "two later backups are left", || {
+        let now = backups()?;
+        let are_later = now.iter().all(|file| !early.contains(file));
+        ensure!(now.len() == 2 && are_later, "{now:?}");
+        Ok(())
+    })?;
+
+    lab.ok("m1", "swarm leave --force")?;
+    let newest = backups()?.into_iter().max().context("no backup")?;
+    let address = lab.address("m1")?;
+    let restore = ["swarm", "restore", &newest, "--passphrase-file", &typed];
+    let restore = [&restore[..], &["--advertise-addr", &address]].concat();
+    shoal(&lab, "m1", &restore)?.ok()?;
+    lab.ok("m1", "network rm kept")?;
     lab.down()
 }
 

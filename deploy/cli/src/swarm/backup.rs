@@ -125,16 +125,10 @@ impl RestoreArgs {
 
 /// Reads a passphrase, which is the first line of the file. Returns it in base64.
 fn passphrase(file: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(file)
-        .with_context(|| format!("cannot read the passphrase file {}", file.display()))?;
-    let line = text.lines().next().unwrap_or_default();
-    if line.is_empty() {
-        return Err(fail(
-            1,
-            format!("the first line of {} is empty", file.display()),
-        ));
-    }
-
+    let unusable = || format!("cannot use the passphrase file {}", file.display());
+    let content = std::fs::read(file).with_context(unusable)?;
+    let line = shoal_proto::text::passphrase(&content)
+        .map_err(|reason| fail(1, format!("{}: {reason}", unusable())))?;
     Ok(STANDARD.encode(line))
 }
 
