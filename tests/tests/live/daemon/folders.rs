@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use shoal_tests::command::run;
+use shoal_tests::image;
 
 use super::host::Host;
 use super::{fetch, live, serve, until};
@@ -75,5 +76,41 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
     })?;
     let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
     ensure!(addr == "192.168.200.2", "{addr}");
+    Ok(())
+}
+
+#[test]
+fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -> anyhow::Result<()>
+{
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("roots")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let write = "echo kept >> /v/file; exec sleep 1000";
+    let volume = ["run", "-d", "--name", "db", "-v", "data:/v"];
+    daemon.ok(&[&volume[..], &[image::NAME, "sh", "-c", write]].concat())?;
+    until(10, "the file is written", || {
+        daemon.ok(&["exec", "db", "cat", "/v/file"]).map(drop)
+    })?;
+    daemon.stop()?;
+
+    let dockerd = host.dockerd()?;
+    let elsewhere = host.path("a/elsewhere");
+    let other = host.words(&dockerd, "a", &["--exec-root", &elsewhere]);
+    let said = host.run(&other)?.refused()?;
+    ensure!(said.contains("with the former exec root"), "{said}");
+
+    let teardown = ["--teardown", "--shutdown-timeout", "0"];
+    host.run(&host.words(&dockerd, "a", &teardown))?.ok()?;
+    let moved = host.path("a/moved");
+    std::fs::rename(host.path("a/data"), &moved)?;
+    let daemon = host.start("a", &["--data-root", &moved])?;
+    let source = daemon.ok(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "db"])?;
+    ensure!(source.starts_with(&moved), "{source}");
+    ensure!(std::fs::read_to_string(format!("{source}/file"))? == "kept\n");
+    daemon.stop()?;
+    std::fs::rename(&moved, host.path("a/data"))?;
     Ok(())
 }
