@@ -11,7 +11,6 @@
 //!   checkpoint can be restored.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -26,7 +25,7 @@ use crate::container::instance::Container;
 use crate::container::lifecycle::{Input, Phase};
 use crate::container::{names, transition};
 use crate::engine::Inner;
-use shoal_runtime::DEFAULT_PATH;
+use shoal_engine_sys::process::find_program;
 use shoal_runtime::criu::{Dump, Places};
 use shoal_runtime::shim::config::{BUNDLE_FILE, Restore, RuntimeKind, ShimConfig, ShimState};
 
@@ -410,19 +409,12 @@ fn remove_tree(path: &Path) -> io::Result<()> {
 /// Searches the daemon's `PATH` for CRIU. The search is repeated at each use, so that CRIU can be
 /// installed while the daemon runs.
 fn find_criu() -> Result<PathBuf, Failure> {
-    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
-    search(&path, "criu").ok_or_else(|| {
+    find_program("criu").ok_or_else(|| {
         Failure::new(
             ErrorKind::Unavailable,
             "checkpoints need CRIU: install the program criu in the daemon's PATH",
         )
     })
-}
-
-fn search(path: &OsStr, program: &str) -> Option<PathBuf> {
-    std::env::split_paths(path)
-        .map(|folder| folder.join(program))
-        .find(|file| file.is_absolute() && file.is_file())
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ pub mod router;
 pub mod sandbox;
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 
 use shoal_engine_sys::nft::{Action, Datum, Match, Rule, Verdict};
 use shoal_proto::spec::Protocol;
@@ -27,14 +26,6 @@ const PRIORITY_RAW: i32 = -300;
 const PRIORITY_DESTINATION: i32 = -100;
 pub(super) const PRIORITY_FILTER: i32 = 0;
 const PRIORITY_SOURCE: i32 = 100;
-
-/// Finds a program of the host's firewall in the daemon's `PATH`.
-fn find_program(name: &str) -> Option<PathBuf> {
-    let folders = std::env::var_os("PATH")?;
-    std::env::split_paths(&folders)
-        .map(|folder| folder.join(name))
-        .find(|path| path.is_file())
-}
 
 /// Returns the protocol number for the IP header.
 pub const fn protocol_number(protocol: Protocol) -> u8 {

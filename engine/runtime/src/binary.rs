@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 
 use serde::Deserialize;
 use shoal_engine_sys::namespace;
-use shoal_engine_sys::process::{self, Ended, Fork, SingleThread};
+use shoal_engine_sys::process::{self, DEFAULT_PATH, Ended, Fork, SingleThread};
 
 use crate::bundle::SpecPart;
 use crate::cancellation::{Cancellation, Waited, wait_for, wait_unless_cancelled};
@@ -27,7 +27,7 @@ use crate::cgroup::Cgroup;
 use crate::creator::{self, pipe};
 use crate::criu;
 use crate::hooks::LastHook;
-use crate::launch::{DEFAULT_PATH, read_report};
+use crate::launch::read_report;
 use crate::rootfs;
 use crate::runtime::{ChildStreams, Created, Runtime, wrong_state};
 use crate::shim::config::{ExecConfig, ShimConfig};

@@ -9,12 +9,12 @@ use std::process::{Command, Stdio};
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
 use shoal_engine_sys::process;
 
+use crate::STATE_DIRECTORY;
 use crate::bundle::INIT_ANNOTATION;
 use crate::cgroup::Cgroup;
 use crate::cgroup::tree::Layout;
 use crate::shim::config::{Restore, SPEC_FILE, ShimConfig};
 use crate::spec::INIT_PATH;
-use crate::{DEFAULT_PATH, STATE_DIRECTORY};
 
 /// Name of the network namespace in CRIU's arguments. The engine creates the namespace, not CRIU.
 const NETWORK: &str = "network";
@@ -236,7 +236,7 @@ pub fn search_path(criu: &Path) -> OsString {
         .unwrap_or_default()
         .to_owned();
     path.push(":");
-    path.push(DEFAULT_PATH);
+    path.push(process::DEFAULT_PATH);
     path
 }
 

@@ -15,7 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{Capabilities as OciCapabilities, Hook, Hooks, Process};
-use shoal_engine_sys::process::{self, Capabilities, Fork, SingleThread};
+use shoal_engine_sys::process::{self, Capabilities, DEFAULT_PATH, Fork, SingleThread};
 use shoal_engine_sys::{scheduling, signal};
 
 use crate::cancellation::{Cancellation, wait_unless_cancelled};
@@ -25,9 +25,6 @@ use crate::hooks::{self, State};
 use crate::shim::init;
 use crate::shim::protocol::{FailureKind, RuntimeFailure};
 use crate::spec::INIT_PATH;
-
-/// Search path for programs if the environment has no `PATH`, as in the kernel and in shells.
-pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Data that a new process needs to give up its privileges and execute its program. The data is
 /// prepared early, while errors can still be reported in detail.

@@ -51,8 +51,6 @@ mod hooks;
 mod launch;
 mod rootfs;
 
-pub use launch::DEFAULT_PATH;
-
 pub(crate) use binary::STATE_DIRECTORY;
 pub(crate) use cancellation::Cancellation;
 pub(crate) use hooks::LastHook;

@@ -12,6 +12,17 @@ use std::process::Command;
 use rustix::mount::OpenTreeFlags;
 use rustix::process::WaitOptions;
 
+/// Search path for programs if the environment has no `PATH`.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Searches this process's `PATH` for a program of the host. Relative folders do not count.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    std::env::split_paths(&path)
+        .map(|folder| folder.join(name))
+        .find(|file| file.is_absolute() && file.is_file())
+}
+
 /// An executable file that is opened through a private, read-only mount.
 ///
 /// A process that runs the file has a `/proc/<pid>/exe` that nobody can open for writing, not even

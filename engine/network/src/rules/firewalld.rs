@@ -15,8 +15,6 @@ use std::process::{Child, Output, Stdio};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use shoal_engine_sys::{namespace, process};
 
-use super::find_program;
-
 const ZONE: &str = "docker";
 /// Policy that lets forwarded packets from all zones pass to the zone `docker`. Shoal's own rules decide
 /// about these packets.
@@ -191,7 +189,7 @@ impl Firewalld {
     fn run<T: AsRef<str>>(&self, arguments: &[T]) -> Result<String> {
         let program = match &self.program {
             Some(program) => program.clone(),
-            None => find_program("firewall-cmd").ok_or(FirewalldError::Missing)?,
+            None => process::find_program("firewall-cmd").ok_or(FirewalldError::Missing)?,
         };
 
         let arguments: Vec<&str> = arguments.iter().map(AsRef::as_ref).collect();

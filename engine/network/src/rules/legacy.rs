@@ -10,8 +10,6 @@ use std::sync::Once;
 
 use shoal_engine_sys::process;
 
-use super::find_program;
-
 /// Lists the tables of this thread's network namespace.
 const TABLES: &str = "/proc/thread-self/net/ip_tables_names";
 const PROGRAM: &str = "iptables-legacy";
@@ -26,7 +24,7 @@ pub(crate) fn accept_forwarding(owner: &str, links: &BTreeSet<String>) -> io::Re
     }
 
     // A container may have created an empty table on a host that never had these programs.
-    if find_program(READER).is_none() {
+    if process::find_program(READER).is_none() {
         static TOLD: Once = Once::new();
         TOLD.call_once(|| tracing::warn!("cannot read the host's rules of {PROGRAM}: if containers have no connection, install that program"));
         return Ok(0);
@@ -41,7 +39,7 @@ pub(crate) fn accept_forwarding(owner: &str, links: &BTreeSet<String>) -> io::Re
 
 /// Returns whether the host's `iptables` is the legacy program. Other programs then accept their packets there.
 pub(crate) fn is_selected() -> bool {
-    let program = find_program("iptables").and_then(|path| path.canonicalize().ok());
+    let program = process::find_program("iptables").and_then(|path| path.canonicalize().ok());
     program.is_some_and(|path| path.ends_with("xtables-legacy-multi"))
 }
 
@@ -124,7 +122,7 @@ fn own_rule(rule: &str, owner: &str) -> Option<(&'static str, String)> {
 fn run<T: AsRef<str>>(name: &str, arguments: &[T]) -> io::Result<String> {
     let missing = || io::Error::other(format!("cannot find the program {name}: install it"));
     // `command_of_others` would copy the daemon's memory tables at each comparison.
-    let output = process::command(&find_program(name).ok_or_else(missing)?)
+    let output = process::command(&process::find_program(name).ok_or_else(missing)?)
         .args(arguments.iter().map(AsRef::as_ref))
         .stdin(Stdio::null())
         .output()?;
