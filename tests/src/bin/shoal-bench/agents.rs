@@ -11,6 +11,7 @@ use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{now, pause, until};
 
 use crate::figures::seconds;
+use crate::idle::processor_time;
 use crate::memory::proportional_mib;
 
 const AGENTS: usize = 1_000;
@@ -26,8 +27,76 @@ impl Drop for Agents {
     }
 }
 
+fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result<()> {
+    // The host does not have the image, and must not look for it at Docker Hub.
+    let create = format!("service create -d --no-resolve-image --name {name}{flags}");
+    lab.ok(
+        "m1",
+        &format!("{create} --replicas {replicas} {}", image::NAME),
+    )
+    .map(drop)
+}
+
+fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
+    until(300, "all replicas are running", || {
+        let services = lab.get("m1", "/services?status=true")?;
+        let services = services.as_array().context("no list of services")?.iter();
+        let running: u64 = services
+            .filter_map(|service| service["ServiceStatus"]["RunningTasks"].as_u64())
+            .sum();
+        ensure!(running == replicas as u64, "{running} are running");
+        Ok(())
+    })
+    .map(drop)
+}
+
+/// Waits until the manager sends little more than heartbeats. Returns all bytes that it has sent.
+fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
+    let mut sent = lab.sent_bytes("m1")?;
+    until(300, "the agents have all changes", || {
+        pause(Duration::from_secs(1));
+        let before = std::mem::replace(&mut sent, lab.sent_bytes("m1")?);
+        ensure!(sent - before < 1 << 20, "{} bytes a second", sent - before);
+        Ok(())
+    })?;
+    Ok(sent)
+}
+
+/// Spreads the replicas over overlay networks with one service each, and prints what this costs the manager.
+fn overlays(lab: &Lab, networks: usize) -> anyhow::Result<()> {
+    let manager = lab.daemon("m1")?;
+    let names = Vec::from_iter((0..networks).map(|number| format!("n{networks}-{number}")));
+    let subnet = if networks == 1 {
+        " --subnet 10.200.0.0/16"
+    } else {
+        ""
+    };
+    for name in &names {
+        lab.ok("m1", &format!("network create -d overlay{subnet} {name}"))?;
+    }
+
+    let (sent, used) = (until_quiet(lab)?, processor_time(manager)?);
+    for name in &names {
+        create(
+            lab,
+            name,
+            REPLICAS / networks,
+            &format!(" --network {name}"),
+        )?;
+    }
+    until_running(lab, REPLICAS)?;
+    println!(
+        "{:<44} {:>9} MB sent, {:.1} s of the manager's processor time",
+        format!("10,000 replicas, overlay networks: {networks}"),
+        (until_quiet(lab)? - sent) / 1_000_000,
+        seconds(processor_time(manager)? - used)
+    );
+    lab.ok("m1", &format!("service rm {}", names.join(" ")))
+        .map(drop)
+}
+
 /// Measures the time until all agents are ready, the time until 10,000 replicas are running, and
-/// the memory of the manager afterwards.
+/// the memory of the manager afterwards. Then measures the cost of overlay networks.
 pub(crate) fn measure() -> anyhow::Result<()> {
     let lab = Lab::up("bench-agents", 1, 0)?;
     lab.ok("m1", "node update --availability drain m1")?;
@@ -61,31 +130,8 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     );
 
     let begin = now();
-    let replicas = REPLICAS.to_string();
-    lab.docker(
-        "m1",
-        &[
-            "service",
-            "create",
-            "-d",
-            // The host does not have the image, and must not look for it at Docker Hub.
-            "--no-resolve-image",
-            "--name",
-            "many",
-            "--replicas",
-            &replicas,
-            image::NAME,
-        ],
-    )?
-    .ok()?;
-    until(300, "all replicas are running", || {
-        let services = lab.get("m1", "/services?status=true")?;
-        let running = services[0]["ServiceStatus"]["RunningTasks"]
-            .as_u64()
-            .context("no number of running tasks")?;
-        ensure!(running == REPLICAS as u64, "{running} are running");
-        Ok(())
-    })?;
+    create(&lab, "many", REPLICAS, "")?;
+    until_running(&lab, REPLICAS)?;
     println!(
         "{:<44} {:>9.3} s   (dockerd on a similar machine: 19.3 s)",
         "10,000 replicas created and running",
@@ -101,6 +147,10 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     // down.
     pause(Duration::from_secs(10));
     ready(1).context("agents became unavailable while idle")?;
+    lab.ok("m1", "service rm many")?;
+    for networks in [100, 1] {
+        overlays(&lab, networks)?;
+    }
     drop(agents);
     lab.down()
 }

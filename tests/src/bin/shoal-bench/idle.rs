@@ -34,7 +34,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     lab.down()
 }
 
-fn processor_time(pid: u32) -> anyhow::Result<Duration> {
+pub(crate) fn processor_time(pid: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let (_, fields) = stat.rsplit_once(')').context("no name of the process")?;
     let user_and_system = fields.split_whitespace().skip(11).take(2);
