@@ -344,14 +344,8 @@ impl Inner {
         }
     }
 
-    /// Returns whether a majority of the managers confirms the leader without delay.
-    pub(crate) async fn has_majority(&self) -> bool {
-        let read = tokio::time::timeout(self.raft.pace.election(), self.read_index());
-        read.await.is_ok_and(|read| read.is_ok())
-    }
-
     /// Returns the index that a linearizable read has to wait for, or the reason why no leader tells it.
-    async fn read_index(&self) -> Result<u64, String> {
+    pub(crate) async fn read_index(&self) -> Result<u64, String> {
         if self.raft.leading().is_some() {
             let read = self.raft.read_index(TRY).await;
             return read.map_err(|error| error.to_string());

@@ -14,6 +14,7 @@
 //! Every queue is bounded. A session whose agent reads too slowly is closed, and the agent connects
 //! again.
 
+mod doubt;
 pub(crate) mod hub;
 pub(crate) mod logs;
 pub(crate) mod questions;

@@ -295,13 +295,20 @@ impl Inner {
                 .standing()
                 .judging()
                 .is_some_and(|(since, grace)| now >= since + grace);
-            let patience = |node: &NodeId| {
-                let restarting = store.node(*node).is_some_and(|node| node.status.restarting);
+            let view = self.raft.view();
+            let patience = |node: NodeId, manager: u64| {
+                // A former leader may hold the sessions of other nodes until it notices that it is cut off.
+                let is_own = view.member(manager).is_some_and(|its| its.node_id == node);
+                let held = (!is_own).then(|| self.raft.pace.unconfirmed());
+                let grace = grace + held.unwrap_or_default();
+                let restarting = store.node(node).is_some_and(|node| node.status.restarting);
                 if restarting { grace.max(RETURN) } else { grace }
             };
             let lost: Vec<Report> = suspects
                 .iter()
-                .filter(|(node, (_, since))| judged && now.duration_since(*since) >= patience(node))
+                .filter(|(node, (manager, since))| {
+                    judged && now >= *since + patience(**node, *manager)
+                })
                 .map(|(node, (manager, _))| Report::NodeGone {
                     id: *node,
                     state: NodeState::Down,

@@ -6,9 +6,6 @@
 //! no sessions, and it must not conclude from its own isolation that nodes are down. After the
 //! contact is restored and the manager is up to date, its former nodes get time to connect again.
 //! They may still be trying other managers, or they may be booting like this manager.
-//!
-//! A leader notices its isolation only at its next heartbeat, which can be later than a node is due. So a
-//! manager asks for a majority before it reports a node.
 
 use std::time::Duration;
 
@@ -45,15 +42,6 @@ impl Standing {
         self.since.take().is_some()
     }
 
-    /// Records that no majority has answered just now. The nodes may have been cut off for the same reason, so
-    /// their time begins again.
-    pub(crate) fn doubt(&mut self, now: Instant, period: Duration) {
-        if self.since.is_some() {
-            self.since = Some(now);
-            self.grace = period.mul_f64(MISSED);
-        }
-    }
-
     /// Records that the contact is restored and the manager is up to date.
     pub(crate) fn regain(&mut self, now: Instant, period: Duration) {
         // Agents increase the delay between their attempts to connect, so they need more time after
@@ -82,18 +70,6 @@ mod tests {
         assert!(standing.lose(Some(now)));
         assert!(standing.judging().is_none());
         assert!(!standing.lose(Some(now)), "it was lost before");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_doubt_postpones_the_judgement_and_restores_no_contact() {
-        let now = Instant::now();
-        let mut standing = Standing::default();
-        standing.doubt(now, PERIOD);
-        assert!(standing.judging().is_none());
-        standing.regain(now, PERIOD);
-        let later = now + RETURN;
-        standing.doubt(later, PERIOD);
-        assert_eq!(standing.judging(), Some((later, PERIOD.mul_f64(MISSED))));
     }
 
     #[tokio::test(start_paused = true)]

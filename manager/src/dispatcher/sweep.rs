@@ -13,6 +13,7 @@ use shoal_proto::object::{Node, NodeDescription, NodeState};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::dispatcher::doubt::Doubt;
 use crate::dispatcher::session::{report_ready, submit};
 use crate::dispatcher::standing::{MISSED, RETURN};
 use crate::dispatcher::{Ended, Sessions};
@@ -155,6 +156,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     // then the node must not be reported again.
     let mut reported: HashMap<NodeId, Instant> = HashMap::new();
     let mut states = inner.raft.cell().subscribe();
+    let mut doubt = Doubt::default();
     let mut is_regular = false;
     loop {
         let period = inner.heartbeat_period();
@@ -173,7 +175,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         states.borrow_and_update();
         let store = inner.store();
         let now = Instant::now();
-        let found = look(
+        let mut found = look(
             &store,
             &mut inner.dispatcher.sessions(),
             inner.raft.id(),
@@ -183,6 +185,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         );
         reported.retain(|_, at| now.duration_since(*at) < Duration::from_secs(2));
         let is_calm = found.is_calm() && judging.is_some();
+        confirm(&inner, &mut doubt, &mut found).await;
         act(&inner, found, &mut reported, now).await;
 
         // Each wake-up costs an idle manager processor time. Only the contact needs a regular check.
@@ -198,6 +201,21 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                 () = tokio::time::sleep_until(check) => true,
             };
     }
+}
+
+/// Keeps the nodes that seem to be gone only if this manager is not cut off itself.
+async fn confirm(inner: &Inner, doubt: &mut Doubt, found: &mut Found) {
+    if found.gone.is_empty() {
+        return doubt.forget();
+    }
+
+    let limit = inner.raft.pace.election();
+    let again = inner.heartbeat_period().mul_f64(MISSED);
+    let is_sure = doubt.is_cleared(inner.read_index(), limit, again).await;
+
+    // A node may have come back during the question.
+    let is_away = |node: NodeId| inner.dispatcher.session(node).is_none();
+    found.gone.retain(|(node, _)| is_sure && is_away(*node));
 }
 
 /// Returns whether the node has to be reported now, and records this. The time of a recent report stays, so
@@ -221,12 +239,7 @@ async fn act(inner: &Inner, found: Found, reported: &mut HashMap<NodeId, Instant
     }
 
     if !gone.is_empty() {
-        if inner.has_majority().await {
-            submit(inner, gone).await;
-        } else {
-            let period = inner.heartbeat_period();
-            inner.dispatcher.standing().doubt(Instant::now(), period);
-        }
+        submit(inner, gone).await;
     }
 
     for node in found.unready {

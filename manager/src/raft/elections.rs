@@ -96,7 +96,7 @@ impl RaftNode {
             .election_began
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let free = (heard + self.wait_for_leader())
+        let free = (heard + self.pace.lease())
             .max(began.map_or(heard, |began| began + self.pace.election()));
         let stagger = self.pace.stagger();
         Some(free + stagger / 10 + stagger * place)

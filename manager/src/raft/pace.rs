@@ -56,22 +56,19 @@ pub struct Timing {
     /// The leader's lease: a follower that had contact with the leader within this time does not
     /// vote for another manager. An election gets as much time.
     pub lease: Duration,
-    /// The same for a follower whose connection to the leader is still open.
-    pub patience: Duration,
     /// Time from one follower's election to the next follower's election.
     pub stagger: Duration,
 }
 
 impl Default for Timing {
-    /// With these values, a killed leader is replaced after about half a second, and a silent one after 0.8 s.
-    /// A slow one has 0.4 s to respond. Every third pulse falls together with the work that is due each second.
+    /// With these values, a failed leader is replaced after about half a second, and a slow one has
+    /// at least 0.25 s to respond.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(200),
-            pulse: Duration::from_secs(1) / 3,
+            pulse: Duration::from_millis(250),
             answer: Duration::from_millis(250),
             lease: Duration::from_millis(500),
-            patience: Duration::from_millis(750),
             stagger: Duration::from_millis(60),
         }
     }
@@ -305,6 +302,12 @@ impl Pace {
         self.timing.pulse
     }
 
+    /// Returns the time between two heartbeats while the leader sends pulses. So long, it may be cut off
+    /// without knowing.
+    pub(crate) fn unconfirmed(&self) -> Duration {
+        self.timing.pulse * (PULSES + 1)
+    }
+
     /// Returns whether messages have the timing of a fast local network.
     pub(crate) fn is_local(&self) -> bool {
         self.lease() == self.timing.lease
@@ -321,12 +324,6 @@ impl Pace {
     /// Returns how long a follower waits for a message of the leader.
     pub(crate) fn lease(&self) -> Duration {
         self.messages.apply(self.timing.lease)
-    }
-
-    /// Returns how long a follower waits while its stream of pulses is open. Pulses are sent only in a local
-    /// network, so the time needs no factor.
-    pub(crate) fn patience(&self) -> Duration {
-        self.lease().max(self.timing.patience)
     }
 
     /// Returns the time without an answer after which a member counts as unreachable.
@@ -371,7 +368,7 @@ impl Pace {
         self.stretch.answers.set_percent(both);
 
         // Followers confirm the leader's lease only after a sync, and not at all while it sends pulses.
-        let pulses = (self.timing.pulse * PULSES).div_duration_f64(self.timing.lease);
+        let pulses = self.unconfirmed().div_duration_f64(self.timing.lease);
         let leading = both + (pulses * 100.0).round() as u32;
         let lease = if state.leads { leading } else { messages };
         self.stretch.lease.set_percent(lease);
@@ -516,7 +513,7 @@ mod tests {
         assert_eq!(pace.stretch().lease.apply(EASY), EASY, "as a follower");
         pace.set_leads(true);
         let lease = pace.stretch().lease.apply(EASY);
-        assert_eq!(lease, EASY * 1333 / 100, "as the leader");
+        assert_eq!(lease, EASY * 14, "as the leader");
     }
 
     #[tokio::test(start_paused = true)]

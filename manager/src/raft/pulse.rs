@@ -1,12 +1,9 @@
 //! Pulses: cheap signs of life that the leader sends in the place of most heartbeats.
 //!
 //! ## Design notes
-//! Followers replace a leader that has been silent for less than a second, so the leader has to send three
-//! messages a second. A heartbeat passes through the raft cores of both sides and is answered, which takes most of
-//! the processor time of an idle manager. A pulse is a few bytes on an open stream, without an answer.
-//!
-//! The stream ends when the leader's process dies. So a follower waits longer while the stream is open: the
-//! leader may only be busy.
+//! Followers replace a leader that has been silent for half a second, so the leader has to send four messages a
+//! second. A heartbeat passes through the raft cores of both sides and is answered, which takes most of the
+//! processor time of an idle manager. A pulse is a few bytes on an open stream, without an answer.
 //!
 //! Pulses delay elections, and count as contact between the managers. They never confirm a write or a
 //! read. The leader sends them only while the group is healthy: every member has opened the stream, and
@@ -28,7 +25,7 @@ use crate::raft::node::{RaftNode, View};
 use crate::raft::types::RaftMember;
 
 /// Largest number of pulses between two heartbeats.
-pub(super) const PULSES: u32 = 5;
+pub(super) const PULSES: u32 = 7;
 /// Pause before a follower opens the stream again.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -37,9 +34,6 @@ struct State {
     /// The streams to the followers, by raft id.
     streams: HashMap<u64, mpsc::Sender<Result<Pulse, Status>>>,
     sent: Option<Instant>,
-    /// Whether the stream from the present leader is open.
-    is_listening: bool,
-    /// Time of the last pulse on that stream.
     received: Option<Instant>,
 }
 
@@ -121,23 +115,14 @@ impl RaftNode {
     /// Returns whether this manager is alone, or knows from a recent pulse that all members answer it.
     pub(crate) fn leads_healthy_group(&self) -> bool {
         let sent = self.pulses.sent();
-        sent.is_some_and(|at| at.elapsed() < self.pace.patience())
+        sent.is_some_and(|at| at.elapsed() < self.pace.lease())
             || self.view.borrow().is_only_member(self.id())
     }
 
     /// Returns whether a recent pulse shows that the leader is alive. The core knows only of heartbeats.
     pub(crate) fn feels_pulse(&self) -> bool {
         let received = self.pulses.state().received;
-        received.is_some_and(|at| at.elapsed() < self.pace.patience())
-    }
-
-    /// Returns how long this manager waits for the next message of its leader.
-    pub(super) fn wait_for_leader(&self) -> Duration {
-        if self.pulses.state().is_listening {
-            self.pace.patience()
-        } else {
-            self.pace.lease()
-        }
+        received.is_some_and(|at| at.elapsed() < self.pace.lease())
     }
 
     /// Receives the pulses of each leader that this manager follows.
@@ -174,7 +159,6 @@ impl RaftNode {
         let client = self.peers.client(leader.node_id, leader.addr, Lane::Urgent);
         let request = PulsesRequest { member: self.id() };
         let mut pulses = client.ok()?.pulses(request).await.ok()?.into_inner();
-        let _listening = Listening::begin(self);
         loop {
             let pulse = pulses.message().await.ok()??;
             if self.follows(pulse.term, pulse.leader) {
@@ -182,27 +166,6 @@ impl RaftNode {
                 self.heard_of_leader(leader.node_id);
             }
         }
-    }
-}
-
-/// Marks the stream from the leader as open until the value is dropped.
-struct Listening<'a>(&'a RaftNode);
-
-impl<'a> Listening<'a> {
-    fn begin(node: &'a RaftNode) -> Self {
-        node.pulses.state().is_listening = true;
-        Self(node)
-    }
-}
-
-impl Drop for Listening<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.pulses.state();
-        (state.is_listening, state.received) = (false, None);
-        drop(state);
-
-        // The timer of the next election has to be set again.
-        self.0.heard.send_modify(|_| {});
     }
 }
 

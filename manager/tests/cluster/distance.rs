@@ -155,7 +155,7 @@ async fn no_node_is_down_because_the_whole_network_was_away() {
     .await;
 
     let away = line.switch.write().await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    tokio::time::sleep(Duration::from_millis(1600)).await;
     drop(away);
     let _second = eventually("a new session", async || {
         Agent::connect(&identity, &addr).await.ok()

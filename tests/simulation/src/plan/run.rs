@@ -22,11 +22,10 @@ use crate::world::World;
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// Time in which everything runs as it should. Rolling updates of slow containers need minutes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(300);
-/// Time in which the other managers answer after the leader has failed, and the same in a fast network
-/// for a killed leader and for one without power. All include a read and a write.
+/// Time in which the other managers answer after the leader has failed, and the same for a killed leader
+/// in a fast network. Both include a read and a write.
 pub(super) const FAILOVER: Duration = Duration::from_secs(20);
-const AFTER_KILL: Duration = Duration::from_millis(800);
-const AFTER_POWER_CUT: Duration = Duration::from_secs(1);
+const FAST_FAILOVER: Duration = Duration::from_millis(800);
 /// Time after which the managers have forgotten the delays that they measured during the faults.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -144,13 +143,10 @@ impl Run {
         let fault = pick(&mut self.world.random("failover"), &faults);
         let conditions = self.plan.conditions;
         let is_fast = conditions.link == Link::default() && conditions.sync.as_millis() <= 1;
-        let limit = match fault {
-            Fault::Kill if is_fast => AFTER_KILL,
-            Fault::PowerCut if is_fast => AFTER_POWER_CUT,
-            _ => FAILOVER,
-        };
-        if limit < FAILOVER {
+        let mut limit = FAILOVER;
+        if is_fast && matches!(fault, Fault::Kill | Fault::PowerCut) {
             sleep(CALM).await;
+            limit = FAST_FAILOVER;
         }
 
         let mut others = self.managers();
