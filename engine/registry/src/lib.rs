@@ -32,6 +32,7 @@ mod auth;
 mod challenge;
 mod client;
 pub mod credentials;
+mod describe;
 mod download;
 mod endpoint;
 mod error;

@@ -155,6 +155,12 @@ impl Operation {
         last.ok_or_else(|| Failure::not_found("no registry to ask"))
     }
 
+    /// Returns the repository at each server before the last one.
+    pub(crate) fn mirrors(&self) -> &[Arc<Repository>] {
+        let split = self.repositories.split_last();
+        split.map_or(&[], |(_, mirrors)| mirrors)
+    }
+
     /// Returns the servers for the layer at `position` of an image, the first one to ask first.
     pub(crate) fn sources_of_layer(&self, sources: &Sources, position: usize) -> Sources {
         let count = self.at_once.min(sources.len());

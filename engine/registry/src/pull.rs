@@ -5,22 +5,19 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use shoal_image::content::ContentPin;
-use shoal_image::document::Document;
-use shoal_image::oci::{Descriptor, Node, is_image, media_type_of};
 use shoal_image::packed::PulledImage;
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
-use shoal_image::{Damage, Depth, Digest, ProgressStream};
+use shoal_image::{Damage, Depth, ProgressStream};
 use shoal_model::ProgressMessage;
-use shoal_proto::error::{Failure, chain};
+use shoal_proto::error::Failure;
 
-use crate::credentials::Credentials;
 use crate::endpoint::Role;
 use crate::find::{Found, New, find, refusal};
 use crate::layers::Stage;
 use crate::operation::Operation;
 use crate::progress::{Bar, Reporter, stream};
-use crate::registry::{Distribution, PullRequest, Shared};
+use crate::registry::{PullRequest, Shared};
 use crate::verify::{describe_damage, find_damage};
 
 /// Starts a pull. Waits for the registry's answer for the first image, so that a wrong name becomes
@@ -83,7 +80,7 @@ async fn damage_of(shared: &Shared, references: &[Reference]) -> Result<Vec<Dama
 }
 
 /// Combines the name and the tag of a request. `tag` can also be a digest.
-fn parse(name: &str, tag: &str) -> Result<Reference, Failure> {
+pub(crate) fn parse(name: &str, tag: &str) -> Result<Reference, Failure> {
     let text = match tag {
         "" => name.to_owned(),
         digest if digest.contains(':') => format!("{name}@{digest}"),
@@ -290,69 +287,6 @@ fn show(bar: &mut Bar, stage: &Stage, total: u64) {
         }
         Stage::Waiting | Stage::Done | Stage::Failed(_) => {}
     }
-}
-
-/// Asks the registry for the digest that the tag of an image has now.
-pub(crate) async fn digest_of(
-    shared: Arc<Shared>,
-    name: &str,
-    credentials: Credentials,
-) -> Result<Option<Digest>, Failure> {
-    let reference = parse(name, "")?.or_latest();
-    let (domain, path) = (reference.domain(), reference.path());
-    let operation = Operation::new(shared, domain, path, credentials, false).await?;
-    let tag = reference.tag().unwrap_or("latest");
-    let digest = operation.repository()?.manifest_digest(tag).await;
-    digest.map_err(|error| refusal(&reference, Some(error)))
-}
-
-/// Asks the registry for the digest and the platforms of an image, without a pull.
-pub(crate) async fn distribution(
-    shared: Arc<Shared>,
-    name: &str,
-    credentials: Credentials,
-) -> Result<Distribution, Failure> {
-    let reference = parse(name, "")?.for_lookup();
-    let operation = Operation::new(
-        shared,
-        reference.domain(),
-        reference.path(),
-        credentials,
-        false,
-    )
-    .await?;
-    let repository = operation.repository()?;
-    let name = match (reference.digest(), reference.tag()) {
-        (Some(digest), _) => digest.to_string(),
-        (None, tag) => tag.unwrap_or("latest").to_owned(),
-    };
-    let manifest = repository
-        .manifest(&name, reference.digest())
-        .await
-        .map_err(|error| refusal(&reference, Some(error)))?;
-    let node = Node::parse(&manifest.bytes, &manifest.media_type)
-        .map_err(|error| Failure::invalid(chain(&error)))?;
-    let platforms = match node {
-        Node::Index(children) => {
-            let children = children.into_iter().filter(|child| !child.is_attestation());
-            children.filter_map(|child| child.platform).collect()
-        }
-        Node::Manifest { config, layers } if is_image(&config, &layers) => {
-            let bytes = repository.small_blob(&config).await?;
-            let document =
-                Document::parse(&bytes).map_err(|error| Failure::invalid(chain(&error)))?;
-            vec![document.platform()]
-        }
-        Node::Manifest { .. } => Vec::new(),
-    };
-    let media_type =
-        media_type_of(&manifest.bytes).map_err(|error| Failure::invalid(chain(&error)))?;
-    let size = manifest.bytes.len() as u64;
-    Ok(Distribution {
-        descriptor: Descriptor::new(&media_type, manifest.digest, size),
-        platforms,
-        manifest: manifest.bytes,
-    })
 }
 
 #[cfg(test)]

@@ -283,7 +283,7 @@ impl Registry {
         })
     }
 
-    /// Asks a registry for the digest and the platforms of an image.
+    /// Asks a registry, after its mirrors, for the digest and the platforms of an image.
     ///
     /// # Errors
     /// Fails if the registry cannot be reached or has no such image.
@@ -292,7 +292,19 @@ impl Registry {
         name: &str,
         credentials: Credentials,
     ) -> Result<Distribution, Failure> {
-        pull::distribution(Arc::clone(&self.0), name, credentials).await
+        crate::describe::distribution(Arc::clone(&self.0), name, credentials, true).await
+    }
+
+    /// Does the same as [`Self::distribution`], but asks no mirror.
+    ///
+    /// # Errors
+    /// Fails if the registry cannot be reached or has no such image.
+    pub async fn distribution_at_origin(
+        &self,
+        name: &str,
+        credentials: Credentials,
+    ) -> Result<Distribution, Failure> {
+        crate::describe::distribution(Arc::clone(&self.0), name, credentials, false).await
     }
 
     /// Returns the digest and the platform that an image of this node has for the other nodes of the
@@ -320,7 +332,7 @@ impl Registry {
         name: &str,
         credentials: Credentials,
     ) -> Result<Option<Digest>, Failure> {
-        pull::digest_of(Arc::clone(&self.0), name, credentials).await
+        crate::describe::digest_of(Arc::clone(&self.0), name, credentials).await
     }
 
     /// Starts to check images against their digests. Damaged parts are restored from other copies on

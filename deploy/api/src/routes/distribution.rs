@@ -24,7 +24,9 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     let registry = context.engine.registry();
     // `shoal manifest inspect` wants to know what the registry has in any case.
     if request.query.flag("registry-only") {
-        let found = registry.distribution(name, credentials(&request)).await?;
+        let found = registry
+            .distribution_at_origin(name, credentials(&request))
+            .await?;
         return json(&value!({
             "Descriptor": found.descriptor,
             "Platforms": found.platforms,

@@ -234,6 +234,15 @@ async fn every_registry_can_have_mirrors_with_their_own_credentials() {
         assert_eq!(seen.header("authorization"), "Basic own");
         assert_eq!(seen.query, namespace);
     }
+
+    // A service gets the digest of the image that a pull would bring.
+    let ask = &node.registry;
+    let found = ask.distribution(&name, Credentials::default()).await;
+    let digest = ask.digest_of(&name, Credentials::default()).await;
+    assert_eq!(digest.unwrap(), Some(found.unwrap().descriptor.digest));
+    assert!(registry.seen().iter().all(|seen| seen.path == "/v2/"));
+    let origin = ask.distribution_at_origin(&name, Credentials::default());
+    assert!(origin.await.is_err(), "only the mirror has the image");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,98 @@
+//! Asks what a name of an image means now, without a pull.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_image::Digest;
+use shoal_image::document::Document;
+use shoal_image::oci::{Descriptor, Node, is_image, media_type_of};
+use shoal_image::reference::Reference;
+use shoal_proto::error::{Failure, chain};
+use tokio::time::timeout;
+
+use crate::client::Repository;
+use crate::credentials::Credentials;
+use crate::find::refusal;
+use crate::operation::Operation;
+use crate::pull::parse;
+use crate::registry::{Distribution, Shared};
+
+/// Time that a mirror has to tell a digest. A task waits for the answer, and the registry needs time, too.
+const HASTY: Duration = Duration::from_secs(2);
+
+/// Asks the registry, after its mirrors, for the digest that the tag of an image has now.
+pub(crate) async fn digest_of(
+    shared: Arc<Shared>,
+    name: &str,
+    credentials: Credentials,
+) -> Result<Option<Digest>, Failure> {
+    let reference = &parse(name, "")?.or_latest();
+    let (domain, path) = (reference.domain(), reference.path());
+    let operation = Operation::new(shared, domain, path, credentials, true).await?;
+    let tag = reference.tag().unwrap_or("latest");
+    for mirror in operation.mirrors() {
+        if let Ok(Ok(Some(digest))) = timeout(HASTY, mirror.manifest_digest(tag)).await {
+            return Ok(Some(digest));
+        }
+    }
+
+    let digest = operation.repository()?.manifest_digest(tag).await;
+    digest.map_err(|error| refusal(reference, Some(error)))
+}
+
+/// Asks for the digest and the platforms of an image, without a pull.
+pub(crate) async fn distribution(
+    shared: Arc<Shared>,
+    name: &str,
+    credentials: Credentials,
+    with_mirrors: bool,
+) -> Result<Distribution, Failure> {
+    let reference = parse(name, "")?.for_lookup();
+    let (domain, path) = (reference.domain(), reference.path());
+    let operation = Operation::new(shared, domain, path, credentials, with_mirrors).await?;
+    for mirror in operation.mirrors() {
+        match describe(mirror, &reference).await {
+            Ok(found) => return Ok(found),
+            Err(error) => {
+                let mirror = mirror.endpoint().host();
+                tracing::info!(mirror, %error, "a mirror does not describe {reference}");
+            }
+        }
+    }
+
+    describe(operation.repository()?, &reference).await
+}
+
+async fn describe(repository: &Repository, reference: &Reference) -> Result<Distribution, Failure> {
+    let name = match (reference.digest(), reference.tag()) {
+        (Some(digest), _) => digest.to_string(),
+        (None, tag) => tag.unwrap_or("latest").to_owned(),
+    };
+    let manifest = repository
+        .manifest(&name, reference.digest())
+        .await
+        .map_err(|error| refusal(reference, Some(error)))?;
+    let node = Node::parse(&manifest.bytes, &manifest.media_type)
+        .map_err(|error| Failure::invalid(chain(&error)))?;
+    let platforms = match node {
+        Node::Index(children) => {
+            let children = children.into_iter().filter(|child| !child.is_attestation());
+            children.filter_map(|child| child.platform).collect()
+        }
+        Node::Manifest { config, layers } if is_image(&config, &layers) => {
+            let bytes = repository.small_blob(&config).await?;
+            let document =
+                Document::parse(&bytes).map_err(|error| Failure::invalid(chain(&error)))?;
+            vec![document.platform()]
+        }
+        Node::Manifest { .. } => Vec::new(),
+    };
+    let media_type =
+        media_type_of(&manifest.bytes).map_err(|error| Failure::invalid(chain(&error)))?;
+    let size = manifest.bytes.len() as u64;
+    Ok(Distribution {
+        descriptor: Descriptor::new(&media_type, manifest.digest, size),
+        platforms,
+        manifest: manifest.bytes,
+    })
+}
