@@ -62,7 +62,7 @@ pub(crate) async fn remove(
             .map_err(|refused| refusal(container, refused.phase))?;
         drop(operation);
         match shim {
-            Some(shim) => stop::kill_for_good(container, &shim).await?,
+            Some(shim) => stop::kill_for_good(inner, container, &shim).await?,
             None => container.ended().await,
         }
     }

@@ -37,17 +37,9 @@ pub(crate) async fn stop(
     let Some(shim) = ask_to_stop(inner, container).await? else {
         return Ok(());
     };
-    deliver(container, &shim, stop_signal).await;
-    super::tell(
-        inner,
-        container,
-        "kill",
-        &[("signal", &stop_signal.to_string())],
-    );
-
+    deliver(inner, container, &shim, stop_signal).await;
     if !within(grace(grace_s), container.ended()).await {
-        kill_for_good(container, &shim).await?;
-        super::tell(inner, container, "kill", &[("signal", "9")]);
+        kill_for_good(inner, container, &shim).await?;
     }
     super::tell(inner, container, "stop", &[]);
     network::given_back(inner, container).await;
@@ -106,7 +98,7 @@ pub(crate) async fn stop_all(inner: &Arc<Inner>, at_most: Option<Duration>) {
         .iter()
         .filter(|container| container.phase().has_process());
     futures::future::join_all(running.map(|container| async move {
-        if let Err(failure) = stop_for_now(container, at_most).await {
+        if let Err(failure) = stop_for_now(inner, container, at_most).await {
             tracing::warn!(container = %container.id, error = failure.message, "cannot stop the container");
         }
     }))
@@ -114,6 +106,7 @@ pub(crate) async fn stop_all(inner: &Arc<Inner>, at_most: Option<Duration>) {
 }
 
 async fn stop_for_now(
+    inner: &Arc<Inner>,
     container: &Arc<Container>,
     at_most: Option<Duration>,
 ) -> Result<(), Failure> {
@@ -121,14 +114,14 @@ async fn stop_for_now(
         return Ok(());
     };
     let config = container.record().config.clone();
-    deliver(container, &shim, stop_signal(&config.stop_signal)?).await;
+    deliver(inner, container, &shim, stop_signal(&config.stop_signal)?).await;
 
     let own_limit = grace(config.stop_timeout.unwrap_or(GRACE_S));
     let limit = own_limit.into_iter().chain(at_most).min();
     if within(limit, container.ended()).await {
         Ok(())
     } else {
-        kill_for_good(container, &shim).await
+        kill_for_good(inner, container, &shim).await
     }
 }
 
@@ -154,8 +147,15 @@ async fn ask_to_stop(
     Ok(None)
 }
 
+/// Publishes the event for a signal. It has to precede the signal: clients take an exit without this event
+/// for a crash.
+fn announce(inner: &Arc<Inner>, container: &Arc<Container>, number: i32) {
+    super::tell(inner, container, "kill", &[("signal", &number.to_string())]);
+}
+
 /// Sends a signal, and thaws a paused container, because frozen processes do not receive signals.
-async fn deliver(container: &Arc<Container>, shim: &Shim, number: i32) {
+async fn deliver(inner: &Arc<Inner>, container: &Arc<Container>, shim: &Shim, number: i32) {
+    announce(inner, container, number);
     if let Err(error) = shim.signal(number, false).await {
         tracing::debug!(container = %container.id, %error, "the process exited before the signal");
     }
@@ -167,8 +167,12 @@ async fn deliver(container: &Arc<Container>, shim: &Shim, number: i32) {
 }
 
 /// Sends SIGKILL and waits for the container's exit.
-pub(crate) async fn kill_for_good(container: &Arc<Container>, shim: &Shim) -> Result<(), Failure> {
-    deliver(container, shim, signal::KILL).await;
+pub(crate) async fn kill_for_good(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    shim: &Shim,
+) -> Result<(), Failure> {
+    deliver(inner, container, shim, signal::KILL).await;
     if tokio::time::timeout(AFTER_KILL, container.ended())
         .await
         .is_ok()
@@ -230,8 +234,7 @@ pub(crate) async fn kill(
     }
 
     if number == signal::KILL {
-        deliver(container, &shim, number).await;
-        super::tell(inner, container, "kill", &[("signal", &number.to_string())]);
+        deliver(inner, container, &shim, number).await;
         // As in dockerd, the request returns after the exit if the signal is SIGKILL.
         return tokio::time::timeout(AFTER_KILL, container.ended())
             .await
@@ -242,10 +245,10 @@ pub(crate) async fn kill(
                 )
             });
     }
+    announce(inner, container, number);
     shim.signal(number, false)
         .await
         .map_err(|error| Failure::internal(&error))?;
-    super::tell(inner, container, "kill", &[("signal", &number.to_string())]);
 
     // As in dockerd, a paused container is thawed by its stop signal, or by every signal if the
     // container has no configured stop signal.
