@@ -58,13 +58,7 @@ impl Worker for EngineWorker {
     }
 
     fn host_gateway(&self) -> Option<IpAddr> {
-        let engine = self.engine().ok()?;
-        let chosen = engine.options.local_networks.host_gateway.map(IpAddr::V4);
-        let of_bridge = || {
-            let bridge = engine.networks.inspect_network("bridge").ok()?;
-            bridge.ipam.config?.first()?.gateway.parse().ok()
-        };
-        chosen.or_else(of_bridge)
+        self.engine().ok()?.networks.host_gateway().map(IpAddr::V4)
     }
 
     fn allows(&self, entitlement: &str) -> bool {

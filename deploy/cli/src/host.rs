@@ -115,6 +115,7 @@ impl HostFlags {
     pub(crate) fn default_host(&self) -> String {
         let host = self.host.clone();
         host.or_else(|| HOST_VARIABLES.into_iter().find_map(variable))
+            .filter(|host| host != "unix://")
             .unwrap_or_else(default_host)
     }
 

@@ -171,7 +171,7 @@ impl InspectArgs {
             let request = context
                 .client
                 .get(format!("/services/{}", escape(name)))
-                .query_if("insertDefaults", self.pretty);
+                .query("insertDefaults", "true");
             services.extend(failures.keep(request.json().await));
         }
         if self.pretty {

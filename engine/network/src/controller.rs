@@ -308,6 +308,15 @@ impl NetworkController {
             .map(|endpoint| endpoint.info.network_name.clone())
     }
 
+    /// Returns the address that `host-gateway` means; `None` without the default bridge and without the
+    /// daemon's option for it.
+    pub fn host_gateway(&self) -> Option<std::net::Ipv4Addr> {
+        self.core.options.local.host_gateway.or_else(|| {
+            let state = lock(&self.core.state);
+            Some(state.network("bridge").ok()?.bridge.as_ref()?.gateway)
+        })
+    }
+
     /// Returns the contents of the container's `/etc/hosts`: the loopback names, `extra_hosts`, and
     /// the container's own addresses.
     ///
@@ -320,15 +329,8 @@ impl NetworkController {
         domain: &str,
         extra_hosts: &[String],
     ) -> String {
+        let gateway = self.host_gateway();
         let state = lock(&self.core.state);
-        let bridge = || {
-            state
-                .network("bridge")
-                .ok()
-                .and_then(|network| Some(network.bridge.as_ref()?.gateway))
-        };
-
-        let gateway = self.core.options.local.host_gateway.or_else(bridge);
         files::hosts(
             &own_addresses(&state, id),
             hostname,

@@ -169,6 +169,7 @@ fn plan(
     warnings.extend(validate::host_config(&options, &config, &host_config)?);
     let mut config = merge::merge(config, &image.config)?;
     links::check(inner, &host_config)?;
+    super::files::check_hosts(inner, &host_config)?;
     name_by_id(inner, &mut host_config)?;
 
     validate::fill_in(&options, &mut host_config);

@@ -17,8 +17,8 @@ use super::instance::Container;
 use super::network::{self, Mode};
 use super::record::{PlacedFile, Record};
 use crate::engine::Inner;
-use shoal_model::InternalFile;
 use shoal_model::remap::IdMap;
+use shoal_model::{HostConfig, InternalFile};
 
 /// The network files: their names in the container's folder, and their paths in the container.
 pub(crate) const FILES: [(&str, &str); 3] = [
@@ -134,6 +134,21 @@ fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
     }
 
     text
+}
+
+/// Checks that the additional lines of a container's hosts file can be written.
+pub(crate) fn check_hosts(inner: &Inner, host: &HostConfig) -> Result<(), Failure> {
+    let mut entries = host.extra_hosts.iter().flatten();
+    if entries.any(|entry| entry.ends_with("host-gateway"))
+        && host.network_mode != "host"
+        && inner.networks.host_gateway().is_none()
+    {
+        return Err(Failure::invalid(
+            "unable to derive the IP value for host-gateway: the daemon has no default bridge; \
+             start it with --host-gateway-ip",
+        ));
+    }
+    Ok(())
 }
 
 /// Updates the hosts file and the resolver configuration after a running container has joined or left

@@ -161,7 +161,14 @@ fn init_program(inner: &Arc<Inner>, host: &HostConfig) -> Result<Option<PathBuf>
         return Ok(None);
     }
     if let Some(program) = &inner.options.init_program {
-        return Ok(Some(program.clone()));
+        if program.components().count() > 1 {
+            return Ok(Some(program.clone()));
+        }
+        let found = shoal_engine_sys::process::find_program(program).ok_or_else(|| {
+            let program = program.display();
+            Failure::invalid(format!("cannot find {program}, the daemon's init-path"))
+        })?;
+        return Ok(Some(found));
     }
     let is_built_in = host.runtime.is_empty() || inner.current().is_inner_runtime(&host.runtime);
     let mut installed = INIT_PROGRAMS.iter().map(PathBuf::from);

@@ -16,10 +16,10 @@ use rustix::process::WaitOptions;
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Searches this process's `PATH` for a program of the host. Relative folders do not count.
-pub fn find_program(name: &str) -> Option<PathBuf> {
+pub fn find_program(name: impl AsRef<Path>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     std::env::split_paths(&path)
-        .map(|folder| folder.join(name))
+        .map(|folder| folder.join(&name))
         .find(|file| file.is_absolute() && file.is_file())
 }
 

@@ -4,6 +4,7 @@
 mod checkpoint;
 mod client;
 mod folders;
+mod habits;
 mod host;
 mod released;
 

@@ -160,6 +160,14 @@ impl Settings {
         if hosts.is_empty() {
             hosts.push(default_host.to_owned());
         }
+        let mut listen = Vec::new();
+        for host in &hosts {
+            let is_default = host == "unix://";
+            let socket = host::parse(if is_default { default_host } else { host }, guard)?;
+            if !listen.contains(&socket) {
+                listen.push(socket);
+            }
+        }
         let debug = reader.switch("debug").unwrap_or(false);
         let log_json = match reader.text("log-format").as_deref() {
             None | Some("text") => false,
@@ -169,17 +177,7 @@ impl Settings {
         storage_options(reader)?;
         Ok(Self {
             engine: engine(reader, debug)?,
-            listen: hosts
-                .iter()
-                .map(|host| {
-                    if host == "unix://" {
-                        default_host
-                    } else {
-                        host
-                    }
-                })
-                .map(|host| host::parse(host, guard))
-                .collect::<anyhow::Result<_>>()?,
+            listen,
             guard,
             tls,
             group: reader.text("group"),

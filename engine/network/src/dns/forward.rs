@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 use super::answer::Transport;
 
-/// Time limit for the answer of one name server.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for the answer of one name server. It is dockerd's, and leaves the next server one of the five
+/// seconds that most clients wait.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_SERVERS: usize = 3;
 const SERVFAIL: u8 = 2;
 const REFUSED: u8 = 5;

@@ -301,6 +301,10 @@ pub(crate) fn task<'a>(
         },
         desired_state: task.desired_state.as_str().to_owned(),
         networks_attachments: attachments.collect(),
+        generic_resources: match task.node_id {
+            Some(_) => amount_json(&task.spec.resources.reservations).generic_resources,
+            None => Vec::new(),
+        },
         volumes: None,
     }
 }

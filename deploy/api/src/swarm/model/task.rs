@@ -143,6 +143,8 @@ pub(crate) struct Task {
     pub desired_state: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub networks_attachments: Vec<NetworkAttachment>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub generic_resources: Vec<GenericResource>,
     /// Always `null`, because Shoal does not support cluster volumes.
     pub volumes: Option<Value>,
 }
