@@ -53,14 +53,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let reader = Arc::clone(inner);
     let records = tokio::task::spawn_blocking(move || read_records(&reader)).await;
     let records = records.map_err(|error| Failure::internal(&error))??;
-    for mut record in records {
-        // The data root may have moved since the container was created.
-        for mount in &mut record.mounts {
-            if let Ok(volume) = inner.volumes.inspect(&mount.volume) {
-                mount.source = volume.mountpoint;
-            }
-        }
-
+    for record in records {
         let folder = inner.container_folder(&record.id);
         if let Err(failure) = inner.containers.reserve(&record.name, &record.id) {
             tracing::error!(

@@ -107,9 +107,13 @@ fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -
     let moved = host.path("a/moved");
     std::fs::rename(host.path("a/data"), &moved)?;
     let daemon = host.start("a", &["--data-root", &moved])?;
-    let source = daemon.ok(&["inspect", "-f", "{{(index .Mounts 0).Source}}", "db"])?;
-    ensure!(source.starts_with(&moved), "{source}");
-    ensure!(std::fs::read_to_string(format!("{source}/file"))? == "kept\n");
+    daemon.ok(&["start", "db"])?;
+    until(10, "the file is continued", || {
+        let text = std::fs::read_to_string(format!("{moved}/volumes/data/_data/file"))?;
+        ensure!(text == "kept\nkept\n", "{text}");
+        Ok(())
+    })?;
+    daemon.ok(&["rm", "-f", "db"])?;
     daemon.stop()?;
     std::fs::rename(&moved, host.path("a/data"))?;
     Ok(())
