@@ -147,6 +147,9 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     // down.
     pause(Duration::from_secs(10));
     ready(1).context("agents became unavailable while idle")?;
+
+    // All agents share one thread. With their networks, they would miss heartbeats of a second.
+    lab.ok("m1", "swarm update --dispatcher-heartbeat 60s")?;
     lab.ok("m1", "service rm many")?;
     for networks in [100, 1] {
         overlays(&lab, networks)?;
