@@ -16,6 +16,7 @@ use crate::memory::proportional_mib;
 
 const AGENTS: usize = 1_000;
 const REPLICAS: usize = 10_000;
+const NETWORKS: usize = 100;
 
 /// Process of the simulated agents, killed when the value is dropped.
 struct Agents(Child);
@@ -63,16 +64,11 @@ fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
 }
 
 /// Spreads the replicas over overlay networks with one service each, and prints what this costs the manager.
-fn overlays(lab: &Lab, networks: usize) -> anyhow::Result<()> {
+fn overlays(lab: &Lab) -> anyhow::Result<()> {
     let manager = lab.daemon("m1")?;
-    let names = Vec::from_iter((0..networks).map(|number| format!("n{networks}-{number}")));
-    let subnet = if networks == 1 {
-        " --subnet 10.200.0.0/16"
-    } else {
-        ""
-    };
+    let names = Vec::from_iter((0..NETWORKS).map(|number| format!("n{number}")));
     for name in &names {
-        lab.ok("m1", &format!("network create -d overlay{subnet} {name}"))?;
+        lab.ok("m1", &format!("network create -d overlay {name}"))?;
     }
 
     let (sent, used) = (until_quiet(lab)?, processor_time(manager)?);
@@ -80,14 +76,14 @@ fn overlays(lab: &Lab, networks: usize) -> anyhow::Result<()> {
         create(
             lab,
             name,
-            REPLICAS / networks,
+            REPLICAS / NETWORKS,
             &format!(" --network {name}"),
         )?;
     }
     until_running(lab, REPLICAS)?;
     println!(
         "{:<44} {:>9} MB sent, {:.1} s of the manager's processor time",
-        format!("10,000 replicas, overlay networks: {networks}"),
+        "10,000 replicas on 100 overlay networks",
         (until_quiet(lab)? - sent) / 1_000_000,
         seconds(processor_time(manager)? - used)
     );
@@ -148,12 +144,10 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     pause(Duration::from_secs(10));
     ready(1).context("agents became unavailable while idle")?;
 
-    // All agents share one thread. With their networks, they would miss heartbeats of a second.
+    // On two cores, the manager and the agents cannot keep a period of one second during the next part.
     lab.ok("m1", "swarm update --dispatcher-heartbeat 60s")?;
     lab.ok("m1", "service rm many")?;
-    for networks in [100, 1] {
-        overlays(&lab, networks)?;
-    }
+    overlays(&lab)?;
     drop(agents);
     lab.down()
 }
