@@ -185,6 +185,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         );
         reported.retain(|_, at| now.duration_since(*at) < Duration::from_secs(2));
         let is_calm = found.is_calm() && judging.is_some();
+        found.gone.retain(|(node, _)| !reported.contains_key(node));
         confirm(&inner, &mut doubt, &mut found).await;
         act(&inner, found, &mut reported, now).await;
 

@@ -154,8 +154,13 @@ async fn no_node_is_down_because_the_whole_network_was_away() {
     })
     .await;
 
+    let sessions = leader.handle().session_count();
     let away = line.switch.write().await;
-    tokio::time::sleep(Duration::from_millis(1600)).await;
+    eventually("the session ends", async || {
+        (leader.handle().session_count() < sessions).then_some(())
+    })
+    .await;
+    tokio::time::sleep(Duration::from_millis(700)).await;
     drop(away);
     let _second = eventually("a new session", async || {
         Agent::connect(&identity, &addr).await.ok()
