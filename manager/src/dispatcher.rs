@@ -14,6 +14,7 @@
 //! Every queue is bounded. A session whose agent reads too slowly is closed, and the agent connects
 //! again.
 
+mod allowance;
 mod doubt;
 pub(crate) mod hub;
 pub(crate) mod logs;
@@ -21,6 +22,7 @@ pub(crate) mod questions;
 pub(crate) mod reporter;
 pub(crate) mod service;
 pub(crate) mod session;
+mod silence;
 pub(crate) mod standing;
 pub(crate) mod sweep;
 

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::ca::service::{due_role, removed};
+use crate::dispatcher::allowance::Allowance;
 use crate::dispatcher::{Outbound, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
@@ -25,9 +26,8 @@ use crate::raft::types::RaftMember;
 
 /// Size of the hub's queue, in commands.
 const QUEUE: usize = 4096;
-/// Longest pause between two passes. Each pause lasts as long as the pass before it, up to this
-/// limit. Under load, many changes therefore share a message. Otherwise, each change is sent at
-/// once.
+/// Each pause lasts at least as long as the pass before it, up to this limit, so that the hub leaves
+/// time for other work. The [`Allowance`] can demand more.
 const GAP: Duration = Duration::from_millis(3);
 
 /// Commands of the sessions to the hub.
@@ -127,6 +127,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
     };
     let mut last_members = views.borrow().members();
     let mut waiting = Vec::new();
+    let mut allowance = Allowance::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -148,35 +149,43 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         let members = views.borrow_and_update().members();
         let members_changed = members != last_members;
         last_members = members;
-        task.advance(members_changed);
+        let messages = task.advance(members_changed);
         for command in waiting.drain(..) {
             task.obey(command);
         }
 
-        let took = began.elapsed();
-        if took < Duration::from_millis(1) {
+        let pause = began.elapsed().min(GAP);
+        let pause = pause.max(allowance.spend(messages, Instant::now()));
+        if pause < Duration::from_millis(1) {
             // A timer cannot measure such a short pause, so the hub only lets other tasks run.
             tokio::task::yield_now().await;
         } else {
-            tokio::time::sleep(took.min(GAP)).await;
+            stop.run_until_cancelled(tokio::time::sleep(pause)).await;
         }
     }
 }
 
 impl HubTask {
     /// Moves to the current version of the store and sends the changes: first the assignments, then
-    /// the session states.
-    fn advance(&mut self, members_changed: bool) {
+    /// the session states. Returns the number of messages with assignments.
+    fn advance(&mut self, members_changed: bool) -> usize {
         let store = self.inner.store();
         let before = std::mem::replace(&mut self.store, store);
         if self.store.version() == before.version() && !members_changed {
-            return;
+            return 0;
         }
 
-        for (node, set) in self.hub.advance(&self.store) {
-            self.send_set(node, &set);
+        let sets = self.hub.advance(&self.store);
+        for (node, set) in &sets {
+            self.send_set(*node, set);
         }
 
+        self.refresh_changed(&before, members_changed);
+        sets.len()
+    }
+
+    /// Refreshes the session states that may have changed since the version `before`.
+    fn refresh_changed(&mut self, before: &Store, members_changed: bool) {
         let events = self.store.changes_since(before.version());
         let mut everyone = members_changed || events.is_none();
         let mut nodes = Vec::new();

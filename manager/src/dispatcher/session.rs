@@ -22,6 +22,7 @@ use tonic::{Status, Streaming};
 use crate::dispatcher::hub::Command;
 use crate::dispatcher::reporter::Item;
 use crate::dispatcher::service::decode_description;
+use crate::dispatcher::silence::Silence;
 use crate::dispatcher::standing::MISSED;
 use crate::dispatcher::{Ended, SessionHandle, message};
 use crate::inner::Inner;
@@ -41,6 +42,12 @@ enum End {
     Goodbye,
     /// The daemon of the node is restarting.
     Restarting,
+}
+
+impl End {
+    fn silent(time: Duration) -> Self {
+        Self::Silent(format!("no heartbeat for {:.1} s", time.as_secs_f64()))
+    }
 }
 
 pub(crate) struct Session {
@@ -125,7 +132,7 @@ impl Session {
         let mut closing = self.handle.closing.subscribe();
         let mut confirmations = FuturesUnordered::new();
         let mut ready = report_ready(&self.inner, self.node, &self.handle).await;
-        let mut heard = Instant::now();
+        let mut heard = Silence::begin();
         loop {
             let reading = confirmations.len() < UNACKNOWLEDGED;
             let silence = self.silence();
@@ -151,7 +158,7 @@ impl Session {
                     }
                 }
                 received = inbound.message(), if reading => {
-                    heard = Instant::now();
+                    heard = Silence::begin();
                     let received = match received {
                         Err(status) => {
                             return End::Gone(describe(&status));
@@ -187,9 +194,10 @@ impl Session {
                         },
                     }
                 }
-                () = tokio::time::sleep_until(heard + silence), if reading => {
-                    let seconds = silence.as_secs_f64();
-                    return End::Silent(format!("no heartbeat for {seconds:.1} s"));
+                () = tokio::time::sleep_until(heard.end(silence)), if reading => {
+                    if !heard.is_excused(silence) {
+                        return End::silent(silence);
+                    }
                 }
             }
             if self.has_expired() {
@@ -198,7 +206,7 @@ impl Session {
                 ));
             }
             if !reading {
-                heard = Instant::now();
+                heard = Silence::begin();
             }
         }
     }
