@@ -35,11 +35,20 @@ pub struct InvalidId {
     pub text: String,
 }
 
+/// Number of digits that fit into 64 bits, whose division is many times faster than that of 128 bits.
+const GROUP: u32 = 12;
+
 fn encode(mut bits: u128) -> [u8; WIDTH] {
+    const BASE: u128 = 36_u128.pow(GROUP);
     let mut out = [b'0'; WIDTH];
-    for digit in out.iter_mut().rev() {
-        *digit = DIGITS[(bits % 36) as usize];
-        bits /= 36;
+    for digits in out.rchunks_mut(GROUP as usize) {
+        let higher = bits / BASE;
+        let mut group = (bits - higher * BASE) as u64;
+        bits = higher;
+        for digit in digits.iter_mut().rev() {
+            *digit = DIGITS[(group % 36) as usize];
+            group /= 36;
+        }
     }
 
     out
@@ -155,7 +164,12 @@ mod tests {
 
     #[test]
     fn text_form_round_trips_at_the_edges() {
-        for bits in [0, 1, 35, 36, u128::MAX / 2, u128::MAX] {
+        let groups = [12, 24].map(|digits| 36_u128.pow(digits));
+        let groups = groups.into_iter().flat_map(|bits| [bits - 1, bits]);
+        for bits in [0, 1, 35, 36, u128::MAX / 2, u128::MAX]
+            .into_iter()
+            .chain(groups)
+        {
             let id = TaskId::from_bits(bits);
             assert_eq!(id.to_string().len(), WIDTH);
             assert_eq!(id.to_string().parse(), Ok(id));

@@ -28,6 +28,8 @@ pub type Part = Bytes;
 const SERVING: u8 = 1;
 /// The endpoint has the short id of its container as a name.
 const CONTAINER: u8 = 2;
+/// The endpoint has a host name.
+const HOSTNAME: u8 = 4;
 /// Number of bytes in the short id of a container.
 const SHORT_ID: usize = 6;
 /// Number of bytes in the id of an object.
@@ -62,6 +64,7 @@ struct Row<'a> {
     service_name: &'a str,
     slot: u64,
     container: Option<[u8; SHORT_ID]>,
+    hostname: Option<&'a String>,
 }
 
 /// Returns the columns of a record, or `None` if the table cannot represent the record.
@@ -77,9 +80,10 @@ fn row(record: &EndpointRecord) -> Option<Row<'_>> {
         Ok(slot) if slot > 0 => slot,
         _ => 0,
     };
-    let container = match record.aliases.as_slice() {
+    let container = record.aliases.first().and_then(|first| from_hex(first));
+    let hostname = match &record.aliases[usize::from(container.is_some())..] {
         [] => None,
-        [short] => Some(from_hex(short)?),
+        [hostname] => Some(hostname),
         _ => return None,
     };
     let is_usual = id == task.to_string() && middle == middle_of(slot, record.node);
@@ -89,6 +93,7 @@ fn row(record: &EndpointRecord) -> Option<Row<'_>> {
         service_name,
         slot,
         container,
+        hostname,
     })
 }
 
@@ -187,7 +192,9 @@ impl Table {
         self.containers.extend(row.container.iter().flatten());
         let serving = if record.serving { SERVING } else { 0 };
         let container = row.container.map_or(0, |_| CONTAINER);
-        self.flags.push(serving | container);
+        let hostname = row.hostname.map_or(0, |_| HOSTNAME);
+        self.flags.push(serving | container | hostname);
+        self.message.hostnames.extend(row.hostname.cloned());
     }
 
     fn finish(self) -> TaskEndpoints {
@@ -302,6 +309,7 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
     let tasks = ids(&table.tasks)?;
     let (containers, rest) = table.containers.as_chunks::<SHORT_ID>();
     let mut containers = containers.iter();
+    let mut hostnames = table.hostnames.iter();
     let columns = [
         table.addresses.len(),
         table.slots.len(),
@@ -321,10 +329,14 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
         let task = TaskId::from_bits(task);
         let node = usize::try_from(*node).ok().and_then(|at| node_list.get(at));
         let (node, node_addr) = *node.ok_or(UnpackError::Columns)?;
-        let aliases = match flags & CONTAINER {
+        let mut aliases = match flags & CONTAINER {
             0 => Vec::new(),
             _ => vec![to_hex(*containers.next().ok_or(UnpackError::Columns)?)],
         };
+        if flags & HOSTNAME != 0 {
+            aliases.push(hostnames.next().ok_or(UnpackError::Columns)?.clone());
+        }
+
         put.push(AssignmentItem::Endpoint(EndpointRecord {
             network,
             owner: EndpointOwner::Task(task),
@@ -445,6 +457,15 @@ mod tests {
             .collect();
         let packed = pack(&items, []).len();
         assert!(packed < 33 * items.len(), "{packed} bytes");
+    }
+
+    #[test]
+    fn a_host_name_costs_only_its_own_bytes() {
+        let plain = endpoint(1, 1, 1);
+        let mut named = plain.clone();
+        named.aliases.push("db-1".to_owned());
+        let size = |record| pack(&[AssignmentItem::Endpoint(record)], []).len();
+        assert!(size(named) <= size(plain) + 8);
     }
 
     #[test]
