@@ -1,16 +1,16 @@
 //! The agent's copy of the data that a manager assigned to this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::assignment::{
-    AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord, NetworkRecord,
-    PublishedRecord, ServiceRecord,
+    AssignmentItem, AssignmentKey, AssignmentSet, NetworkRecord, PublishedRecord, ServiceRecord,
 };
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
 
+use crate::endpoints::{Endpoints, EndpointsByNetwork};
 use crate::executor::Dependencies;
 
 /// The state of the cluster networks, as far as this node needs it.
@@ -28,8 +28,7 @@ pub struct NetworkView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkEntry {
     pub record: NetworkRecord,
-    /// All endpoints of the network, including those on other nodes.
-    pub endpoints: BTreeMap<EndpointOwner, EndpointRecord>,
+    pub endpoints: Endpoints,
     pub services: BTreeMap<ServiceId, ServiceRecord>,
 }
 
@@ -81,7 +80,9 @@ pub struct Assignments {
     sequence: u64,
     /// Latest store version that this node has received from any manager.
     version: u64,
+    /// Everything but the endpoints.
     items: BTreeMap<AssignmentKey, AssignmentItem>,
+    endpoints: EndpointsByNetwork,
 }
 
 impl Assignments {
@@ -109,52 +110,68 @@ impl Assignments {
         };
         let mut removed = message.remove;
         if message.complete {
-            let kept: std::collections::BTreeSet<_> =
-                message.put.iter().map(AssignmentItem::key).collect();
+            let keys = message.put.iter().map(AssignmentItem::key);
+            let kept: BTreeSet<_> = keys.filter(|key| self.items.contains_key(key)).collect();
             removed = self
                 .items
                 .keys()
                 .filter(|key| !kept.contains(key))
                 .copied()
                 .collect();
-            if Flaw::StaleEndpoints.is_planted() {
-                removed.retain(|key| !matches!(key, AssignmentKey::Endpoint(..)));
+            if !Flaw::StaleEndpoints.is_planted() {
+                self.endpoints = EndpointsByNetwork::default();
             }
             changed.networks = true;
         }
 
         for key in removed {
-            if self.items.remove(&key).is_none() {
-                continue;
-            }
-
-            match key {
-                AssignmentKey::Task(id) => changed.gone.push(id),
-                AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
-                _ => changed.networks = true,
-            }
+            self.remove(key, &mut changed);
         }
-
         for item in message.put {
-            let key = item.key();
-            if self.items.get(&key) == Some(&item) {
-                continue;
-            }
-
-            match key {
-                AssignmentKey::Task(id) => changed.tasks.push(id),
-                AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
-                AssignmentKey::Network(id) if !self.items.contains_key(&key) => {
-                    changed.networks = true;
-                    changed.new_networks.push(id);
-                }
-                _ => changed.networks = true,
-            }
-
-            self.items.insert(key, item);
+            self.put(item, &mut changed);
         }
 
         Ok(changed)
+    }
+
+    fn remove(&mut self, key: AssignmentKey, changed: &mut Changed) {
+        let existed = match key {
+            AssignmentKey::Endpoint(network, owner) => self.endpoints.remove(network, owner),
+            _ => self.items.remove(&key).is_some(),
+        };
+        if !existed {
+            return;
+        }
+
+        match key {
+            AssignmentKey::Task(id) => changed.gone.push(id),
+            AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
+            _ => changed.networks = true,
+        }
+    }
+
+    fn put(&mut self, item: AssignmentItem, changed: &mut Changed) {
+        if let AssignmentItem::Endpoint(record) = item {
+            changed.networks |= self.endpoints.put(record);
+            return;
+        }
+
+        let key = item.key();
+        if self.items.get(&key) == Some(&item) {
+            return;
+        }
+
+        match key {
+            AssignmentKey::Task(id) => changed.tasks.push(id),
+            AssignmentKey::Secret(_) | AssignmentKey::Config(_) => {}
+            AssignmentKey::Network(id) if !self.items.contains_key(&key) => {
+                changed.networks = true;
+                changed.new_networks.push(id);
+            }
+            _ => changed.networks = true,
+        }
+
+        self.items.insert(key, item);
     }
 
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
@@ -210,22 +227,17 @@ impl Assignments {
     pub fn network_view(&self) -> NetworkView {
         let mut view = NetworkView::default();
 
-        // The items are ordered by key, and networks come before endpoints and services. So the
-        // view already contains the network to which an endpoint or service belongs.
+        // The items are ordered by key, and networks come before services. So the view already
+        // contains the network to which a service belongs.
         for item in self.items.values() {
             match item {
                 AssignmentItem::Network(record) => {
                     let entry = NetworkEntry {
                         record: record.clone(),
-                        endpoints: BTreeMap::new(),
+                        endpoints: self.endpoints.of(record.id),
                         services: BTreeMap::new(),
                     };
                     view.networks.insert(record.id, entry);
-                }
-                AssignmentItem::Endpoint(endpoint) => {
-                    if let Some(entry) = view.networks.get_mut(&endpoint.network) {
-                        entry.endpoints.insert(endpoint.owner, endpoint.clone());
-                    }
                 }
                 AssignmentItem::Service(service) => {
                     if let Some(entry) = view.networks.get_mut(&service.network) {
@@ -239,8 +251,10 @@ impl Assignments {
                     view.attachments
                         .insert(attachment.id, Arc::clone(attachment));
                 }
-                AssignmentItem::Secret(_) | AssignmentItem::Config(_) | AssignmentItem::Task(_) => {
-                }
+                AssignmentItem::Secret(_)
+                | AssignmentItem::Config(_)
+                | AssignmentItem::Task(_)
+                | AssignmentItem::Endpoint(_) => {}
             }
         }
 

@@ -34,6 +34,12 @@ pub trait Executor: Send + Sync + 'static {
         view: Arc<NetworkView>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
+    /// Returns whether the state of the networks has to contain their endpoints and services. A process
+    /// that simulates many nodes cannot keep a copy for each.
+    fn needs_network_contents(&self) -> bool {
+        true
+    }
+
     /// Creates the controller of a task. Must not block. This function cannot fail. If the task
     /// cannot be run, the operations of the controller return the error.
     fn controller(&self, task: Arc<Task>, dependencies: Dependencies) -> Self::Controller;

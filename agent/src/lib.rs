@@ -13,6 +13,8 @@
 pub mod agent;
 pub mod assignments;
 mod attachments;
+mod description;
+pub mod endpoints;
 pub mod executor;
 mod images;
 pub mod life;

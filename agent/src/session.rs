@@ -26,6 +26,7 @@ use tonic::transport::Channel;
 use crate::agent::SessionInfo;
 use crate::assignments::Unusable;
 use crate::attachments::CurrentManager;
+use crate::description;
 use crate::executor::Executor;
 use crate::logs::Subscriptions;
 use crate::reporter::Reporter;
@@ -83,17 +84,6 @@ pub(crate) struct Context<'a, E: Executor> {
 }
 
 impl<E: Executor> Context<'_, E> {
-    /// Returns the first message of a session.
-    async fn hello(&self) -> Result<wire::Hello, SessionError> {
-        let described = self.executor.describe().await;
-        let mut description = described.map_err(SessionError::Describe)?;
-        description.level = self.level;
-        Ok(wire::Hello {
-            description: codec::encode(&description).into(),
-            reads_packed: true,
-        })
-    }
-
     /// Writes to the log that this node has a session again, if it had lost the last one.
     fn log_return(&self) {
         let info = self.info.borrow();
@@ -121,11 +111,12 @@ pub(crate) async fn run<E: Executor>(
     channel: Channel,
     context: Context<'_, E>,
 ) -> Result<(), SessionError> {
-    let hello = context.hello().await?;
+    let described = description::hello(&**context.executor, context.level).await;
+    let hello = described.map_err(SessionError::Describe)?;
     let mut client = DispatcherClient::new(CallFormat::first(context.level).on(channel))
         .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
-    send(&sender, ToManager::Hello(hello)).await?;
+    send(&sender, ToManager::Hello(hello.clone())).await?;
     let greeting = tokio::time::timeout(
         GREETING_TIMEOUT,
         client.session(ReceiverStream::new(receiver)),
@@ -143,6 +134,9 @@ pub(crate) async fn run<E: Executor>(
     let (period, period_receiver) = watch::channel(Duration::from_secs(1));
     let _heartbeat =
         AbortOnDropHandle::new(tokio::spawn(heartbeat(sender.clone(), period_receiver)));
+    let executor = Arc::clone(context.executor);
+    let following = description::follow(executor, context.level, hello, sender.clone());
+    let _description = AbortOnDropHandle::new(tokio::spawn(following));
     let mut outbox = Outbox {
         sender: &sender,
         reporter: context.reporter,
@@ -173,7 +167,10 @@ pub(crate) async fn run<E: Executor>(
                     Some(FromManager::Assignments(bytes)) => {
                         apply(context.worker, &sender, codec::decode(&bytes)?).await?;
                     }
-                    Some(FromManager::Packed(packed)) => {
+                    Some(FromManager::Packed(mut packed)) => {
+                        if !context.executor.needs_network_contents() {
+                            packed.parts.clear();
+                        }
                         apply(context.worker, &sender, packed::unpack(&packed)?).await?;
                     }
                     Some(FromManager::StatusesAccepted(number)) => outbox.accepted(number),

@@ -133,7 +133,7 @@ impl EngineExecutor {
             .map(|(id, entry)| {
                 let network = ClusterNetwork {
                     record: entry.record.clone(),
-                    endpoints: entry.endpoints.clone(),
+                    endpoints: Arc::clone(&entry.endpoints),
                     services: entry.services.clone(),
                 };
                 (*id, network)
@@ -180,7 +180,7 @@ impl Executor for EngineExecutor {
         let logs = ["journald", "json-file", "local", "none", "syslog"]
             .map(|driver| ("Log".to_owned(), driver.to_owned()));
         Ok(NodeDescription {
-            hostname: options.hostname.clone(),
+            hostname: info.name,
             platform: Platform {
                 architecture: info.architecture,
                 os: info.os_type,
@@ -333,11 +333,10 @@ impl TaskController {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let options = self.shared.engine.options();
         let values = Values {
             task: &self.task,
             node_id: self.shared.identity.node_id(),
-            node_hostname: &options.hostname,
+            node_hostname: &shoal_engine::options::host_name(),
             architecture: std::env::consts::ARCH,
             os: std::env::consts::OS,
         };

@@ -209,7 +209,7 @@ fn attributes(settings: &Settings, engine: &EngineOptions) -> BTreeMap<String, S
         ),
         ("max-concurrent-uploads", registries.max_uploads.to_string()),
         ("max-download-attempts", registries.max_attempts.to_string()),
-        ("name", engine.hostname.clone()),
+        ("name", shoal_engine::options::host_name()),
         ("registry-mirrors", list(&registries.mirrors)),
         ("runtimes", runtimes.join(" ")),
         ("shutdown-timeout", timeout),

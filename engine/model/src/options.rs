@@ -59,8 +59,6 @@ pub struct EngineOptions {
     /// Whether containers keep running when the daemon exits. The engine only reports this value.
     /// If it is false, the daemon calls `Engine::stop_containers` before it exits.
     pub live_restore: bool,
-    /// Host name that `docker info` shows.
-    pub hostname: String,
     /// Version that `docker version` shows.
     pub version: String,
     pub clock: Arc<dyn Clock>,
@@ -272,12 +270,14 @@ impl Default for EngineOptions {
             generic_resources: BTreeMap::new(),
             starts_containers: true,
             live_restore: true,
-            hostname: rustix::system::uname()
-                .nodename()
-                .to_string_lossy()
-                .into_owned(),
             version: DOCKER_RELEASE.to_owned(),
             clock: Arc::new(SystemClock),
         }
     }
+}
+
+/// Returns the present name of this machine. DHCP or cloud-init may change it while the daemon runs.
+pub fn host_name() -> String {
+    let machine = rustix::system::uname();
+    machine.nodename().to_string_lossy().into_owned()
 }

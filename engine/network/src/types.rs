@@ -265,7 +265,7 @@ pub struct ClusterNetworkState {
 pub struct ClusterNetwork {
     pub record: NetworkRecord,
     /// Endpoints on all nodes of the cluster.
-    pub endpoints: BTreeMap<EndpointOwner, EndpointRecord>,
+    pub endpoints: Arc<BTreeMap<EndpointOwner, EndpointRecord>>,
     /// Services that are attached to the network.
     pub services: BTreeMap<ServiceId, ServiceRecord>,
 }

@@ -192,7 +192,7 @@ fn plan(
     } else if config.hostname.is_empty() {
         let of_host = host_config.network_mode == "host" || host_config.uts_mode == "host";
         config.hostname = if of_host {
-            inner.options.hostname.clone()
+            shoal_model::options::host_name()
         } else {
             id[..12].to_owned()
         };

@@ -133,7 +133,11 @@ pub(crate) fn prepare_disk(
     let rootfs = inner.snapshots.describe(&record.id)?;
     let mut disk = Disk {
         user: user_of(inner, container, &record)?,
-        log: log_source::sink(&record, &container.folder, &inner.options.hostname)?,
+        log: log_source::sink(
+            &record,
+            &container.folder,
+            &shoal_model::options::host_name(),
+        )?,
         devices: vendor_devices(inner, &record)?,
         rootfs: Some(rootfs),
         ..Disk::default()

@@ -8,7 +8,7 @@ use crate::container::defaults;
 use crate::container::lifecycle::Phase;
 use crate::container::validate::Support;
 use crate::stats::{Cgroups, host_memory};
-use shoal_model::options::{EngineOptions, SeccompDefault};
+use shoal_model::options::{EngineOptions, SeccompDefault, host_name};
 use shoal_model::{EngineInfo, EngineVersion, RuntimeInfo};
 use shoal_proto::platform::host_architecture;
 
@@ -74,7 +74,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         ncpu: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         mem_total: host_memory(),
         docker_root_dir: options.data_root.to_string_lossy().into_owned(),
-        name: options.hostname.clone(),
+        name: host_name(),
         labels: options
             .labels
             .iter()

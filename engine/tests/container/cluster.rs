@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use shoal_engine::network::{
     ClusterNetwork, ClusterNetworkState, OverlayAttachment, SandboxOptions, SandboxUser,
@@ -84,7 +85,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
             network(),
             ClusterNetwork {
                 record,
-                endpoints: endpoints.iter().map(endpoint).collect(),
+                endpoints: Arc::new(endpoints.iter().map(endpoint).collect()),
                 services: [(ServiceId::from_bits(5), service)].into(),
             },
         )]
@@ -237,10 +238,9 @@ fn with_guest(mut state: ClusterNetworkState) -> ClusterNetworkState {
         aliases: vec!["alias".to_owned()],
         serving: false,
     };
-    state
-        .networks
-        .values_mut()
-        .for_each(|network| drop(network.endpoints.insert(owner, record.clone())));
+    state.networks.values_mut().for_each(|network| {
+        drop(Arc::make_mut(&mut network.endpoints).insert(owner, record.clone()))
+    });
     state
 }
 

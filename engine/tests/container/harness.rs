@@ -175,7 +175,6 @@ pub(crate) fn options(folder: &Path, cgroup_parent: String) -> EngineOptions {
         data_root: folder.join("data"),
         exec_root: folder.join("run"),
         cgroup_parent,
-        hostname: "testhost".to_owned(),
         ..EngineOptions::default()
     }
 }

@@ -126,7 +126,7 @@ impl Zone {
             .for_each(|(name, addr)| zone.add(name, addr));
 
         let of_services: BTreeSet<String> = zone.names.keys().cloned().collect();
-        for (owner, endpoint) in &network.endpoints {
+        for (owner, endpoint) in network.endpoints.iter() {
             if matches!(owner, EndpointOwner::Task(_) | EndpointOwner::Attachment(_)) {
                 zone.add(&endpoint.name, endpoint.addr);
                 // The host name of a task does not change the name of a service.
