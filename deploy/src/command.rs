@@ -31,10 +31,13 @@ pub(crate) fn main(arguments: &[OsString]) -> i32 {
         Ok(matches) => matches,
         Err(code) => return code,
     };
-    let is_server = matches!(matches.subcommand_name(), Some("daemon" | "registry"));
-    // A server answers many requests at once and needs several threads. A client command needs only
-    // one.
-    let mut builder = if is_server {
+    let is_busy = match matches.subcommand() {
+        Some(("lab", lab)) => lab.subcommand_name() == Some("agents"),
+        other => matches!(other, Some(("daemon" | "registry", _))),
+    };
+    // A server answers many requests at once and needs several threads, as do many simulated agents.
+    // A client command needs only one.
+    let mut builder = if is_busy {
         Builder::new_multi_thread()
     } else {
         Builder::new_current_thread()

@@ -34,6 +34,9 @@ pub(super) struct AgentsArgs {
         value_parser = clap::value_parser!(u32).range(1..=20_000)
     )]
     count: u32,
+    /// Let only N workers keep the endpoints of their networks; the others receive and drop them
+    #[arg(long, value_name = "N")]
+    readers: Option<usize>,
 }
 
 impl AgentsArgs {
@@ -55,6 +58,7 @@ impl AgentsArgs {
                 .collect(),
             token: swarm.text("JoinTokens.Worker").to_owned(),
             count: self.count as usize,
+            readers: self.readers.unwrap_or(usize::MAX),
         };
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();

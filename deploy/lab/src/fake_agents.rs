@@ -36,6 +36,8 @@ pub(crate) struct FakeAgentsOptions {
     pub(crate) token: String,
     /// Number of agents.
     pub(crate) count: usize,
+    /// Number of agents that keep the contents of their networks.
+    pub(crate) readers: usize,
 }
 
 /// Joins all agents, calls `joined` with the time that the joins took, and runs the agents until
@@ -89,7 +91,11 @@ pub(crate) async fn run(
         };
         let (agent, _handle) = Agent::new(
             agent_options,
-            Arc::new(FakeExecutor::new(number, &identity)),
+            Arc::new(FakeExecutor::new(
+                number,
+                &identity,
+                number < options.readers,
+            )),
         );
         tracker.spawn(agent.run(shutdown.clone()));
     }
@@ -108,11 +114,13 @@ struct FakeExecutor {
     hostname: String,
     trust_root_pem: String,
     containers: Containers,
+    is_reader: bool,
 }
 
 impl FakeExecutor {
-    fn new(number: usize, identity: &NodeIdentity) -> Self {
+    fn new(number: usize, identity: &NodeIdentity, is_reader: bool) -> Self {
         Self {
+            is_reader,
             hostname: format!("fake-{number}"),
             trust_root_pem: identity.current().material.trust_pem.clone(),
             containers: Containers::default(),
@@ -143,6 +151,10 @@ impl Executor for FakeExecutor {
 
     async fn apply_networks(&self, _view: Arc<NetworkView>) -> Result<(), Failure> {
         Ok(())
+    }
+
+    fn needs_network_contents(&self) -> bool {
+        self.is_reader
     }
 
     fn controller(&self, task: Arc<Task>, _dependencies: Dependencies) -> FakeController {
@@ -191,7 +203,8 @@ impl FakeController {
 
     fn status(&self, exit_code: Option<i32>) -> ContainerStatus {
         ContainerStatus {
-            container_id: self.task.to_string(),
+            // Other forms than that of real ids would cost more on the way to other nodes.
+            container_id: format!("{:032x}", self.task.bits()).repeat(2),
             pid: 0,
             exit_code,
         }

@@ -16,7 +16,9 @@ use crate::memory::proportional_mib;
 
 const AGENTS: usize = 1_000;
 const REPLICAS: usize = 10_000;
-const NETWORKS: usize = 100;
+/// Number of agents that keep the endpoints of their networks. With all of them, the process of the agents
+/// needs so much time that their heartbeats stop.
+const READERS: usize = 10;
 
 /// Process of the simulated agents, killed when the value is dropped.
 struct Agents(Child);
@@ -63,62 +65,87 @@ fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
     Ok(sent)
 }
 
+fn until_ready(lab: &Lab, seconds: u64) -> anyhow::Result<()> {
+    until(seconds, "all agents are ready", || {
+        let nodes = lab.get("m1", "/nodes")?;
+        let nodes = nodes.as_array().context("no list of nodes")?.iter();
+        let ready = nodes.filter(|node| node["Status"]["State"] == "ready");
+        let ready = ready.count();
+        ensure!(ready == AGENTS + 1, "{ready} nodes are ready");
+        Ok(())
+    })
+    .map(drop)
+}
+
+/// Starts a manager that runs no tasks itself.
+fn manager() -> anyhow::Result<Lab> {
+    let lab = Lab::up("bench-agents", 1, 0)?;
+    lab.ok("m1", "node update --availability drain m1")?;
+    Ok(lab)
+}
+
+/// Starts the agents, and waits until all are ready.
+fn join(lab: &Lab) -> anyhow::Result<Agents> {
+    let line = format!(
+        "lab agents --name {} --count {AGENTS} --readers {READERS}",
+        lab.name
+    );
+    let child = command(&binary(), &Vec::from_iter(line.split(' ')))
+        .stdout(Stdio::null())
+        .spawn()
+        .context("start the agents")?;
+    let agents = Agents(child);
+    until_ready(lab, 120)?;
+    Ok(agents)
+}
+
+/// Returns the number of tasks that were replaced, which happens only if their node was down.
+fn replaced(lab: &Lab) -> anyhow::Result<usize> {
+    let tasks = lab.get("m1", "/tasks")?;
+    Ok(tasks.as_array().context("no list of tasks")?.len() - REPLICAS)
+}
+
 /// Spreads the replicas over overlay networks with one service each, and prints what this costs the manager.
-fn overlays(lab: &Lab) -> anyhow::Result<()> {
+fn overlays(networks: usize) -> anyhow::Result<()> {
+    let lab = manager()?;
+    let agents = join(&lab)?;
     let manager = lab.daemon("m1")?;
-    let names = Vec::from_iter((0..NETWORKS).map(|number| format!("n{number}")));
-    for name in &names {
-        lab.ok("m1", &format!("network create -d overlay {name}"))?;
+    for number in 0..networks {
+        let subnet = format!("10.{}.0.0/16", 100 + number);
+        let create = format!("network create -d overlay --subnet {subnet} n{number}");
+        lab.ok("m1", &create)?;
     }
 
-    let (sent, used) = (until_quiet(lab)?, processor_time(manager)?);
-    for name in &names {
-        create(
-            lab,
-            name,
-            REPLICAS / NETWORKS,
-            &format!(" --network {name}"),
-        )?;
+    let (sent, used) = (until_quiet(&lab)?, processor_time(manager)?);
+    let begin = now();
+    for number in 0..networks {
+        let flags = format!(" --network n{number}");
+        create(&lab, &format!("s{number}"), REPLICAS / networks, &flags)?;
     }
-    until_running(lab, REPLICAS)?;
+    until_running(&lab, REPLICAS)?;
     println!(
-        "{:<44} {:>9} MB sent, {:.1} s of the manager's processor time",
-        "10,000 replicas on 100 overlay networks",
-        (until_quiet(lab)? - sent) / 1_000_000,
-        seconds(processor_time(manager)? - used)
+        "{:<44} {:>9.3} s; the manager sent {} MB in {:.1} s of processor time, and has {:.0} MiB",
+        format!("10,000 replicas, overlay networks: {networks}"),
+        seconds(begin.elapsed()),
+        (until_quiet(&lab)? - sent) / 1_000_000,
+        seconds(processor_time(manager)? - used),
+        proportional_mib(manager)?
     );
-    lab.ok("m1", &format!("service rm {}", names.join(" ")))
-        .map(drop)
+    println!(
+        "{:<44} {:>9}",
+        "  tasks replaced meanwhile",
+        replaced(&lab)?
+    );
+    drop(agents);
+    lab.down()
 }
 
 /// Measures the time until all agents are ready, the time until 10,000 replicas are running, and
-/// the memory of the manager afterwards. Then measures the cost of overlay networks.
-pub(crate) fn measure() -> anyhow::Result<()> {
-    let lab = Lab::up("bench-agents", 1, 0)?;
-    lab.ok("m1", "node update --availability drain m1")?;
+/// the memory of the manager afterwards.
+fn without_networks() -> anyhow::Result<()> {
+    let lab = manager()?;
     let begin = now();
-    let count = AGENTS.to_string();
-    let child = command(
-        &binary(),
-        &["lab", "agents", "--name", &lab.name, "--count", &count],
-    )
-    .stdout(Stdio::null())
-    .spawn()
-    .context("start the agents")?;
-    let agents = Agents(child);
-    let ready = |seconds: u64| {
-        until(seconds, "all agents are ready", || {
-            let nodes = lab.get("m1", "/nodes")?;
-            let nodes = nodes.as_array().context("no list of nodes")?;
-            let ready = nodes
-                .iter()
-                .filter(|node| node["Status"]["State"] == "ready")
-                .count();
-            ensure!(ready == AGENTS + 1, "{ready} nodes are ready");
-            Ok(())
-        })
-    };
-    ready(120)?;
+    let agents = join(&lab)?;
     println!(
         "{:<44} {:>9.3} s   (dockerd on a similar machine: 7.5 s)",
         "1,000 agents joined and ready",
@@ -142,12 +169,13 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     // Check that the idle agents keep sending heartbeats, so that the manager does not mark them as
     // down.
     pause(Duration::from_secs(10));
-    ready(1).context("agents became unavailable while idle")?;
-
-    // On two cores, the manager and the agents cannot keep a period of one second during the next part.
-    lab.ok("m1", "swarm update --dispatcher-heartbeat 60s")?;
-    lab.ok("m1", "service rm many")?;
-    overlays(&lab)?;
+    ensure!(replaced(&lab)? == 0, "agents became unavailable while idle");
     drop(agents);
     lab.down()
+}
+
+pub(crate) fn measure() -> anyhow::Result<()> {
+    without_networks()?;
+    overlays(100)?;
+    overlays(1)
 }
