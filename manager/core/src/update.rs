@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::spec::{FailureAction, RestartCondition, UpdateConfig};
+use shoal_proto::spec::{Availability, FailureAction, RestartCondition, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -30,6 +30,7 @@ use crate::change::ServicePatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, newest};
+use crate::store::Store;
 pub(crate) use replace::keeps_old_task;
 
 /// A task of an update fails if it does not reach the state `STARTING` within this time.
@@ -133,6 +134,16 @@ fn failures<'a>(
     (failed, last)
 }
 
+/// Returns the slots that an update can replace. A paused node takes no new task, so the task of a global
+/// service stays there. It gets an update of its own when the node is active again.
+fn replaceable<'a>(store: &Store, slots: &'a Slots) -> Vec<(SlotKey, &'a [Arc<Task>])> {
+    let is_paused = |key: &SlotKey| {
+        let node = key.node.and_then(|id| store.node(id));
+        node.is_some_and(|node| node.spec.availability == Availability::Pause)
+    };
+    slots.iter().filter(|(key, _)| !is_paused(key)).collect()
+}
+
 fn is_slot_dirty(draft: &Draft<'_>, freshness: &mut Freshness, slot: &[Arc<Task>]) -> bool {
     let mut runnable = slot.iter().filter(|task| is_runnable(task)).peekable();
     if runnable.peek().is_none() {
@@ -181,7 +192,9 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
     let mut service = service;
     if !is_running(&service) || !counted {
         let mut freshness = Freshness::new(&service);
-        let all = slots.iter().map(|(_, slot)| slot);
+        let all = replaceable(&draft.store, slots)
+            .into_iter()
+            .map(|(_, slot)| slot);
         let dirty: Vec<&[Arc<Task>]> = all
             .filter(|slot| is_slot_dirty(draft, &mut freshness, slot))
             .collect();
@@ -309,8 +322,8 @@ fn roll_back(
 
     // From now on the tasks are compared with the restored spec.
     let mut freshness = Freshness::new(&rolled_back);
-    let dirty = slots
-        .iter()
+    let dirty = replaceable(&draft.store, slots)
+        .into_iter()
         .filter(|(_, slot)| is_slot_dirty(draft, &mut freshness, slot))
         .count() as u64;
     match rolled_back.update_status.clone() {
@@ -404,7 +417,7 @@ fn survey(
     let (failed, _) = failures(service, slots, draft.now);
     let mut freshness = Freshness::new(service);
     let mut progress = Progress::default();
-    for (key, slot) in slots.iter() {
+    for (key, slot) in replaceable(&draft.store, slots) {
         let (dirty, clean): (Vec<&Arc<Task>>, Vec<&Arc<Task>>) = slot
             .iter()
             .filter(|task| is_alive(task))

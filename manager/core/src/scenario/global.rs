@@ -74,6 +74,28 @@ fn drained_and_lost_nodes_are_left_paused_ones_keep_what_they_have() {
 }
 
 #[test]
+fn an_update_reaches_a_paused_node_when_it_is_active_again() {
+    let mut world = World::new(2);
+    let web = world.create(global("web"));
+    world.run();
+    world.availability(1, Availability::Pause);
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    world.pass(60);
+    world.run();
+    assert_eq!(
+        world.show(web),
+        "0 n1 running/running v1\n0 n2 shutdown/shutdown v1\n0 n2 running/running v2"
+    );
+    assert_eq!(world.update_state(web), "completed");
+
+    world.availability(1, Availability::Active);
+    world.run();
+    let shown = world.show(web);
+    assert!(shown.contains("n1 running/running v2"), "{shown}");
+}
+
+#[test]
 fn a_returning_node_stops_the_old_task_before_it_starts_the_new_one() {
     let mut world = World::new(1);
     let web = world.create(global("web"));
