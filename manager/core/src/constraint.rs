@@ -77,20 +77,19 @@ fn is_value(text: &str) -> bool {
         })
 }
 
+/// Returns the name of the label that follows `prefix`. Names of labels are case-sensitive, their prefixes are not.
+pub(crate) fn label_after<'a>(prefix: &str, text: &'a str) -> Option<&'a str> {
+    let (start, name) = text.split_at_checked(prefix.len())?;
+    (start.eq_ignore_ascii_case(prefix) && !name.is_empty()).then_some(name)
+}
+
 fn parse_key(text: &str) -> Result<Key, InvalidConstraint> {
     if !is_key(text) {
         return Err(InvalidConstraint::Key(text.to_owned()));
     }
 
     let lower = text.to_ascii_lowercase();
-
-    // Names of labels are case-sensitive, the prefixes before them are not.
-    let label = |prefix: &str| {
-        let name = lower
-            .starts_with(prefix)
-            .then(|| text[prefix.len()..].to_owned());
-        name.filter(|name| !name.is_empty())
-    };
+    let label = |prefix| label_after(prefix, text).map(str::to_owned);
     Ok(match lower.as_str() {
         "node.id" => Key::Id,
         "node.hostname" => Key::Hostname,

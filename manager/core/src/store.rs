@@ -112,7 +112,8 @@ impl Store {
 
     /// Returns the service with this name. Ignores services whose removal was requested.
     pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
-        self.services.get(self.index.service_names.get(name)?)
+        self.services
+            .get(index::find_name(&self.index.service_names, name)?)
     }
 
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
@@ -296,7 +297,8 @@ impl Store {
 
     /// Returns the network with this name. Ignores networks whose removal was requested.
     pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
-        self.networks.get(self.index.network_names.get(name)?)
+        self.networks
+            .get(index::find_name(&self.index.network_names, name)?)
     }
 
     /// Returns the network of the routing mesh, even if its removal was requested; `None` if there
@@ -315,7 +317,8 @@ impl Store {
     }
 
     pub fn secret_by_name(&self, name: &str) -> Option<&Arc<Secret>> {
-        self.secrets.get(self.index.secret_names.get(name)?)
+        self.secrets
+            .get(index::find_name(&self.index.secret_names, name)?)
     }
 
     /// Services whose current spec uses a secret. Ignores services whose removal was requested.
@@ -337,7 +340,8 @@ impl Store {
     }
 
     pub fn config_by_name(&self, name: &str) -> Option<&Arc<Config>> {
-        self.configs.get(self.index.config_names.get(name)?)
+        self.configs
+            .get(index::find_name(&self.index.config_names, name)?)
     }
 
     /// Services whose current spec uses a config. Ignores services whose removal was requested.

@@ -72,7 +72,7 @@ fn options(query: &Query) -> Result<BTreeMap<String, String>, ApiError> {
         ));
     }
     let isolation = query.text("isolation");
-    if !["", "default"].contains(&isolation) {
+    if !isolation.is_empty() && !isolation.eq_ignore_ascii_case("default") {
         return Err(ApiError::invalid(format!(
             "unsupported isolation {isolation:?}: Linux only has \"default\""
         )));

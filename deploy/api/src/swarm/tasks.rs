@@ -88,7 +88,7 @@ impl<'a> Wanted<'a> {
         });
         let states = filters.contains("desired-state").then(|| {
             let parse = |text: &str| {
-                text.parse().map_err(|_| {
+                text.to_ascii_lowercase().parse().map_err(|_| {
                     ApiError::invalid(format!("Invalid filter: 'desired-state={text}'"))
                 })
             };
@@ -201,7 +201,7 @@ mod tests {
             Ok(vec![11, 12])
         );
         assert_eq!(
-            found(r#"{"node":["self"],"desired-state":["running","accepted"]}"#),
+            found(r#"{"node":["self"],"desired-state":["Running","accepted"]}"#),
             Ok(vec![11, 12])
         );
         let twice = format!(

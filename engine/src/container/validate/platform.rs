@@ -8,7 +8,7 @@ use shoal_model::HostConfig;
 /// Fails if the configuration uses an option that Linux does not support. Where dockerd also
 /// rejects the option, the message is dockerd's.
 pub(super) fn check(host: &HostConfig) -> Result<(), Failure> {
-    if !matches!(host.isolation.as_str(), "" | "default") {
+    if !matches!(host.isolation.to_ascii_lowercase().as_str(), "" | "default") {
         return Err(Failure::invalid(format!(
             "invalid isolation ({}): linux only supports 'default'",
             host.isolation

@@ -89,7 +89,7 @@ fn preferences_come_before_load() {
         [1, 1, 1, 1, 2, 2]
     );
     let by_both = world.create(with_task(replicated("both", 8), |task| {
-        task.placement.spread = vec!["node.labels.zone".into(), "node.labels.rack".into()];
+        task.placement.spread = vec!["node.labels.zone".into(), "Node.Labels.rack".into()];
     }));
     world.run();
     assert_eq!(

@@ -54,6 +54,19 @@ fn a_taken_name() {
 }
 
 #[test]
+fn a_name_is_taken_in_every_letter_case() {
+    let mut world = World::new(0);
+    let web = world.create(replicated("web", 1));
+    let request = ControlRequest::CreateService(Box::new(replicated("Web", 1)));
+    let failure = world.request(request).expect_err("taken");
+    assert_eq!(failure.kind, ErrorKind::Conflict);
+    assert_eq!(
+        world.store.service_by_name("WEB").map(|one| one.id),
+        Some(web)
+    );
+}
+
+#[test]
 fn names_images_and_numbers() {
     refuses(|spec| spec.name.clear(), "meta: name must be provided");
     refuses(

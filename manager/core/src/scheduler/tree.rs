@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use shoal_proto::object::Node;
 
 use super::node::{Cluster, Needs};
+use crate::constraint::label_after;
 
 pub(super) enum Tree {
     Leaf(BinaryHeap<Reverse<(u128, usize)>>),
@@ -109,15 +110,12 @@ impl Tree {
 
 /// Returns whether tasks can be spread over the values of `descriptor`.
 pub(crate) fn is_spread_descriptor(descriptor: &str) -> bool {
-    label_of(descriptor).is_some() || descriptor == "node.hostname"
+    label_of(descriptor).is_some() || descriptor.eq_ignore_ascii_case("node.hostname")
 }
 
 fn label_of(descriptor: &str) -> Option<(&str, bool)> {
-    let (name, of_node) = match descriptor.strip_prefix("node.labels.") {
-        Some(name) => (name, true),
-        None => (descriptor.strip_prefix("engine.labels.")?, false),
-    };
-    (!name.is_empty()).then_some((name, of_node))
+    let of_node = label_after("node.labels.", descriptor).map(|name| (name, true));
+    of_node.or_else(|| label_after("engine.labels.", descriptor).map(|name| (name, false)))
 }
 
 /// Returns the node's value for a descriptor. Nodes without the label form a branch with the empty
@@ -129,7 +127,9 @@ fn value_of<'a>(descriptor: &str, node: &'a Node) -> &'a str {
         Some((name, false)) => description
             .and_then(|d| d.engine_labels.get(name))
             .map_or("", String::as_str),
-        None if descriptor == "node.hostname" => description.map_or("", |d| &d.hostname),
+        None if descriptor.eq_ignore_ascii_case("node.hostname") => {
+            description.map_or("", |d| &d.hostname)
+        }
         None => "",
     }
 }

@@ -577,6 +577,16 @@ impl Index {
     }
 }
 
+/// Finds a name in any letter case, as Swarm and DNS do. Release 485eb5d accepted names that differ only in
+/// their case. Each of these needs its own spelling.
+pub(super) fn find_name<'a, Id: Clone>(names: &'a Names<Id>, name: &str) -> Option<&'a Id> {
+    names.get(name).or_else(|| {
+        let mut alike = names.iter().filter(|one| one.0.eq_ignore_ascii_case(name));
+        let (_, id) = alike.next()?;
+        alike.next().is_none().then_some(id)
+    })
+}
+
 fn take_name<Id: Copy>(
     names: &mut Names<Id>,
     name: &Arc<str>,

@@ -18,7 +18,7 @@ pub(super) fn container_spec(
     spec: model::ContainerSpec,
     resolve: &dyn Resolve,
 ) -> Result<ContainerSpec, ApiError> {
-    if !matches!(spec.isolation.as_str(), "" | "default") {
+    if !matches!(spec.isolation.to_ascii_lowercase().as_str(), "" | "default") {
         return Err(unsupported(&format!(
             "ContainerSpec.Isolation {:?}",
             spec.isolation
