@@ -332,3 +332,39 @@ fn old_clients_attach_without_an_upgrade_header() -> anyhow::Result<()> {
     contains(&answer, "\u{1}\0\0\0\0\0\0\u{6}hello\n")?;
     lab.down()
 }
+
+#[test]
+fn an_exec_can_be_started_twice_as_compose_does() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("api-twice", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", &format!("run -d -i --name cc {NAME} cat"))?;
+    let sleep = r#"{"Cmd": ["sleep", "600"]}"#;
+    let (_, exec) = lab.request("POST", "m1", "/containers/cc/exec", sleep)?;
+    let start = format!("/exec/{}/start", exec["Id"].as_str().context("no exec")?);
+    for (body, expected) in [
+        (r#"{"Detach": true}"#, 200),
+        (r#"{"Detach": true}"#, 409),
+        ("{}", 200),
+    ] {
+        let (status, answer) = lab.request("POST", "m1", &start, body)?;
+        ensure!(status == expected, "{body}: {status} {answer}");
+    }
+    lab.down()
+}
+
+#[test]
+fn a_new_host_name_needs_no_restart() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("api-renamed", 1, 0)?;
+    lab.on("m1", &["hostname", "renamed"])?.ok()?;
+    contains(&lab.ok("m1", "info --format {{.Name}}")?, "renamed")?;
+    wait::until(60, "the cluster knows the new name", || {
+        contains(&lab.ok("m1", "node ls --format {{.Hostname}}")?, "renamed")
+    })?;
+    lab.down()
+}

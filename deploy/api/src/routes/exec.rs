@@ -60,8 +60,9 @@ pub(super) async fn start(context: Arc<Context>, mut request: Request) -> Answer
 }
 
 /// Reports a failed start in the exec's output, as dockerd does, because clients that take the
-/// connection over do not show an error response. Only the start of an exec that does not exist
-/// gets an error response.
+/// connection over do not show an error response. Compose starts each exec twice, and relies on
+/// this. Only the start of an exec that does not exist, or whose container is not ready, gets an
+/// error response.
 async fn report_in_stream(
     context: &Context,
     mut request: Request,
@@ -71,7 +72,7 @@ async fn report_in_stream(
     let Ok(exec) = context.engine.containers().exec_inspect(request.id()).await else {
         return Err(failure.into());
     };
-    if exec.exit_code.is_none() {
+    if exec.exit_code.is_none() && !exec.running {
         return Err(failure.into());
     }
     let data = Bytes::from(format!("{}\r\n", failure.message));

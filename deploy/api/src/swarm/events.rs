@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Event;
-use shoal_proto::object::{Network, Node, Service};
+use shoal_proto::object::{Network, Node, Service, UpdateState};
 use shoal_proto::spec::ServiceMode;
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +47,7 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) {
         let Watched::Events(changes) = watched else {
             continue;
         };
-        for event in changes.iter().filter_map(cluster_event) {
+        for event in changes.iter().filter_map(cluster_event).flat_map(steps) {
             let events = context.engine.events();
             events.publish_scoped(
                 "swarm",
@@ -61,6 +61,9 @@ async fn follow_manager(context: &Context, manager: &ManagerHandle) {
 }
 
 type Attributes = BTreeMap<String, String>;
+
+const OLD_STATE: &str = "updatestate.old";
+const NEW_STATE: &str = "updatestate.new";
 
 #[derive(Debug, PartialEq, Eq)]
 struct ClusterEvent {
@@ -129,6 +132,34 @@ fn cluster_event(change: &Event) -> Option<ClusterEvent> {
         }
         Object::Cluster(_) | Object::Task(_) | Object::Attachment(_) => None,
     }
+}
+
+/// A rollback that replaces no task begins and ends in one change. Alerts wait for its beginning, so each step
+/// gets an event.
+fn steps(mut event: ClusterEvent) -> impl Iterator<Item = ClusterEvent> {
+    let is = |key, state: UpdateState| {
+        event
+            .attributes
+            .get(key)
+            .is_some_and(|text| text == state.as_str())
+    };
+    let is_both =
+        is(OLD_STATE, UpdateState::Updating) && is(NEW_STATE, UpdateState::RollbackCompleted);
+    let end = is_both.then(|| {
+        let started = UpdateState::RollbackStarted.as_str();
+        let mut attributes = event.attributes.clone();
+        attributes.retain(|key, _| key == "name" || key == NEW_STATE);
+        attributes.insert(OLD_STATE.to_owned(), started.to_owned());
+        event
+            .attributes
+            .insert(NEW_STATE.to_owned(), started.to_owned());
+        ClusterEvent {
+            id: event.id.clone(),
+            attributes,
+            ..event
+        }
+    });
+    std::iter::once(event).chain(end)
 }
 
 fn action(change: &Event) -> &'static str {
@@ -247,12 +278,14 @@ fn service_changes(before: &Service, after: &Service) -> Option<Attributes> {
             .map_or("", |status| status.state.as_str())
     };
     differ(&mut attributes, "updatestate", state(before), state(after));
-    (!attributes.is_empty() || old != new).then_some(attributes)
+    let is_changed = !attributes.is_empty() || old != new;
+    attributes.retain(|_, value| !value.is_empty());
+    is_changed.then_some(attributes)
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::object::{Secret, UpdateState, UpdateStatus};
+    use shoal_proto::object::{Secret, UpdateStatus};
     use shoal_proto::spec::{Availability, ServiceSpec};
 
     use super::*;
@@ -267,6 +300,31 @@ mod tests {
             spec,
             ..Service::default()
         }
+    }
+
+    #[test]
+    fn a_rollback_within_one_change_begins_before_it_ends() {
+        let in_state = |state| Service {
+            update_status: Some(UpdateStatus {
+                state,
+                ..UpdateStatus::default()
+            }),
+            ..service(1)
+        };
+        let told = |before, after| {
+            let event = cluster_event(&change(Some(before), Some(after))).unwrap();
+            let values = |one: ClusterEvent| Vec::from_iter(one.attributes.into_values()).join(" ");
+            Vec::from_iter(steps(event).map(values))
+        };
+        let updating = in_state(UpdateState::Updating);
+        assert_eq!(told(service(1), updating.clone()), ["web updating"]);
+        assert_eq!(
+            told(updating, in_state(UpdateState::RollbackCompleted)),
+            [
+                "web rollback_started updating",
+                "web rollback_completed rollback_started"
+            ]
+        );
     }
 
     fn change(before: Option<Service>, after: Option<Service>) -> Event {
