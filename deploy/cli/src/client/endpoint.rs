@@ -38,8 +38,10 @@ impl Endpoint {
             )
         };
 
-        if let Some(path) = text.strip_prefix("unix://").or(Some(text))
-            && path.starts_with('/')
+        if let Some(path) = text
+            .strip_prefix("unix://")
+            .or(text.starts_with('/').then_some(text))
+            && !path.is_empty()
         {
             return Ok(Self::Unix(path.into()));
         }
@@ -156,6 +158,7 @@ mod tests {
     fn every_kind_of_address_is_understood() {
         for (text, expected) in [
             ("unix:///run/x.sock", "unix:///run/x.sock"),
+            ("unix://x.sock", "unix://x.sock"),
             ("/run/x.sock", "unix:///run/x.sock"),
             ("tcp://10.0.0.1:2375/", "tcp://10.0.0.1:2375"),
             ("tcp://node", "tcp://node:2375"),
@@ -167,7 +170,7 @@ mod tests {
         ] {
             assert_eq!(shown(text), expected, "{text}");
         }
-        for text in ["", "unix://x", "ssh://", "tcp://", "foo://x", "tcp://a:b"] {
+        for text in ["", "x.sock", "ssh://", "tcp://", "foo://x", "tcp://a:b"] {
             assert!(Endpoint::parse(text, None).is_err(), "{text}");
         }
     }

@@ -184,7 +184,7 @@ impl Prefixes {
     async fn of(&mut self, context: &Context, args: &LogsArgs, task: &str, node: &str) -> String {
         if !self.known.contains_key(task) {
             let object = context.object("tasks", task).await.unwrap_or(Value::Null);
-            let mut name = if object.is_null() || args.no_resolve {
+            let mut name = if object.is_null() {
                 task.to_owned()
             } else {
                 self.names.task(&object)

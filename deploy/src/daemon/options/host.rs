@@ -46,10 +46,9 @@ impl Guard {
 /// Parses one value of `--host`.
 pub(super) fn parse(host: &str, guard: Guard) -> anyhow::Result<Listen> {
     if let Some(path) = host.strip_prefix("unix://") {
-        if !path.starts_with('/') {
-            bail!("host {host:?}: the socket's path must be absolute");
-        }
-        return Ok(Listen::Unix(PathBuf::from(path)));
+        let path =
+            std::path::absolute(path).with_context(|| format!("host {host:?} is invalid"))?;
+        return Ok(Listen::Unix(path));
     }
     // `fd://` may be followed by the number or name of one passed socket, which dockerd then uses
     // alone. Shoal ignores this part and always uses all passed sockets.
