@@ -19,6 +19,28 @@ use crate::registry::{Distribution, Shared};
 
 /// Time that a mirror has to tell a digest. A task waits for the answer, and the registry needs time, too.
 const HASTY: Duration = Duration::from_secs(2);
+/// Time that a mirror has to describe an image. `service create` waits for the answer.
+const PATIENT: Duration = Duration::from_secs(10);
+
+/// Returns the first answer that a mirror gives within `limit`.
+async fn ask_mirrors<'a, T, F: Future<Output = Result<T, String>>>(
+    operation: &'a Operation,
+    limit: Duration,
+    ask: impl Fn(&'a Repository) -> F,
+) -> Option<T> {
+    for mirror in operation.mirrors() {
+        let answer = timeout(limit, ask(mirror)).await;
+        match answer.unwrap_or_else(|_| Err(format!("no answer within {limit:?}"))) {
+            Ok(found) => return Some(found),
+            Err(reason) => {
+                let mirror = mirror.endpoint().host();
+                tracing::info!(mirror, reason, "a mirror does not describe an image");
+            }
+        }
+    }
+
+    None
+}
 
 /// Asks the registry, after its mirrors, for the digest that the tag of an image has now.
 pub(crate) async fn digest_of(
@@ -30,10 +52,13 @@ pub(crate) async fn digest_of(
     let (domain, path) = (reference.domain(), reference.path());
     let operation = Operation::new(shared, domain, path, credentials, true).await?;
     let tag = reference.tag().unwrap_or("latest");
-    for mirror in operation.mirrors() {
-        if let Ok(Ok(Some(digest))) = timeout(HASTY, mirror.manifest_digest(tag)).await {
-            return Ok(Some(digest));
-        }
+    let mirrored = ask_mirrors(&operation, HASTY, |mirror| async move {
+        let digest = mirror.manifest_digest(tag).await;
+        let digest = digest.map_err(|error| error.to_string())?;
+        digest.ok_or_else(|| format!("no digest for {reference}"))
+    });
+    if let Some(digest) = mirrored.await {
+        return Ok(Some(digest));
     }
 
     let digest = operation.repository()?.manifest_digest(tag).await;
@@ -47,20 +72,17 @@ pub(crate) async fn distribution(
     credentials: Credentials,
     with_mirrors: bool,
 ) -> Result<Distribution, Failure> {
-    let reference = parse(name, "")?.for_lookup();
+    let reference = &parse(name, "")?.for_lookup();
     let (domain, path) = (reference.domain(), reference.path());
     let operation = Operation::new(shared, domain, path, credentials, with_mirrors).await?;
-    for mirror in operation.mirrors() {
-        match describe(mirror, &reference).await {
-            Ok(found) => return Ok(found),
-            Err(error) => {
-                let mirror = mirror.endpoint().host();
-                tracing::info!(mirror, %error, "a mirror does not describe {reference}");
-            }
-        }
+    let mirrored = ask_mirrors(&operation, PATIENT, |mirror| async move {
+        let found = describe(mirror, reference).await;
+        found.map_err(|failure| failure.message)
+    });
+    match mirrored.await {
+        Some(found) => Ok(found),
+        None => describe(operation.repository()?, reference).await,
     }
-
-    describe(operation.repository()?, &reference).await
 }
 
 async fn describe(repository: &Repository, reference: &Reference) -> Result<Distribution, Failure> {
