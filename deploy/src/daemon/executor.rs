@@ -171,6 +171,13 @@ impl Executor for EngineExecutor {
 
     async fn describe(&self) -> Result<NodeDescription, Failure> {
         let info = self.shared.engine.info().await;
+        // The managers would stop every task that reserves memory.
+        if info.mem_total == 0 {
+            return Err(Failure::unavailable(
+                "cannot read the size of the memory from /proc/meminfo",
+            ));
+        }
+
         let options = self.shared.engine.options();
         let credentials = self.shared.identity.current();
         let issuer = credentials.material.issuer();

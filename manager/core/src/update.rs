@@ -13,6 +13,7 @@
 //! as a failure. A task that does not reach the state `STARTING` within ten minutes counts as a
 //! failure, too, and does not block the update forever.
 
+mod paused;
 mod reason;
 mod replace;
 
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
-use shoal_proto::spec::{Availability, FailureAction, RestartCondition, UpdateConfig};
+use shoal_proto::spec::{FailureAction, RestartCondition, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -30,7 +31,6 @@ use crate::change::ServicePatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, newest};
-use crate::store::Store;
 pub(crate) use replace::keeps_old_task;
 
 /// A task of an update fails if it does not reach the state `STARTING` within this time.
@@ -113,16 +113,16 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
 
 /// Returns the slots whose new task has failed, and the task that failed last.
 fn failures<'a>(
+    draft: &Draft<'_>,
     service: &Service,
     slots: &'a Slots,
-    now: Timestamp,
 ) -> (BTreeSet<SlotKey>, Option<&'a Arc<Task>>) {
     let mut failed = BTreeSet::new();
     let mut last: Option<&Arc<Task>> = None;
-    for (key, slot) in slots.iter() {
+    for (key, slot) in paused::taking_part(&draft.store, service, slots) {
         for task in slot
             .iter()
-            .filter(|task| counts_as_failed(service, task, now))
+            .filter(|task| counts_as_failed(service, task, draft.now))
         {
             failed.insert(key);
             if last.is_none_or(|known| known.ended_at < task.ended_at) {
@@ -132,16 +132,6 @@ fn failures<'a>(
     }
 
     (failed, last)
-}
-
-/// Returns the slots that an update can replace. A paused node takes no new task, so the task of a global
-/// service stays there. It gets an update of its own when the node is active again.
-fn replaceable<'a>(store: &Store, slots: &'a Slots) -> Vec<(SlotKey, &'a [Arc<Task>])> {
-    let is_paused = |key: &SlotKey| {
-        let node = key.node.and_then(|id| store.node(id));
-        node.is_some_and(|node| node.spec.availability == Availability::Pause)
-    };
-    slots.iter().filter(|(key, _)| !is_paused(key)).collect()
 }
 
 fn is_slot_dirty(draft: &Draft<'_>, freshness: &mut Freshness, slot: &[Arc<Task>]) -> bool {
@@ -192,7 +182,7 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
     let mut service = service;
     if !is_running(&service) || !counted {
         let mut freshness = Freshness::new(&service);
-        let all = replaceable(&draft.store, slots)
+        let all = paused::taking_part(&draft.store, &service, slots)
             .into_iter()
             .map(|(_, slot)| slot);
         let dirty: Vec<&[Arc<Task>]> = all
@@ -230,7 +220,7 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
         service = set_status(draft, &service, status);
     }
 
-    let (failed, culprit) = failures(&service, slots, draft.now);
+    let (failed, culprit) = failures(draft, &service, slots);
     let Some(mut status) = service.update_status.clone() else {
         return service;
     };
@@ -264,9 +254,11 @@ fn fail(
         return Arc::clone(service);
     };
     let rollback = is_rollback(service);
+    let may_go_back =
+        service.previous_spec.is_some() && !paused::is_catching_up(service, &status, slots);
     match action {
         FailureAction::Continue => Arc::clone(service),
-        FailureAction::Rollback if !rollback && service.previous_spec.is_some() => {
+        FailureAction::Rollback if !rollback && may_go_back => {
             roll_back(draft, service, slots, culprit)
         }
         FailureAction::Rollback | FailureAction::Pause => {
@@ -322,7 +314,7 @@ fn roll_back(
 
     // From now on the tasks are compared with the restored spec.
     let mut freshness = Freshness::new(&rolled_back);
-    let dirty = replaceable(&draft.store, slots)
+    let dirty = paused::taking_part(&draft.store, &rolled_back, slots)
         .into_iter()
         .filter(|(_, slot)| is_slot_dirty(draft, &mut freshness, slot))
         .count() as u64;
@@ -414,10 +406,10 @@ fn survey(
     slots: &Slots,
     config: &UpdateConfig,
 ) -> Progress {
-    let (failed, _) = failures(service, slots, draft.now);
+    let (failed, _) = failures(draft, service, slots);
     let mut freshness = Freshness::new(service);
     let mut progress = Progress::default();
-    for (key, slot) in replaceable(&draft.store, slots) {
+    for (key, slot) in paused::taking_part(&draft.store, service, slots) {
         let (dirty, clean): (Vec<&Arc<Task>>, Vec<&Arc<Task>>) = slot
             .iter()
             .filter(|task| is_alive(task))

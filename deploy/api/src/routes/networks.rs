@@ -142,10 +142,11 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
             warning: String::new(),
         }
     } else {
-        if cluster(&context)
-            .await
-            .is_some_and(|cluster| cluster.network_by_name(&body.name).is_some())
-        {
+        if cluster(&context).await.is_some_and(|cluster| {
+            cluster
+                .network_by_name(&body.name)
+                .is_some_and(|one| one.spec.name == body.name)
+        }) {
             return Err(taken().into());
         }
         context.engine.networks().create(body).await?

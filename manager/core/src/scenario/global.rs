@@ -1,9 +1,10 @@
 //! Global services.
 
-use shoal_proto::spec::{Availability, Platform};
+use shoal_proto::id::ServiceId;
+use shoal_proto::spec::{Availability, FailureAction, Platform, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 
-use crate::testing::{World, global, image, with_task};
+use crate::testing::{Fate, World, global, image, with_task};
 
 #[test]
 fn every_node_gets_one_also_those_that_come_later() {
@@ -95,6 +96,52 @@ fn an_update_reaches_a_paused_node_when_it_is_active_again() {
     assert!(shown.contains("n1 running/running v2"), "{shown}");
 }
 
+/// Returns two nodes with a global service that rolls back if an update fails.
+fn guarded() -> (World, ServiceId) {
+    let mut world = World::new(2);
+    let mut spec = global("web");
+    spec.update = Some(UpdateConfig {
+        failure_action: FailureAction::Rollback,
+        parallelism: 0,
+        ..UpdateConfig::default()
+    });
+    let web = world.create(spec);
+    world.run();
+    (world, web)
+}
+
+#[test]
+fn a_node_that_fails_to_catch_up_rolls_no_other_back() {
+    let (mut world, web) = guarded();
+    world.availability(1, Availability::Pause);
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    world.pass(60);
+    world.run();
+    world.fates.insert("web:2".into(), Fate::Fails);
+    world.availability(1, Availability::Active);
+    for _ in 0..20 {
+        world.turn();
+    }
+
+    assert_eq!(world.update_state(web), "paused");
+    assert_eq!(world.service(web).spec.task.container.image, "web:2");
+}
+
+#[test]
+fn a_new_task_is_still_watched_after_its_node_was_paused() {
+    let (mut world, web) = guarded();
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    world.availability(1, Availability::Pause);
+    world.availability(2, Availability::Pause);
+    world.run();
+    assert_eq!(world.update_state(web), "updating");
+    world.pass(60);
+    world.run();
+    assert_eq!(world.update_state(web), "completed");
+}
+
 #[test]
 fn a_returning_node_stops_the_old_task_before_it_starts_the_new_one() {
     let mut world = World::new(1);
@@ -145,9 +192,9 @@ fn updates_go_node_by_node() {
     world.run();
     world.update(web, |spec| {
         image(spec, "web:2");
-        spec.update = Some(shoal_proto::spec::UpdateConfig {
+        spec.update = Some(UpdateConfig {
             monitor: std::time::Duration::ZERO,
-            ..shoal_proto::spec::UpdateConfig::default()
+            ..UpdateConfig::default()
         });
     });
     world.settle();
