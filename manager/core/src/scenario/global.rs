@@ -1,7 +1,7 @@
 //! Global services.
 
 use shoal_proto::id::ServiceId;
-use shoal_proto::spec::{Availability, FailureAction, Platform, UpdateConfig};
+use shoal_proto::spec::{Availability, FailureAction, Platform, UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, global, image, with_task};
@@ -140,6 +140,41 @@ fn a_new_task_is_still_watched_after_its_node_was_paused() {
     world.pass(60);
     world.run();
     assert_eq!(world.update_state(web), "completed");
+}
+
+#[test]
+fn another_order_frees_an_update_that_lacks_room() {
+    let order = |order| {
+        Some(UpdateConfig {
+            order,
+            monitor: std::time::Duration::ZERO,
+            ..UpdateConfig::default()
+        })
+    };
+    let mut world = World::new(2);
+    let web = world.create(with_task(global("web"), |task| {
+        task.resources.reservations.memory_bytes = 6 << 30;
+    }));
+    world.run();
+    world.update(web, |spec| {
+        image(spec, "web:2");
+        spec.update = order(UpdateOrder::StartFirst);
+    });
+    world.run();
+    assert!(
+        world.show(web).contains("running/pending v2"),
+        "{}",
+        world.show(web)
+    );
+
+    world.update(web, |spec| spec.update = order(UpdateOrder::StopFirst));
+    world.run();
+    assert_eq!(world.update_state(web), "completed");
+    let images = world
+        .running(web)
+        .into_iter()
+        .map(|task| task.spec.container.image.clone());
+    assert_eq!(Vec::from_iter(images), ["web:2", "web:2"]);
 }
 
 #[test]

@@ -64,8 +64,13 @@ pub(crate) fn keeps_old_task(
     slot: &[Arc<Task>],
     is_missing: &mut Option<bool>,
 ) -> bool {
-    let is_kept = |task: &Arc<Task>| is_alive(task) && task.desired_state == TaskState::Ready;
-    if !slot.iter().any(is_kept)
+    // A task without a node may be from before the order was changed from start-first.
+    let is_waiting = |task: &Arc<Task>| {
+        let has_no_node = task.status.state < TaskState::Assigned;
+        is_alive(task) && (task.desired_state == TaskState::Ready || has_no_node)
+    };
+    if slot.len() < 2
+        || !slot.iter().any(is_waiting)
         || service.update_status.is_none()
         || order(service) == UpdateOrder::StartFirst
     {
