@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use shoal_engine::model::Filters;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::object::{Config, Secret};
@@ -139,8 +140,7 @@ pub(crate) async fn list<P: Payload>(context: Arc<Context>, request: Request) ->
     let shown = P::all(&cluster).map(|object| object.shown());
     let passing = shown.filter(|object| {
         filters.matches_prefix("id", &object.id)
-            && filters.matches_prefix("name", &object.spec.name)
-            && filters.matches_exactly("names", &object.spec.name)
+            && has_name(&filters, &object.spec.name)
             && filters.matches_labels("label", &object.spec.labels)
     });
     json(&passing.collect::<Vec<_>>())
@@ -190,4 +190,15 @@ pub(crate) async fn remove<P: Payload>(context: Arc<Context>, request: Request) 
     let object = P::find(&cluster, request.id())?;
     cluster.control(object.remove()).await?;
     Ok(no_content())
+}
+
+/// Returns whether a name passes the filters `name` (a prefix) and `names`, which ignore letter case.
+fn has_name(filters: &Filters, name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let passes = |key, fits: fn(&str, &str) -> bool| {
+        let mut wanted = filters.get(key).map(str::to_ascii_lowercase);
+        !filters.contains(key) || wanted.any(|text| fits(&name, &text))
+    };
+    passes("name", |name, text| name.starts_with(text))
+        && passes("names", |name, text| name == text)
 }
