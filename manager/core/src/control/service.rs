@@ -10,6 +10,7 @@ use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
+use crate::allocator::uses_ingress;
 use crate::change::Change;
 use crate::store::Store;
 use crate::validate;
@@ -19,6 +20,18 @@ use crate::validate;
 fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
+    let mut networks = spec
+        .task
+        .networks
+        .iter()
+        .filter_map(|one| store.network(one.target));
+    if uses_ingress(&spec.endpoint.ports) && networks.any(|network| network.spec.driver == "host") {
+        warnings.push(
+            "the routing mesh cannot reach tasks on the network host: remove the published ports, \
+             because the tasks listen on their nodes"
+                .to_owned(),
+        );
+    }
     if store.level() == FIRST_LEVEL && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \

@@ -96,6 +96,29 @@ fn a_deleted_service_waits_for_a_lost_node_but_not_for_ever() {
 }
 
 #[test]
+fn a_network_is_in_use_until_an_update_has_replaced_its_tasks() {
+    let mut world = World::new(1);
+    let net = world.create_network(overlay("net"));
+    let web = world.create(on_network("web", net));
+    world.run();
+    world.update(web, |spec| {
+        std::sync::Arc::make_mut(&mut spec.task).networks.clear()
+    });
+    let failure = world.request(ControlRequest::RemoveNetwork(net));
+    assert_eq!(
+        failure.expect_err("in use").message,
+        "network net is in use by service web"
+    );
+    for _ in 0..5 {
+        world.run();
+        world.pass(60);
+    }
+    world
+        .request(ControlRequest::RemoveNetwork(net))
+        .expect("free");
+}
+
+#[test]
 fn a_network_in_use_is_kept_and_one_whose_users_go_follows_them() {
     let mut world = World::new(1);
     let net = world.create_network(overlay("net"));

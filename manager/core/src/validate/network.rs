@@ -8,6 +8,7 @@ use shoal_proto::spec::{IpamConfig, NetworkSpec};
 
 use super::{dns_name, size};
 use crate::allocator;
+use crate::slot::is_runnable;
 use crate::store::Store;
 
 /// Name of the driver option that sets the MTU.
@@ -197,10 +198,13 @@ pub fn network_removal(network: &Network, store: &Store) -> Result<(), Failure> 
         )));
     }
 
-    match store
-        .services_on_network(network.id)
-        .find(|service| !service.pending_delete)
-    {
+    // A rollback would need the network that an unfinished update has left.
+    let tasks = store
+        .tasks_on_network(network.id)
+        .filter(|task| is_runnable(task));
+    let of_tasks = tasks.filter_map(|task| store.service(task.service_id));
+    let mut users = store.services_on_network(network.id).chain(of_tasks);
+    match users.find(|service| !service.pending_delete) {
         Some(user) => Err(Failure::invalid(format!(
             "network {name} is in use by service {}",
             user.spec.name
