@@ -123,6 +123,10 @@ pub struct EndpointRecord {
     pub aliases: Vec<String>,
     /// Whether the endpoint receives traffic: the task is running and is not being stopped.
     pub serving: bool,
+    /// Ports of the routing mesh for which this task has another target than its service has now. This
+    /// happens only during an update.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_ports: Vec<PortConfig>,
 }
 
 /// A service on a network.

@@ -86,7 +86,9 @@ fn row(record: &EndpointRecord) -> Option<Row<'_>> {
         [hostname] => Some(hostname),
         _ => return None,
     };
-    let is_usual = id == task.to_string() && middle == middle_of(slot, record.node);
+    let is_usual = record.former_ports.is_empty()
+        && id == task.to_string()
+        && middle == middle_of(slot, record.node);
     is_usual.then_some(Row {
         task,
         service: record.service?,
@@ -347,6 +349,7 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
             name: format!("{}.{}.{task}", table.service_name, middle_of(*slot, node)),
             aliases,
             serving: flags & SERVING != 0,
+            former_ports: Vec::new(),
         }));
     }
 
@@ -384,6 +387,7 @@ mod tests {
             name: format!("web.v2.{}.{task}", middle_of(slot, node)),
             aliases: vec!["0123456789ab".to_owned()],
             serving: true,
+            former_ports: Vec::new(),
         }
     }
 
@@ -416,6 +420,7 @@ mod tests {
                 name: name.unwrap_or(usual.name.clone()),
                 aliases,
                 serving,
+                former_ports: Vec::from_iter((owner == 2).then(crate::spec::PortConfig::default)),
                 ..usual
             })
         }

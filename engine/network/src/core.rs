@@ -320,23 +320,18 @@ impl Core {
             .rotation
             .wrapping_add(rotation(&cluster.node_id.to_string()));
         let serving = state.serving.get(&ingress.record.id);
+        let outdated = ingress.endpoints.values();
+        let outdated = outdated.filter(|endpoint| !endpoint.former_ports.is_empty());
+        let former: BTreeMap<_, _> = outdated.map(|one| (one.addr, &one.former_ports)).collect();
         for (service, record) in &cluster.published {
             let tasks = serving.and_then(|serving| serving.get(service));
-            let tasks = tasks.into_iter().flatten();
-            let backends: Vec<_> = tasks.map(|addr| self.mesh_address(*addr)).collect();
-
-            rules.mesh.extend(
-                record
-                    .ports
-                    .iter()
-                    .filter(|port| port.published != 0)
-                    .map(|port| MeshPort {
-                        protocol: port.protocol,
-                        published: port.published,
-                        target: port.target,
-                        backends: backends.clone(),
-                    }),
-            );
+            for port in record.ports.iter().filter(|port| port.published != 0) {
+                let backends = tasks.into_iter().flatten().map(|addr| {
+                    let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
+                    (self.mesh_address(*addr), ports)
+                });
+                rules.mesh.push(MeshPort::new(port, backends));
+            }
         }
 
         rules

@@ -53,6 +53,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
             name: format!("web.{last}"),
             aliases: Vec::new(),
             serving: true,
+            former_ports: Vec::new(),
         };
         (owner, record)
     };
@@ -237,6 +238,7 @@ fn with_guest(mut state: ClusterNetworkState) -> ClusterNetworkState {
         name: "guest".to_owned(),
         aliases: vec!["alias".to_owned()],
         serving: false,
+        former_ports: Vec::new(),
     };
     state.networks.values_mut().for_each(|network| {
         drop(Arc::make_mut(&mut network.endpoints).insert(owner, record.clone()))

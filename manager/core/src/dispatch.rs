@@ -249,6 +249,7 @@ impl Hub {
         }
 
         touched.spread_nodes(old, &new);
+        touched.spread_services(old, &new);
         let mut changes = BTreeMap::new();
         for (network, items) in network_items(old, &new, &touched) {
             changes.insert(network, Arc::new(self.contents.update(network, items)));

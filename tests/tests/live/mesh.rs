@@ -100,3 +100,27 @@ fn a_service_gets_a_port_that_a_container_releases() -> anyhow::Result<()> {
     })?;
     lab.down()
 }
+
+#[test]
+fn old_tasks_serve_on_their_own_port_while_an_update_changes_it() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-target", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    // The new task finds no room, so the old one stays.
+    let flags = "--replicas-max-per-node 1 --update-order start-first -p 8080:80";
+    lab.service("m1", "web", flags, &["sh", "-c", PAGE])?;
+    converged(&lab, "m1", "web", "1/1 (max 1 per node)")?;
+    let serves = |port: u16| fetch(&lab, "m1", &format!("http://127.0.0.1:{port}/")).map(drop);
+    until(20, "the task serves", || serves(8080))?;
+
+    let ports = "--publish-rm 80 --publish-add 8080:81 --publish-add 8090:80";
+    lab.ok(
+        "m1",
+        &format!("service update -d --no-resolve-image {ports} web"),
+    )?;
+    until(20, "the node has the new ports", || serves(8090))?;
+    serves(8080)?;
+    lab.down()
+}

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
 };
-use shoal_proto::spec::Protocol;
+use shoal_proto::spec::{PortConfig, Protocol};
 
 use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, balance, discard,
@@ -61,6 +61,33 @@ pub struct MeshPort {
 }
 
 impl MeshPort {
+    /// Selects the backends of a port. Each task is given with its former ports.
+    ///
+    /// A rule has one target port. While an update changes it, the larger group of tasks gets the traffic.
+    pub fn new<'a>(
+        port: &PortConfig,
+        tasks: impl Iterator<Item = (Ipv4Addr, &'a [PortConfig])>,
+    ) -> Self {
+        let is_same =
+            |own: &&PortConfig| (own.protocol, own.published) == (port.protocol, port.published);
+        let mut groups: BTreeMap<u16, Vec<Ipv4Addr>> = BTreeMap::new();
+        for (addr, former) in tasks {
+            let own = former.iter().find(is_same).unwrap_or(port);
+            groups.entry(own.target).or_default().push(addr);
+        }
+
+        let largest = groups
+            .into_iter()
+            .max_by_key(|(target, group)| (group.len(), *target == port.target));
+        let (target, backends) = largest.unwrap_or((port.target, Vec::new()));
+        Self {
+            protocol: port.protocol,
+            published: port.published,
+            target,
+            backends,
+        }
+    }
+
     /// Returns the address and port of each backend.
     pub fn targets(&self) -> Vec<SocketAddrV4> {
         let target = |addr: &Ipv4Addr| SocketAddrV4::new(*addr, self.target);
@@ -583,6 +610,26 @@ mod tests {
         let gone = |last| BTreeSet::from([Ipv4Addr::new(10, 0, 0, last)]);
         assert_eq!(lost, BTreeMap::from([(53, gone(5)), (54, gone(7))]));
         assert!(lost_backends(&after, &after).is_empty());
+    }
+
+    #[test]
+    fn the_larger_group_serves_while_the_target_port_changes() {
+        let port = |target| PortConfig {
+            published: 8080,
+            target,
+            ..PortConfig::default()
+        };
+        let former = [port(80)];
+        let chosen = |old: u8, new: u8| {
+            let tasks = (0..old + new).map(|number| {
+                let ports = if number < old { &former[..] } else { &[] };
+                (Ipv4Addr::new(10, 0, 0, number), ports)
+            });
+            let mesh = MeshPort::new(&port(81), tasks);
+            (mesh.target, mesh.backends.len())
+        };
+        let all = [chosen(3, 0), chosen(3, 1), chosen(2, 2), chosen(0, 0)];
+        assert_eq!(all, [(80, 3), (80, 3), (81, 2), (81, 0)]);
     }
 
     #[test]

@@ -179,7 +179,24 @@ pub(super) fn task_endpoint(
             .chain(hostname)
             .collect(),
         serving,
+        former_ports: former_ports(store, task, network),
     }))
+}
+
+/// Returns the task's ports on the routing mesh that the service now leads to another target.
+fn former_ports(store: &Store, task: &Task, network: NetworkId) -> Vec<PortConfig> {
+    if task.ports.is_empty() || !store.network(network).is_some_and(|one| one.spec.ingress) {
+        return Vec::new();
+    }
+
+    let service = store.service(task.service_id);
+    let present = service.map_or(&[][..], |service| &service.endpoint.ports);
+    let is_former = |own: &&PortConfig| {
+        let key = |port: &PortConfig| (port.mode, port.protocol, port.published);
+        let differs = |port: &PortConfig| key(port) == key(own) && port.target != own.target;
+        own.mode == PublishMode::Ingress && present.iter().any(differs)
+    };
+    task.ports.iter().filter(is_former).cloned().collect()
 }
 
 /// Returns the host name that the service gives the container of a task.
@@ -214,6 +231,7 @@ pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> Ass
         name: attachment.name.clone(),
         aliases: attachment.aliases.clone(),
         serving: false,
+        former_ports: Vec::new(),
     })
 }
 
@@ -240,6 +258,7 @@ pub(super) fn node_endpoint(
         name: String::new(),
         aliases: Vec::new(),
         serving: false,
+        former_ports: Vec::new(),
     }))
 }
 

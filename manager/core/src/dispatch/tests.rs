@@ -379,6 +379,28 @@ fn published_ports_and_the_mesh_reach_every_node() {
 }
 
 #[test]
+fn an_old_task_keeps_its_target_port() {
+    let mut sessions = Sessions::of(World::new(2));
+    let mut spec = pinned("web", 1);
+    spec.endpoint.ports = vec![port(8080, 80), port(8443, 443)];
+    spec.update = Some(shoal_proto::spec::UpdateConfig {
+        order: shoal_proto::spec::UpdateOrder::StartFirst,
+        ..Default::default()
+    });
+    let web = sessions.world.create(spec);
+    sessions.world.run();
+    sessions.told();
+    sessions
+        .world
+        .update(web, |spec| spec.endpoint.ports[0].target = 81);
+    sessions.world.settle();
+    let told = endpoints(&sessions.told()[&2]);
+    let mut ports = Vec::from_iter(told.into_iter().map(|one| (one.serving, one.former_ports)));
+    ports.sort_by_key(|(serving, _)| *serving);
+    assert_eq!(ports, [(false, vec![]), (true, vec![port(8080, 80)])]);
+}
+
+#[test]
 fn a_node_that_joins_is_told_of_the_mesh() {
     let mut world = World::new(1);
     let mut spec = replicated("web", 1);

@@ -98,6 +98,18 @@ impl Touched {
         }
     }
 
+    /// Adds the tasks of services with changed ports, because their endpoints name the former ports.
+    pub(super) fn spread_services(&mut self, old: &Store, new: &Store) {
+        for id in &self.services {
+            if let (Some(before), Some(after)) = (old.service(*id), new.service(*id))
+                && before.endpoint.ports != after.endpoint.ports
+            {
+                self.tasks
+                    .extend(new.tasks_of_service(*id).map(|task| task.id));
+            }
+        }
+    }
+
     /// Adds the tasks and attachments of changed nodes, because their endpoints change with the
     /// node.
     pub(super) fn spread_nodes(&mut self, old: &Store, new: &Store) {
