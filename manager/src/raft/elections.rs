@@ -72,7 +72,7 @@ impl RaftNode {
     /// Returns the time at which this manager should start an election; `None` if it has no vote or
     /// is the leader.
     fn turn(&self) -> Option<Instant> {
-        let view = self.view.borrow();
+        let view = self.view();
         if !view.follows {
             return None;
         }

@@ -348,7 +348,8 @@ impl RaftNode {
     /// Returns the time at which a majority last confirmed that this manager is the leader.
     fn majority_confirmed(&self) -> Option<Instant> {
         let now = Instant::now();
-        let view = self.view.borrow();
+        // A copy, because `raft` may lock the view again. With a writer waiting in between, that would never end.
+        let view = self.view();
         if !view.leads {
             return None;
         }
