@@ -70,18 +70,20 @@ fn for_each(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64) -> Contr
     });
 }
 
-/// Checks a seed. Returns the simulated seconds.
+/// Checks a seed. Returns the simulated seconds of its runs.
 fn check(seed: u64) -> Result<u64, String> {
     let summary = run(seed, None)?;
-    if seed.is_multiple_of(REPEAT) {
+    let runs = if seed.is_multiple_of(REPEAT) { 2 } else { 1 };
+    for _ in 1..runs {
         let second = run(seed, None)?;
         if second != summary {
             return Err(format!("two runs differ: {summary}; {second}"));
         }
     }
 
-    let seconds = summary.split(' ').next().and_then(|word| word.parse().ok());
-    seconds.ok_or_else(|| format!("cannot read the summary {summary:?}"))
+    let seconds: Option<u64> = summary.split(' ').next().and_then(|word| word.parse().ok());
+    let seconds = seconds.ok_or_else(|| format!("cannot read the summary {summary:?}"))?;
+    Ok(runs * seconds)
 }
 
 /// Checks all these seeds.

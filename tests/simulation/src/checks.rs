@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use shoal_manager_core::store::Store;
 
 pub(crate) use containers::Overlaps;
-pub(crate) use memory::check_daemons;
+pub(crate) use memory::{check_daemons, check_peak};
 pub(crate) use settled::{Expected, settled};
 
 /// A broken rule.

@@ -22,6 +22,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use shoal_proto::flaw::Flaw;
 
+/// The allocator of the C library would take a tenth of the time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | flaws [FLAW...]]";
 /// Number of seeds in the usual check.
 const SEEDS: u64 = 200;
@@ -72,7 +76,7 @@ fn flaw(name: &str) -> Result<Flaw, String> {
         .ok_or_else(|| format!("{name:?} is none of the flaws {:?}", Flaw::ALL))
 }
 
-/// Locks a mutex. A panic is reported as a violation, so a poisoned mutex needs no second report.
+/// Locks a mutex. A panic ends the run, so a poisoned mutex needs no second report.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -75,8 +75,8 @@ struct Socket {
 }
 
 impl Socket {
-    fn new(host: usize, local: SocketAddr, remote: SocketAddr) -> Self {
-        Self {
+    fn new(host: usize, local: SocketAddr, remote: SocketAddr) -> Box<Self> {
+        Box::new(Self {
             host,
             local,
             remote,
@@ -87,7 +87,7 @@ impl Socket {
             is_dropped: false,
             error: None,
             reader: None,
-        }
+        })
     }
 
     fn wake(&mut self) {
@@ -117,7 +117,8 @@ struct State {
     cuts: BTreeSet<(usize, usize)>,
     /// Listeners by host and port.
     listeners: BTreeMap<(usize, u16), Listener>,
-    sockets: BTreeMap<u64, Socket>,
+    /// In boxes, because each delivery takes its socket out of the map.
+    sockets: BTreeMap<u64, Box<Socket>>,
     next_socket: u64,
     /// Sockets that may have outgoing packets.
     sending: BTreeSet<u64>,
@@ -163,6 +164,12 @@ impl State {
 
     /// Delivers the due packets of a socket. Returns the time at which the hosts have to run next for it.
     fn transmit(&mut self, id: u64, now: Duration) -> Option<Duration> {
+        let first = self.sockets.get(&id)?.outgoing.front();
+        if let Some(due) = first.map(|packet| packet.due).filter(|due| *due > now) {
+            self.sending.insert(id);
+            return Some(due);
+        }
+
         let mut socket = self.sockets.remove(&id)?;
         let mut has_arrived = false;
         while let Some(mut packet) = socket.outgoing.pop_front_if(|packet| packet.due <= now) {

@@ -35,11 +35,27 @@ pub(crate) fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), String> {
 
     // A new thread has not drawn any random numbers yet.
     let (sender, result) = mpsc::channel();
+    report_panics(sender.clone());
     std::thread::spawn(move || sender.send(simulate(seed)));
     let result = result.recv_timeout(LIMIT);
     let summary = result.map_err(|error| format!("the run does not end: {error}"))??;
     println!("{summary}");
     Ok(())
+}
+
+/// Makes a panic the result of the run.
+fn report_panics(result: mpsc::Sender<Result<String, String>>) {
+    std::panic::set_hook(Box::new(move |panic| {
+        // The process aborts if this function returns, and the main thread has to remove the folder first.
+        if result
+            .send(Err(panic.to_string().replace('\n', " ")))
+            .is_ok()
+        {
+            loop {
+                std::thread::park();
+            }
+        }
+    }));
 }
 
 fn simulate(seed: u64) -> Result<String, String> {
@@ -60,8 +76,6 @@ fn simulate(seed: u64) -> Result<String, String> {
         .with(targets)
         .init();
 
-    let witness = world.clone();
-    std::panic::set_hook(Box::new(move |panic| witness.fail(panic)));
     world.run(plan::run(world.clone()))
 }
 

@@ -16,9 +16,12 @@ const SOCKETS: usize = 300;
 /// Limit for the memory of the process, which holds all daemons and their disks.
 const RESIDENT_KIB: u64 = 256 << 10;
 
-/// Checks that no daemon piles up tasks, connections or memory.
+fn violation(text: String) -> Violation {
+    Violation::new("memory", text)
+}
+
+/// Checks that no daemon piles up tasks or connections.
 pub(crate) fn check_daemons(hosts: &[Host]) -> Result<(), Violation> {
-    let violation = |text: String| Violation::new("memory", text);
     for host in hosts {
         let tasks = host.task_count();
         let sockets = host.interface().socket_count();
@@ -29,17 +32,21 @@ pub(crate) fn check_daemons(hosts: &[Host]) -> Result<(), Violation> {
             )));
         }
     }
+    Ok(())
+}
 
-    match resident_kib() {
+/// Checks the most memory that the process has used so far.
+pub(crate) fn check_peak() -> Result<(), Violation> {
+    match peak_kib() {
         Some(..=RESIDENT_KIB) => Ok(()),
-        Some(size) => Err(violation(format!("the daemons use {size} KiB"))),
+        Some(size) => Err(violation(format!("the daemons used {size} KiB"))),
         None => Err(violation("cannot read /proc/self/status".to_owned())),
     }
 }
 
-fn resident_kib() -> Option<u64> {
+fn peak_kib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let (_, rest) = status.split_once("VmRSS:")?;
+    let (_, rest) = status.split_once("VmHWM:")?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
@@ -61,13 +68,10 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
         let most = (slots.max(previous).max(10)) * (limit + PRESENT);
         let tasks = store.tasks_of_service(service.id).count() as u64;
         if tasks > most {
-            return Err(Violation::new(
-                "memory",
-                format!(
-                    "service {} with {slots} slots has {tasks} tasks, more than {most}",
-                    service.spec.name
-                ),
-            ));
+            return Err(violation(format!(
+                "service {} with {slots} slots has {tasks} tasks, more than {most}",
+                service.spec.name
+            )));
         }
     }
 

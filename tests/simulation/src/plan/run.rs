@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{Disaster, Fault, Plan, Step, observe, pick};
-use crate::checks::{Expected, settled};
+use crate::checks::{Expected, check_peak, settled};
 use crate::host::Host;
 use crate::network::Link;
 use crate::workload::Workload;
@@ -79,6 +79,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         run.fail_over().await?;
     }
 
+    check_peak().map_err(|violation| violation.to_string())?;
     let (reads, writes) = run.workload.counts();
     Ok(format!("{reads} reads, {writes} writes"))
 }
