@@ -289,6 +289,8 @@ pub enum Match {
     Established,
     /// The destination of the packet's connection was translated.
     Translated,
+    /// The first of so many packets that reach this condition.
+    OneOf(u32),
 }
 
 /// Action for a packet.

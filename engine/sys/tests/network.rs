@@ -163,7 +163,10 @@ fn everything() -> Ruleset {
 
     ruleset.chain(
         "m2",
-        Chain::regular(vec![Rule::new([], Action::Verdict(Verdict::Return))]),
+        Chain::regular(vec![Rule::new(
+            [Match::OneOf(3)],
+            Action::Verdict(Verdict::Return),
+        )]),
     );
 
     ruleset.chain(

@@ -93,7 +93,12 @@ impl Core {
                 let port = by_number.get(&(*protocol, *number));
                 for key in state.ports.mesh(*protocol, *number) {
                     let relayed = port.filter(|_| self.listens(key));
-                    ports.insert(key, relayed.map(|port| port.targets()).unwrap_or_default());
+                    ports.insert(
+                        key,
+                        relayed
+                            .map(|port| port.backends.clone())
+                            .unwrap_or_default(),
+                    );
                 }
             }
             (ports, state.zones.clone())

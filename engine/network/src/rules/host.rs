@@ -54,44 +54,46 @@ pub struct MeshPort {
     pub protocol: Protocol,
     /// Port that every node of the cluster publishes.
     pub published: u16,
-    /// Port on which the service's containers listen.
-    pub target: u16,
-    /// Addresses of the service's containers on the routing mesh.
-    pub backends: Vec<Ipv4Addr>,
+    /// Addresses of the service's containers on the routing mesh, and the ports on which they listen. The
+    /// ports differ while an update changes them.
+    pub backends: Vec<SocketAddrV4>,
 }
 
 impl MeshPort {
-    /// Selects the backends of a port. Each task is given with its former ports.
-    ///
-    /// A rule has one target port. While an update changes it, the larger group of tasks gets the traffic.
+    /// Collects the backends of a port. Each task is given with its former ports.
     pub fn new<'a>(
         port: &PortConfig,
         tasks: impl Iterator<Item = (Ipv4Addr, &'a [PortConfig])>,
     ) -> Self {
         let is_same =
             |own: &&PortConfig| (own.protocol, own.published) == (port.protocol, port.published);
-        let mut groups: BTreeMap<u16, Vec<Ipv4Addr>> = BTreeMap::new();
-        for (addr, former) in tasks {
-            let own = former.iter().find(is_same).unwrap_or(port);
-            groups.entry(own.target).or_default().push(addr);
-        }
-
-        let largest = groups
-            .into_iter()
-            .max_by_key(|(target, group)| (group.len(), *target == port.target));
-        let (target, backends) = largest.unwrap_or((port.target, Vec::new()));
+        let backends = tasks.map(|(addr, former)| {
+            SocketAddrV4::new(addr, former.iter().find(is_same).unwrap_or(port).target)
+        });
         Self {
             protocol: port.protocol,
             published: port.published,
-            target,
-            backends,
+            backends: backends.collect(),
         }
     }
 
-    /// Returns the address and port of each backend.
-    pub fn targets(&self) -> Vec<SocketAddrV4> {
-        let target = |addr: &Ipv4Addr| SocketAddrV4::new(*addr, self.target);
-        self.backends.iter().map(target).collect()
+    /// Returns the rules that give each backend the same share of the connections.
+    fn rules(&self, rotation: u64) -> Vec<Rule> {
+        let protocol = || Match::Protocol(super::protocol_number(self.protocol));
+        let target = self.backends.first().map(SocketAddrV4::port);
+        let backends = self.backends.iter();
+        let (alike, others): (Vec<&SocketAddrV4>, Vec<_>) =
+            backends.partition(|one| Some(one.port()) == target);
+
+        // A balancing rule has one target port, so each other backend takes its share before.
+        let remaining = (0..=u32::try_from(self.backends.len()).unwrap_or(u32::MAX)).rev();
+        let shares = others.iter().zip(remaining).map(|(one, count)| {
+            let redirect = Action::Redirect(*one.ip(), Some(one.port()));
+            Rule::new([protocol(), Match::OneOf(count)], redirect)
+        });
+        let alike = Vec::from_iter(alike.iter().map(|one| *one.ip()));
+        let rest = Rule::new([protocol()], balance(&alike, rotation, target));
+        shares.chain([rest]).collect()
     }
 }
 
@@ -121,7 +123,7 @@ fn jump(chain: &str) -> Action {
 /// backends, so the caller removes the tracked connections.
 pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, BTreeSet<Ipv4Addr>> {
     let udp = |port: &&MeshPort| port.protocol == Protocol::Udp;
-    let now: BTreeMap<u16, &[Ipv4Addr]> = after
+    let now: BTreeMap<u16, &[SocketAddrV4]> = after
         .iter()
         .filter(udp)
         .map(|port| (port.published, port.backends.as_slice()))
@@ -134,7 +136,7 @@ pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, B
             .backends
             .iter()
             .filter(|addr| !kept.contains(addr))
-            .copied()
+            .map(|addr| *addr.ip())
             .collect();
 
         if !gone.is_empty() {
@@ -260,12 +262,7 @@ impl HostRules {
         let (served, idle): (Vec<_>, Vec<_>) =
             self.mesh.iter().partition(|port| !port.backends.is_empty());
         for port in &served {
-            let rule = Rule::new(
-                [Match::Protocol(super::protocol_number(port.protocol))],
-                balance(&port.backends, self.rotation, Some(port.target)),
-            );
-
-            ruleset.chain(name(port), Chain::regular(vec![rule]));
+            ruleset.chain(name(port), Chain::regular(port.rules(self.rotation)));
         }
 
         let lead = served.iter().map(|port| {
@@ -587,10 +584,9 @@ mod tests {
         let port = |protocol, published, backends: &[u8]| MeshPort {
             protocol,
             published,
-            target: 53,
             backends: backends
                 .iter()
-                .map(|last| Ipv4Addr::new(10, 0, 0, *last))
+                .map(|last| SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, *last), 53))
                 .collect(),
         };
 
@@ -613,23 +609,26 @@ mod tests {
     }
 
     #[test]
-    fn the_larger_group_serves_while_the_target_port_changes() {
+    fn each_task_serves_on_its_own_port_while_the_target_changes() {
         let port = |target| PortConfig {
             published: 8080,
             target,
             ..PortConfig::default()
         };
         let former = [port(80)];
-        let chosen = |old: u8, new: u8| {
-            let tasks = (0..old + new).map(|number| {
-                let ports = if number < old { &former[..] } else { &[] };
-                (Ipv4Addr::new(10, 0, 0, number), ports)
-            });
-            let mesh = MeshPort::new(&port(81), tasks);
-            (mesh.target, mesh.backends.len())
-        };
-        let all = [chosen(3, 0), chosen(3, 1), chosen(2, 2), chosen(0, 0)];
-        assert_eq!(all, [(80, 3), (80, 3), (81, 2), (81, 0)]);
+        let tasks = (1..=4).map(|number| {
+            let ports = if number % 2 == 0 { &former[..] } else { &[] };
+            (Ipv4Addr::new(10, 0, 0, number), ports)
+        });
+        let rules = MeshPort::new(&port(81), tasks).rules(0);
+        assert_eq!(
+            Vec::from_iter(rules.iter().map(Rule::to_string)),
+            [
+                "meta l4proto tcp numgen inc mod 4 0 dnat to 10.0.0.2:80",
+                "meta l4proto tcp numgen inc mod 3 0 dnat to 10.0.0.4:80",
+                "meta l4proto tcp dnat to numgen inc mod 2 map { 0 : 10.0.0.1, 1 : 10.0.0.3 }:81",
+            ]
+        );
     }
 
     #[test]
@@ -637,10 +636,9 @@ mod tests {
         let mesh = |published, backends: &[u8]| MeshPort {
             protocol: Protocol::Tcp,
             published,
-            target: 80,
             backends: backends
                 .iter()
-                .map(|last| Ipv4Addr::new(10, 0, 0, *last))
+                .map(|last| SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, *last), 80))
                 .collect(),
         };
 

@@ -256,6 +256,13 @@ impl Match {
                     data: port.to_be_bytes().to_vec(),
                 });
             }
+            Self::OneOf(count) => {
+                out.push(Expression::Number { modulus: *count });
+                out.push(Expression::Compare {
+                    equal: true,
+                    data: vec![0; 4],
+                });
+            }
             Self::LocalDestination => {
                 out.push(Expression::AddressType { register: 1 });
                 out.push(Expression::Compare {

@@ -190,6 +190,7 @@ impl Display for Match {
             Self::LocalDestination => f.write_str("fib daddr type local"),
             Self::Established => f.write_str("ct state established,related"),
             Self::Translated => f.write_str("ct status dnat"),
+            Self::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
         }
     }
 }
