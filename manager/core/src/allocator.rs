@@ -24,7 +24,7 @@ use crate::store::Store;
 pub(crate) use network::{
     allocate_networks, allocate_nodes, find_subnet, mesh_subnet, overlapping,
 };
-pub(crate) use service::{allocate_service, incomplete_reason};
+pub(crate) use service::{allocate_service, has_former_address, incomplete_reason};
 pub(crate) use task::{allocate_tasks, first_status};
 
 /// First VXLAN identifier, as in Swarm.

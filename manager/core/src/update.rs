@@ -378,6 +378,11 @@ fn complete(draft: &mut Draft<'_>, service: &Arc<Service>) {
         return;
     };
     let (state, message) = match (is_rollback(service), status.rollback_reason.as_str()) {
+        (false, _) if status.failed_slots > 0 => {
+            let (failed, total) = (status.failed_slots, status.total_slots);
+            let message = format!("update completed, but {failed} of {total} new tasks failed");
+            (UpdateState::Completed, message)
+        }
         (false, _) => (UpdateState::Completed, "update completed".to_owned()),
         (true, "") => (
             UpdateState::RollbackCompleted,

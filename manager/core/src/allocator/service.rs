@@ -9,6 +9,7 @@ use shoal_proto::spec::{EndpointMode, PortConfig, Protocol, PublishMode};
 use super::{free_address, is_managed, uses_ingress};
 use crate::change::ServicePatch;
 use crate::draft::Draft;
+use crate::slot::former_networks;
 use crate::store::{AUTOMATIC_PORTS, Store, ingress_ports};
 
 /// Updates the endpoint of a service to match its spec, as far as addresses and ports are
@@ -144,14 +145,26 @@ fn wanted_networks(store: &Store, service: &Service) -> Vec<NetworkId> {
     wanted
 }
 
-/// Returns the virtual IP addresses that the service keeps.
+/// Returns whether the service has an address on a network that its spec has left.
+pub(crate) fn has_former_address(store: &Store, service: &Service) -> bool {
+    let wanted = wanted_networks(store, service);
+    let mut addresses = service.endpoint.virtual_ips.iter();
+    addresses.any(|vip| !wanted.contains(&vip.network))
+}
+
+/// Returns the virtual IP addresses that the service keeps. Old tasks stay reachable on a network that an
+/// update leaves.
 fn kept_addresses(store: &Store, service: &Service) -> Vec<VirtualIp> {
     let wanted = wanted_networks(store, service);
+    let is_in_use = |vip: &VirtualIp| {
+        service.spec.endpoint.mode == EndpointMode::Vip
+            && former_networks(store, service).any(|one| one.target == vip.network)
+    };
     service
         .endpoint
         .virtual_ips
         .iter()
-        .filter(|vip| wanted.contains(&vip.network))
+        .filter(|vip| wanted.contains(&vip.network) || is_in_use(vip))
         .cloned()
         .collect()
 }

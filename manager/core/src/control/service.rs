@@ -98,9 +98,12 @@ pub(super) fn update(
         updated.spec = spec;
     }
 
-    // Clearing the status also ends a paused update. The updater starts again if tasks have to
-    // change.
-    updated.update_status = None;
+    // A running update goes on if it is only requested again. Clearing the status also ends a paused
+    // update. The updater starts again if tasks have to change.
+    let is_repeated = updated.spec == service.spec;
+    updated
+        .update_status
+        .take_if(|status| !is_repeated || status.state != UpdateState::Updating);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }
 

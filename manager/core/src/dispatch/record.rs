@@ -1,17 +1,18 @@
 //! Converts objects of the store into the records that nodes receive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::assignment::{
     AssignmentItem, EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::{Attachment, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template::Values;
 
+use crate::slot::former_networks;
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.
@@ -110,11 +111,11 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
         .tasks_on_network(id)
         .filter_map(|task| task_endpoint(store, task, id))
         .collect();
-    items.extend(
-        store
-            .services_on_network(id)
-            .filter_map(|known| service(known, id)),
-    );
+    let of_tasks = store.tasks_on_network(id).map(|task| task.service_id);
+    let named = store.services_on_network(id).map(|known| known.id);
+    for known in BTreeSet::from_iter(named.chain(of_tasks)) {
+        items.extend(service(store, known).remove(&id));
+    }
     items.extend(
         store
             .attachments_on_network(id)
@@ -262,46 +263,39 @@ pub(super) fn node_endpoint(
     }))
 }
 
-/// Returns the networks on which a service can be resolved by name.
-pub(super) fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
-    let wanted = service
-        .spec
-        .task
-        .networks
-        .iter()
-        .map(|attachment| attachment.target);
-    wanted
-        .chain(service.endpoint.virtual_ips.iter().map(|vip| vip.network))
-        .collect()
-}
+/// Returns the names and the virtual IP address of a service on each of its networks. The names of old tasks
+/// stay until an update has replaced them.
+pub(super) fn service(store: &Store, id: ServiceId) -> BTreeMap<NetworkId, AssignmentItem> {
+    let Some(service) = store.service(id).filter(|one| !one.pending_delete) else {
+        return BTreeMap::new();
+    };
 
-/// Returns the name and the virtual IP address of a service on a network.
-pub(super) fn service(service: &Service, network: NetworkId) -> Option<AssignmentItem> {
-    let attachment = service
-        .spec
-        .task
-        .networks
-        .iter()
-        .find(|attachment| attachment.target == network);
-    let vip = service
-        .endpoint
-        .virtual_ips
-        .iter()
-        .find(|vip| vip.network == network);
-    if service.pending_delete || (attachment.is_none() && vip.is_none()) {
-        return None;
+    let virtual_ips = &service.endpoint.virtual_ips;
+    let mut aliases: BTreeMap<NetworkId, Vec<String>> = BTreeMap::new();
+    aliases.extend(virtual_ips.iter().map(|vip| (vip.network, Vec::new())));
+    let present = service.spec.task.networks.iter();
+    for attachment in present.chain(former_networks(store, service)) {
+        let known = aliases.entry(attachment.target).or_default();
+        for alias in &attachment.aliases {
+            if !known.contains(alias) {
+                known.push(alias.clone());
+            }
+        }
     }
 
-    Some(AssignmentItem::Service(ServiceRecord {
-        network,
-        service: service.id,
-        name: service.spec.name.clone(),
-        aliases: attachment
-            .map(|attachment| attachment.aliases.clone())
-            .unwrap_or_default(),
-        mode: service.spec.endpoint.mode,
-        virtual_ip: vip.map(|vip| vip.addr),
-    }))
+    let records = aliases.into_iter().map(|(network, aliases)| {
+        let vip = virtual_ips.iter().find(|vip| vip.network == network);
+        let record = ServiceRecord {
+            network,
+            service: id,
+            name: service.spec.name.clone(),
+            aliases,
+            mode: service.spec.endpoint.mode,
+            virtual_ip: vip.map(|vip| vip.addr),
+        };
+        (network, AssignmentItem::Service(record))
+    });
+    records.collect()
 }
 
 /// Returns the ports that a service publishes on the routing mesh.

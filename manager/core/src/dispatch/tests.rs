@@ -7,9 +7,10 @@ use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner, EndpointRecord,
 };
 use shoal_proto::control::ControlRequest;
-use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::spec::{
-    ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec, ServiceSpec,
+    ConfigReference, ConfigSpec, EndpointMode, FileTarget, NetworkAttachmentSpec, SecretReference,
+    SecretSpec, ServiceSpec, UpdateConfig,
 };
 use shoal_proto::task_state::TaskState;
 
@@ -383,7 +384,7 @@ fn an_old_task_keeps_its_target_port() {
     let mut sessions = Sessions::of(World::new(2));
     let mut spec = pinned("web", 1);
     spec.endpoint.ports = vec![port(8080, 80), port(8443, 443)];
-    spec.update = Some(shoal_proto::spec::UpdateConfig {
+    spec.update = Some(UpdateConfig {
         order: shoal_proto::spec::UpdateOrder::StartFirst,
         ..Default::default()
     });
@@ -398,6 +399,60 @@ fn an_old_task_keeps_its_target_port() {
     let mut ports = Vec::from_iter(told.into_iter().map(|one| (one.serving, one.former_ports)));
     ports.sort_by_key(|(serving, _)| *serving);
     assert_eq!(ports, [(false, vec![]), (true, vec![port(8080, 80)])]);
+}
+
+#[test]
+fn names_on_a_network_stay_until_an_update_has_replaced_their_tasks() {
+    for mode in [EndpointMode::Vip, EndpointMode::Dnsrr] {
+        let mut world = World::new(1);
+        let (left, kept) = (overlay("left"), overlay("kept"));
+        let (left, kept) = (world.create_network(left), world.create_network(kept));
+        let called = |alias: &str| NetworkAttachmentSpec {
+            aliases: vec![alias.to_owned()],
+            ..on(kept)
+        };
+        world.create(with_task(replicated("client", 1), |task| {
+            task.networks = vec![on(left)]
+        }));
+        let mut spec = with_task(replicated("web", 2), |task| {
+            task.networks = vec![on(left), called("old")]
+        });
+        spec.endpoint.mode = mode;
+        spec.update = Some(UpdateConfig {
+            parallelism: 1,
+            delay: std::time::Duration::from_secs(30),
+            ..UpdateConfig::default()
+        });
+        let web = world.create(spec);
+        world.run();
+        let names = |set: &AssignmentSet, network: NetworkId| {
+            set.put.iter().find_map(|item| match item {
+                AssignmentItem::Service(one) if (one.service, one.network) == (web, network) => {
+                    Some((one.aliases.join(" "), one.virtual_ip))
+                }
+                _ => None,
+            })
+        };
+        let node = NodeId::from_bits(1);
+        let before = names(&full(&world.store, node), left);
+        let mut sessions = Sessions::of(world);
+
+        let world = &mut sessions.world;
+        world.update(web, |spec| {
+            std::sync::Arc::make_mut(&mut spec.task).networks = vec![called("new")]
+        });
+        world.run();
+        assert_eq!(names(&full(&world.store, node), left), before);
+        assert_eq!(names(&sessions.told()[&1], kept).unwrap().0, "new old");
+
+        sessions.world.pass(30);
+        sessions.world.run();
+        let told = &sessions.told()[&1];
+        assert_eq!(names(told, kept).unwrap().0, "new");
+        assert!(told.remove.contains(&AssignmentKey::Service(left, web)));
+        let addresses = &sessions.world.service(web).endpoint.virtual_ips;
+        assert!(addresses.iter().all(|vip| vip.network == kept));
+    }
 }
 
 #[test]

@@ -98,8 +98,20 @@ impl Touched {
         }
     }
 
-    /// Adds the tasks of services with changed ports, because their endpoints name the former ports.
+    /// Adds the tasks of services with changed ports, because their endpoints name the former ports. Adds the
+    /// services of changed old tasks, because these keep their former names.
     pub(super) fn spread_services(&mut self, old: &Store, new: &Store) {
+        for task in self
+            .tasks
+            .iter()
+            .filter_map(|id| old.task(*id).or(new.task(*id)))
+        {
+            let service = new.service(task.service_id);
+            if service.is_some_and(|service| service.spec_version != task.spec_version) {
+                self.services.insert(task.service_id);
+            }
+        }
+
         for id in &self.services {
             if let (Some(before), Some(after)) = (old.service(*id), new.service(*id))
                 && before.endpoint.ports != after.endpoint.ports
@@ -198,18 +210,9 @@ pub(super) fn network_items(
     }
 
     for id in &touched.services {
-        let networks: BTreeSet<NetworkId> = [old, new]
-            .into_iter()
-            .filter_map(|store| store.service(*id))
-            .flat_map(|service| record::networks_of(service))
-            .collect();
-        for network in networks {
-            let item = |store: &Store| {
-                store
-                    .service(*id)
-                    .and_then(|service| record::service(service, network))
-            };
-            compare(network, item(old), item(new));
+        let (mut before, mut after) = (record::service(old, *id), record::service(new, *id));
+        for network in BTreeSet::from_iter(before.keys().chain(after.keys()).copied()) {
+            compare(network, before.remove(&network), after.remove(&network));
         }
 
         for network in &ingress {

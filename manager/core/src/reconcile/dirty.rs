@@ -8,7 +8,7 @@ use crate::change::Object;
 use crate::plan::{Due, SlotKey};
 use crate::restart::is_lost;
 use crate::store::{Event, Store};
-use crate::update;
+use crate::{allocator, update};
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
@@ -168,9 +168,13 @@ impl Dirty {
         }
 
         self.capacity |= ended && !same;
-        if (moved || !same)
-            && service.is_some_and(|service| update::is_running(service) || service.pending_delete)
-        {
+        let waits_for_task = |service: &Service| {
+            update::is_running(service)
+                || service.pending_delete
+                || (service.spec_version != after.spec_version
+                    && allocator::has_former_address(store, service))
+        };
+        if (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
             self.services.insert(after.service_id);
         }
     }

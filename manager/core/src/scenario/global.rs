@@ -129,6 +129,20 @@ fn a_node_that_fails_to_catch_up_rolls_no_other_back() {
 }
 
 #[test]
+fn an_update_that_was_requested_twice_is_still_rolled_back() {
+    let (mut world, web) = guarded();
+    let before = world.service(web).spec.clone();
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    world.pass(1);
+    world.update(web, |_| {});
+    world.run();
+    world.report(world.running(web)[0].id, TaskState::Failed);
+    world.run();
+    assert_eq!(world.service(web).spec, before);
+}
+
+#[test]
 fn a_new_task_is_still_watched_after_its_node_was_paused() {
     let (mut world, web) = guarded();
     world.update(web, |spec| image(spec, "web:2"));

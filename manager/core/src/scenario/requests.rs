@@ -64,6 +64,28 @@ fn a_name_is_taken_in_every_letter_case() {
         world.store.service_by_name("WEB").map(|one| one.id),
         Some(web)
     );
+
+    let longer = world.create(replicated("WeB-2", 1));
+    let found = ["wEb-2", "WE", "web-", "web-22", ""]
+        .map(|name| world.store.service_by_name(name).map(|one| one.id));
+    assert_eq!(found, [Some(longer), None, None, None, None]);
+}
+
+#[test]
+fn a_port_of_the_mesh_on_the_network_host_gets_a_warning() {
+    let mut world = World::new(1);
+    let host = world.store.network_by_name("host").unwrap().id;
+    let mut spec = with_task(replicated("web", 1), |task| task.networks = vec![on(host)]);
+    spec.endpoint.ports = vec![port(8080, 80)];
+    let answer = world.request(ControlRequest::CreateService(Box::new(spec)));
+    let Ok(ControlResponse::Service(_, warnings)) = answer else {
+        panic!("not created: {answer:?}")
+    };
+    assert!(
+        warnings
+            .concat()
+            .starts_with("the routing mesh cannot reach")
+    );
 }
 
 #[test]

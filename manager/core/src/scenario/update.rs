@@ -410,13 +410,10 @@ fn continue_goes_on_whatever_happens() {
         3
     );
     assert_eq!(world.update_state(web), "completed");
+    let status = world.service(web).update_status.clone().unwrap();
     assert_eq!(
-        world
-            .service(web)
-            .update_status
-            .as_ref()
-            .map(|status| status.failed_slots),
-        Some(3)
+        (status.failed_slots, status.message.as_str()),
+        (3, "update completed, but 3 of 3 new tasks failed")
     );
 }
 

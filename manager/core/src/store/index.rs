@@ -3,6 +3,7 @@
 mod usage;
 
 use std::net::Ipv4Addr;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -581,9 +582,24 @@ impl Index {
 /// their case. Each of these needs its own spelling.
 pub(super) fn find_name<'a, Id: Clone>(names: &'a Names<Id>, name: &str) -> Option<&'a Id> {
     names.get(name).or_else(|| {
-        let mut alike = names.iter().filter(|one| one.0.eq_ignore_ascii_case(name));
-        let (_, id) = alike.next()?;
-        alike.next().is_none().then_some(id)
+        // Only the spellings with which a stored name begins are followed.
+        let is_used = |start: &String| {
+            let from = (Bound::Included(start.as_str()), Bound::Unbounded);
+            let next = names.range::<_, str>(from).next();
+            next.is_some_and(|(name, _)| name.starts_with(start))
+        };
+        let mut spellings = vec![String::new()];
+        for letter in name.chars() {
+            let mut cases = vec![letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
+            cases.dedup();
+            let longer = spellings
+                .iter()
+                .flat_map(|start| cases.iter().map(move |last| format!("{start}{last}")));
+            spellings = longer.filter(is_used).collect();
+        }
+
+        let mut alike = spellings.iter().filter_map(|one| names.get(one.as_str()));
+        alike.next().filter(|_| alike.next().is_none())
     })
 }
 
@@ -624,8 +640,14 @@ fn may_be_incomplete(service: &Service) -> bool {
     } else {
         0
     };
+
+    // An address for old tasks on another network may hide a missing one.
+    let virtual_ips = &service.endpoint.virtual_ips;
+    let mut attached = service.spec.task.networks.iter();
+    let lacks_one = attached.any(|one| virtual_ips.iter().all(|vip| vip.network != one.target));
     !service.pending_delete
-        && (service.endpoint.virtual_ips.len() < addresses
+        && (virtual_ips.len() < addresses
+            || (addresses > 0 && lacks_one)
             || service.endpoint.ports.len() != wanted.ports.len())
 }
 
