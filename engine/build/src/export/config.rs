@@ -137,7 +137,11 @@ fn complete(mut config: Map<String, Value>, layers: &[Layer]) -> BuiltImage {
             entry.insert("empty_layer".to_owned(), Value::Bool(true));
         }
         let created = entry.get("created").filter(|created| !created.is_null());
+        // A layer of `COPY --link` can be older than those below it. The image would then look old.
+        let before = last.as_ref().and_then(Value::as_str);
+        let before = before.and_then(|text| Timestamp::parse(text).ok());
         let layer_created = layer.and_then(|layer| layer.created);
+        let layer_created = layer_created.filter(|created| Some(*created) >= before);
         let created = created
             .cloned()
             .or_else(|| layer_created.map(|created| created.to_string().into()))
@@ -206,6 +210,16 @@ mod tests {
         ]);
         assert_eq!(config["history"], expected);
         assert_eq!(config["created"], copied);
+    }
+
+    #[test]
+    fn an_image_is_not_older_than_one_of_its_new_layers() {
+        let layers = [
+            layer(1, Some(1_700_000_001), false),
+            layer(2, Some(1_600_000_000), false),
+        ];
+        let (config, _) = complete(json!({}), &layers);
+        assert_eq!(config["created"], "2023-11-14T22:13:21Z");
     }
 
     #[test]
