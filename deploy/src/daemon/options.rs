@@ -13,6 +13,7 @@ mod builder;
 mod command_line;
 mod directive;
 mod host;
+mod members;
 mod merge;
 mod registry;
 mod settings;

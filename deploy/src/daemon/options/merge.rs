@@ -12,7 +12,7 @@ use shoal_proto::text::decode;
 
 use super::command_line::DaemonOptions;
 use super::directive::{Directive, Effect, Kind, of_key};
-use super::value;
+use super::{members, value};
 
 /// Key whose values from the file and the command line are combined. Every other key may be set in
 /// the file or on the command line, but not in both.
@@ -123,13 +123,15 @@ fn text(path: &Path) -> std::io::Result<Vec<u8>> {
 fn known(file: Map<String, Value>) -> anyhow::Result<Map<String, Value>> {
     let mut flat = Map::new();
     for (key, value) in file {
+        let key = spelling(key);
         match value {
             Value::Object(inner) if of_key(&key).is_none() => {
                 let inner = inner.into_iter();
                 flat.extend(inner.map(|(key, value)| (spelling(key), value)));
             }
-            value => {
-                flat.insert(spelling(key), value);
+            mut value => {
+                members::respell(&key, &mut value);
+                flat.insert(key, value);
             }
         }
     }

@@ -46,6 +46,24 @@ fn the_file_sets_options_that_the_command_line_does_not_set() {
 }
 
 #[test]
+fn members_of_options_may_have_any_letter_case() {
+    let usual = r#"{"default-address-pools": [{"base": "10.20.0.0/16", "size": 24}],
+        "default-ulimits": {"core": {"Name": "core", "Soft": 0, "Hard": 9}},
+        "runtimes": {"Path": {"path": "/a"}},
+        "builder": {"gc": {"enabled": true, "policy": [{"keepStorage": "1GB"}]}}}"#;
+    let other = r#"{"default-address-pools": [{"Base": "10.20.0.0/16", "Size": 24}],
+        "Default-Ulimits": {"core": {"hard": 9}},
+        "runtimes": {"Path": {"PATH": "/a"}},
+        "builder": {"GC": {"Enabled": true, "Policy": [{"KeepStorage": "1GB"}]}}}"#;
+    let engine = |file| with_file(file, &[]).expect("settings").settings.engine;
+    assert_eq!(
+        format!("{:?}", engine(other)),
+        format!("{:?}", engine(usual))
+    );
+    assert!(engine(other).runtimes.contains_key("Path"));
+}
+
+#[test]
 fn errors_have_the_texts_of_dockerd() {
     assert!(
         refused(r#"{"foo": 1, "bar": {"x": 1}}"#, &[])

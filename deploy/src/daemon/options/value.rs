@@ -178,7 +178,11 @@ pub(super) fn check(kind: Kind, value: &Value) -> Result<(), &'static str> {
             (entries(all_texts), "an object of objects of strings")
         }
         Kind::Ulimits => {
-            let limit = |limit: &Value| limit["Soft"].is_i64() && limit["Hard"].is_i64();
+            // As in dockerd, a missing number is 0.
+            let limit = |limit: &Value| {
+                let is_number = |name| limit.get(name).is_none_or(Value::is_i64);
+                limit.is_object() && is_number("Soft") && is_number("Hard")
+            };
             (
                 entries(limit),
                 "an object of ulimits, each with Name, Soft and Hard",
