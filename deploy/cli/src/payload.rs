@@ -225,9 +225,24 @@ impl InspectArgs {
                 output::text(pretty(object))?;
             }
         } else {
-            output::inspected(self.format.as_deref(), &objects)?;
+            let format = self.format.as_deref();
+            for object in &mut objects {
+                decode_for(format.unwrap_or_default(), object);
+            }
+            output::inspected(format, &objects)?;
         }
         failures.finish()
+    }
+}
+
+/// Gives a template with `printf` the content of a config, as docker does. Other templates get Base64.
+fn decode_for(format: &str, object: &mut Value) {
+    if format.contains("printf")
+        && !format.contains("json")
+        && let Ok(data) = STANDARD.decode(object.text("Spec.Data"))
+        && let Some(encoded) = object.pointer_mut("/Spec/Data")
+    {
+        *encoded = String::from_utf8_lossy(&data).into();
     }
 }
 
@@ -301,4 +316,22 @@ fn payload_row(object: &Value, kind: Kind, now: Timestamp) -> Row {
         );
     }
     with_labels(row, object.at("Spec.Labels"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printf_gets_the_content_of_a_config() {
+        for (format, expected) in [
+            (r#"{{printf "%s" .Spec.Data}}"#, "k=v\n"),
+            ("{{json .Spec.Data}}", "az12Cg=="),
+            ("", "az12Cg=="),
+        ] {
+            let mut config = serde_json::json!({"Spec": {"Data": "az12Cg=="}});
+            decode_for(format, &mut config);
+            assert_eq!(config.text("Spec.Data"), expected, "{format}");
+        }
+    }
 }
