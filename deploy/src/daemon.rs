@@ -11,6 +11,7 @@ mod foreign;
 pub(crate) mod log;
 mod machine;
 mod metrics;
+mod open_requests;
 mod options;
 mod places;
 mod pulls;

@@ -27,6 +27,7 @@ use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 
 use super::container_spec::{NetworkNames, create_request};
+use super::open_requests;
 use super::places::{Held, HeldPlaces};
 use super::pulls::Pulls;
 
@@ -555,9 +556,10 @@ impl Controller for TaskController {
     }
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {
-        if self.found().is_none() {
+        let Some(found) = self.found() else {
             return Ok(ContainerStatus::default());
-        }
+        };
+        open_requests::wait(&self.task, found.pid).await;
         match self
             .shared
             .engine

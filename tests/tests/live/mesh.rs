@@ -124,3 +124,35 @@ fn old_tasks_serve_on_their_own_port_while_an_update_changes_it() -> anyhow::Res
     serves(8080)?;
     lab.down()
 }
+
+#[test]
+fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-open", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    // The server exits at once on its stop signal. It needs a second for its answer.
+    let server = "mkdir /www/cgi-bin; cd /www/cgi-bin; \
+        printf '#!/bin/sh\\ntouch /asked; sleep 1; echo; echo late\\n' > slow; chmod +x slow; \
+        touch ../index.html; exec httpd -f -p 80 -h /www";
+    lab.service("m1", "web", "--init -p 8080:80", &["sh", "-c", server])?;
+    until(20, "the task serves", || {
+        fetch(&lab, "m1", "http://127.0.0.1:8080/").map(drop)
+    })?;
+
+    let container = lab.ok("m1", "ps -q")?;
+    let pid = lab.ok("m1", &format!("inspect -f {{{{.State.Pid}}}} {container}"))?;
+    let asked = std::path::PathBuf::from(format!("/proc/{pid}/root/asked"));
+    let answer = std::thread::scope(|scope| {
+        let script = "timeout 20 busybox wget -q -O - http://127.0.0.1:8080/cgi-bin/slow";
+        let request = scope.spawn(|| shell(&lab, "m1", script));
+        until(20, "the request arrives", || {
+            Ok(asked.metadata().map(drop)?)
+        })?;
+        lab.ok("m1", "service scale -d web=0")?;
+        request.join().expect("no panic")
+    })?;
+    ensure!(answer == "late", "the answer was {answer:?}");
+    lab.down()
+}

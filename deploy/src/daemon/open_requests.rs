@@ -1,0 +1,89 @@
+//! Lets a task answer its last requests before it gets its stop signal.
+//!
+//! ## Design notes
+//! A task leaves the load balancers and DNS when it is told to stop. Many programs exit at once on their stop
+//! signal, so requests that are under way would fail. Swarm always waits two seconds. Shoal waits only until
+//! the other nodes know of the change, and then while the container has connections from clients.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_proto::object::Task;
+use tokio::time::{sleep, timeout};
+
+/// Time in which the other nodes stop sending new connections.
+const NOTICE: Duration = Duration::from_millis(200);
+/// Longest wait. Clients may keep idle connections for ever.
+const LIMIT: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// States of TCP sockets as the kernel prints them. The server has sent everything in `FIN_WAIT2`, `TIME_WAIT`
+/// and `CLOSE`.
+const LISTENING: &str = "0A";
+const FINISHED: [&str; 3] = ["05", "06", "07"];
+
+/// Waits until the task has no clients. `pid` is the first process of its container, or 0.
+pub(super) async fn wait(task: &Task, pid: u32) {
+    if pid == 0 || task.networks.iter().all(|one| one.addr.is_none()) {
+        return;
+    }
+
+    let served = async {
+        sleep(NOTICE).await;
+        while has_clients(&sockets(pid).await) {
+            sleep(INTERVAL).await;
+        }
+    };
+    let _ = timeout(LIMIT, served).await;
+}
+
+/// Returns the kernel's tables of the TCP sockets in the network namespace of a process. A process that has
+/// ended has none.
+async fn sockets(pid: u32) -> String {
+    let mut tables = String::new();
+    for name in ["tcp", "tcp6"] {
+        let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/{name}")).await;
+        tables.push_str(&table.unwrap_or_default());
+    }
+    tables
+}
+
+/// Returns whether another host has an open connection to a listening port.
+fn has_clients(tables: &str) -> bool {
+    let mut listening = BTreeSet::new();
+    let mut connected = BTreeSet::new();
+    for line in tables.lines() {
+        let mut words = line.split_whitespace().skip(1);
+        let mut end = || words.next()?.split_once(':');
+        let (Some((own, port)), Some((other, _))) = (end(), end()) else {
+            continue;
+        };
+        match words.next() {
+            Some(LISTENING) => listening.insert(port),
+            Some(state) if own != other && !FINISHED.contains(&state) => connected.insert(port),
+            _ => continue,
+        };
+    }
+    !listening.is_disjoint(&connected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_open_connections_from_other_hosts_count() {
+        let server = "  sl  local_address rem_address   st tx_queue\n   0: 00000000:0050 00000000:0000 0A 0:0\n";
+        for (socket, expected) in [
+            ("0501000A:0050 0601000A:9C40 01", true),
+            ("0501000A:0050 0601000A:9C40 04", true),
+            ("0501000A:0050 0601000A:9C40 06", false),
+            ("0501000A:9C40 0601000A:0050 01", false),
+            ("0100007F:0050 0100007F:9C40 01", false),
+            ("", false),
+        ] {
+            let tables = format!("{server}   1: {socket}\n");
+            assert_eq!(has_clients(&tables), expected, "{socket}");
+        }
+    }
+}
