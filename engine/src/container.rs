@@ -30,6 +30,7 @@ mod change;
 mod commit;
 mod create;
 pub(crate) mod defaults;
+mod dependencies;
 pub mod detach;
 pub(crate) mod end;
 mod endpoint;

@@ -174,6 +174,16 @@ struct Linked {
     record: Record,
 }
 
+/// Returns the names of the containers that have to run before this one starts.
+pub(super) fn needed(host: &HostConfig) -> Vec<String> {
+    let links = host
+        .links
+        .as_ref()
+        .filter(|_| is_default(&host.network_mode));
+    let links = parse_all(links).unwrap_or_default();
+    links.into_iter().map(|link| link.target).collect()
+}
+
 /// Returns the targets of the container's links on the default bridge. Fails if a target is not
 /// running.
 fn linked(inner: &Inner, record: &Record) -> Result<Vec<Linked>, Failure> {

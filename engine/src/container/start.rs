@@ -14,7 +14,7 @@ use tracing::Instrument;
 use super::instance::Container;
 use super::launch::{self, LaunchError};
 use super::lifecycle::{self, Input, Phase};
-use super::{end, files, network, remove, streams, transition};
+use super::{dependencies, end, files, network, remove, streams, transition};
 use crate::checkpoint;
 use crate::engine::Inner;
 use crate::health;
@@ -294,18 +294,15 @@ pub(crate) fn restart_after(inner: &Arc<Inner>, container: &Arc<Container>, dela
     let container = Arc::clone(container);
     let tracker = inner.tasks.clone();
     tracker.spawn(async move {
+        let due = async {
+            tokio::time::sleep(delay).await;
+            dependencies::ready(&inner, &container).await;
+        };
         tokio::select! {
             () = inner.stopping.cancelled() => return,
             () = inner.ending.cancelled() => return,
             () = timer.cancelled() => return,
-            () = tokio::time::sleep(delay) => {}
-        }
-        if network::joins_cluster(&inner, &container.record().clone()) {
-            tokio::select! {
-                () = inner.stopping.cancelled() => return,
-                () = timer.cancelled() => return,
-                () = inner.cluster.ready() => {}
-            }
+            () = due => {}
         }
         match start(&inner, &container, false).await {
             Err(failure) if failure.kind == ErrorKind::NotModified => {}
@@ -318,21 +315,19 @@ pub(crate) fn restart_after(inner: &Arc<Inner>, container: &Arc<Container>, dela
     });
 }
 
-/// Starts a container after the daemon has started, as the container's restart policy demands. A
-/// container on cluster networks waits until the cluster is ready.
+/// Starts a container after the daemon has started, as the container's restart policy demands.
 pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) {
     let inner = Arc::clone(inner);
     let container = Arc::clone(container);
     let tracker = inner.tasks.clone();
     tracker.spawn(async move {
-        if network::joins_cluster(&inner, &container.record().clone()) {
-            tokio::select! {
-                () = inner.stopping.cancelled() => return,
-                () = inner.cluster.ready() => {}
-            }
-            if !is_wanted(&container) {
-                return;
-            }
+        tokio::select! {
+            () = inner.stopping.cancelled() => return,
+            () = inner.ending.cancelled() => return,
+            () = dependencies::ready(&inner, &container) => {}
+        }
+        if !is_wanted(&container) {
+            return;
         }
         if let Err(failure) = start(&inner, &container, true).await {
             tracing::warn!(

@@ -6,6 +6,7 @@ mod client;
 mod folders;
 mod habits;
 mod host;
+mod reboot;
 mod released;
 
 use std::collections::BTreeSet;
