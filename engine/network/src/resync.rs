@@ -502,6 +502,7 @@ impl Core {
     pub(super) fn purge(&self) -> Result<()> {
         let mut errors = Collected::default();
         errors.note(self.restore(&BTreeSet::new()));
+        self.close_mesh_ports();
         lock(&self.companion).leave();
         let _applying = lock(&self.applying);
         for (_, overlay) in std::mem::take(&mut *lock(&self.overlays)) {

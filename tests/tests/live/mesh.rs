@@ -1,4 +1,4 @@
-//! Tests the routing mesh on hosts whose own networks overlap its subnet.
+//! Tests of the routing mesh: its subnet beside the networks of the hosts, and its ports while services change.
 
 use anyhow::ensure;
 use shoal_tests::image::NAME;
@@ -134,7 +134,7 @@ fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
     lab.load_image(&["m1"])?;
     // The server exits at once on its stop signal. It needs a second for its answer.
     let server = "mkdir /www/cgi-bin; cd /www/cgi-bin; \
-        printf '#!/bin/sh\\ntouch /asked; sleep 1; echo; echo late\\n' > slow; chmod +x slow; \
+        printf '#!/bin/sh\\necho >> /asked; sleep 1; echo; echo late\\n' > slow; chmod +x slow; \
         touch ../index.html; exec httpd -f -p 80 -h /www";
     lab.service("m1", "web", "--init -p 8080:80", &["sh", "-c", server])?;
     until(20, "the task serves", || {
@@ -144,15 +144,46 @@ fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
     let container = lab.ok("m1", "ps -q")?;
     let pid = lab.ok("m1", &format!("inspect -f {{{{.State.Pid}}}} {container}"))?;
     let asked = std::path::PathBuf::from(format!("/proc/{pid}/root/asked"));
-    let answer = std::thread::scope(|scope| {
-        let script = "timeout 20 busybox wget -q -O - http://127.0.0.1:8080/cgi-bin/slow";
-        let request = scope.spawn(|| shell(&lab, "m1", script));
-        until(20, "the request arrives", || {
-            Ok(asked.metadata().map(drop)?)
+    // The kernel passes on connections over IPv4, and a relay those over IPv6.
+    let ask = |host: &str| {
+        let url = format!("http://{host}:8080/cgi-bin/slow");
+        shell(
+            &lab,
+            "m1",
+            &format!("timeout 20 busybox wget -q -O - '{url}'"),
+        )
+    };
+    let answers = std::thread::scope(|scope| {
+        let requests = ["127.0.0.1", "[::1]"].map(|host| scope.spawn(move || ask(host)));
+        until(20, "the requests arrive", || {
+            ensure!(asked.metadata()?.len() == 2, "one is missing");
+            Ok(())
         })?;
         lab.ok("m1", "service scale -d web=0")?;
-        request.join().expect("no panic")
+        let answers = requests.map(|request| request.join().expect("no panic"));
+        answers.into_iter().collect::<anyhow::Result<Vec<_>>>()
     })?;
-    ensure!(answer == "late", "the answer was {answer:?}");
+    ensure!(answers == ["late"; 2], "the answers were {answers:?}");
+    lab.down()
+}
+
+#[test]
+fn a_teardown_frees_the_ports_of_services() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-down", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.service("m1", "web", "--init -p 8080:80", &["sh", "-c", PAGE])?;
+    until(20, "the task serves", || {
+        fetch(&lab, "m1", "http://[::1]:8080/").map(drop)
+    })?;
+
+    let command = std::fs::read_to_string(format!("/proc/{}/cmdline", lab.daemon("m1")?))?;
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    let teardown = Vec::from_iter(command.split_terminator('\0').chain(["--teardown"]));
+    lab.on("m1", &teardown)?.ok()?;
+    let sockets = shell(&lab, "m1", "ss -ltn")?;
+    ensure!(!sockets.contains(":8080"), "{sockets}");
     lab.down()
 }

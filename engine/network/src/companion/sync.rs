@@ -349,6 +349,11 @@ impl Core {
         self.send_names(&mut companion, &zones, Some(id));
     }
 
+    /// Closes the companion's sockets for the routing mesh.
+    pub(crate) fn close_mesh_ports(&self) {
+        self.leave_companion(MESH);
+    }
+
     /// Sends changed names of networks.
     pub(crate) fn sync_names(&self) {
         let mut companion = lock(&self.companion);

@@ -80,7 +80,12 @@ impl MeshPort {
     /// Returns the rules that give each backend the same share of the connections.
     fn rules(&self, rotation: u64) -> Vec<Rule> {
         let protocol = || Match::Protocol(super::protocol_number(self.protocol));
-        let target = self.backends.first().map(SocketAddrV4::port);
+        let mut counts: BTreeMap<u16, usize> = BTreeMap::new();
+        for backend in &self.backends {
+            *counts.entry(backend.port()).or_default() += 1;
+        }
+        let most = counts.into_iter().max_by_key(|(_, count)| *count);
+        let target = most.map(|(port, _)| port);
         let backends = self.backends.iter();
         let (alike, others): (Vec<&SocketAddrV4>, Vec<_>) =
             backends.partition(|one| Some(one.port()) == target);

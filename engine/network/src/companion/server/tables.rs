@@ -201,7 +201,12 @@ impl Tables {
             };
 
             let port = Port::start(socket, key.protocol, targets)?;
-            container.ports.insert(*key, port);
+            // The last task of a service still answers its open requests.
+            if let Some(Port::Relayed(former)) = container.ports.insert(*key, port)
+                && targets.is_empty()
+            {
+                former.retire();
+            }
         }
 
         let view = view(&self.zones, &table);
