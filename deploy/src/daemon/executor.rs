@@ -432,8 +432,24 @@ impl TaskController {
         reported || !self.found().is_some_and(|found| found.phase.is_running())
     }
 
+    /// Stops the container without waiting for its clients.
+    async fn stop(&mut self) -> Result<ContainerStatus, Failure> {
+        if self.found().is_none() {
+            return Ok(ContainerStatus::default());
+        }
+        let containers = self.shared.engine.containers();
+        match containers.stop(&self.id, StopOptions::default()).await {
+            Err(failure)
+                if !matches!(failure.kind, ErrorKind::NotModified | ErrorKind::NotFound) =>
+            {
+                Err(failure)
+            }
+            _ => Ok(self.found().map(|found| status(&found)).unwrap_or_default()),
+        }
+    }
+
     async fn stop_unhealthy(&mut self) -> Failure {
-        match self.shutdown().await {
+        match self.stop().await {
             Ok(_) => Failure::unavailable("task: unhealthy container"),
             Err(failure) => failure,
         }
@@ -556,24 +572,10 @@ impl Controller for TaskController {
     }
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {
-        let Some(found) = self.found() else {
-            return Ok(ContainerStatus::default());
-        };
-        open_requests::wait(&self.task, found.pid).await;
-        match self
-            .shared
-            .engine
-            .containers()
-            .stop(&self.id, StopOptions::default())
-            .await
-        {
-            Err(failure)
-                if !matches!(failure.kind, ErrorKind::NotModified | ErrorKind::NotFound) =>
-            {
-                Err(failure)
-            }
-            _ => Ok(self.found().map(|found| status(&found)).unwrap_or_default()),
+        if let Some(found) = self.found() {
+            open_requests::wait(&self.task, found.pid).await;
         }
+        self.stop().await
     }
 
     async fn keep_stopped(&mut self) {
@@ -587,7 +589,7 @@ impl Controller for TaskController {
         while state.until(running).await.is_some() {
             let container = &found.id;
             tracing::warn!(container, "stopping the container of a finished task");
-            if let Err(failure) = self.shutdown().await {
+            if let Err(failure) = self.stop().await {
                 tracing::warn!(container, %failure, "cannot stop the container, will try again");
             }
             tokio::time::sleep(STOP_AGAIN).await;
