@@ -468,3 +468,36 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
     only_the_new_one_runs()?;
     lab.down()
 }
+
+#[test]
+fn requests_may_leave_out_the_log_driver_and_capital_letters() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("loose", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let service = serde_json::json!({"Name": "web", "TaskTemplate": {
+        "ContainerSpec": {"Image": shoal_tests::image::NAME, "Args": ["sleep", "1000"], "Init": true},
+        "LogDriver": {"Options": {"max-size": "10m"}},
+    }});
+    let (status, said) = lab.request("POST", "m1", "/services/create", &service.to_string())?;
+    ensure!(status == 201, "{said}");
+    converged(&lab, "m1", "web", "1/1")?;
+    let container = lab.get(
+        "m1",
+        &format!("/containers/{}/json", lab.ok("m1", "ps -q")?),
+    )?;
+    let log = &container["HostConfig"]["LogConfig"];
+    ensure!(
+        log["Type"] == "json-file" && log["Config"]["max-size"] == "10m",
+        "{log}"
+    );
+
+    let volume = r#"{"name": "data", "labels": {"A": "b"}}"#;
+    let (_, made) = lab.request("POST", "m1", "/volumes/create", volume)?;
+    ensure!(
+        made["Name"] == "data" && made["Labels"]["A"] == "b",
+        "{made}"
+    );
+    lab.down()
+}

@@ -8,7 +8,7 @@ use shoal_engine::model::volume::VolumeCreate;
 
 use crate::context::Context;
 use crate::error::ApiError;
-use crate::request::Request;
+use crate::request::{Request, decode_value};
 use crate::response::{Response, json, json_status, no_content};
 
 type Answer = Result<Response, ApiError>;
@@ -20,16 +20,14 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let body: Value = request.json().await?;
-    if body
-        .get("ClusterVolumeSpec")
-        .is_some_and(|spec| !spec.is_null())
-    {
+    let is_cluster_spec = |name: &String| name.eq_ignore_ascii_case("ClusterVolumeSpec");
+    let mut members = body.as_object().into_iter().flatten();
+    if members.any(|(name, spec)| is_cluster_spec(name) && !spec.is_null()) {
         return Err(ApiError::not_implemented(
             "Shoal does not support cluster volumes: leave ClusterVolumeSpec out",
         ));
     }
-    let create: VolumeCreate = serde_json::from_value(body)
-        .map_err(|error| ApiError::invalid(format!("invalid JSON: {error}")))?;
+    let create: VolumeCreate = decode_value(body)?;
     json_status(
         StatusCode::CREATED,
         &context.engine.volumes().create(create).await?,

@@ -82,16 +82,6 @@ fn task(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
     }
 
     placement(&task.placement, spec.mode)?;
-    if task
-        .log_driver
-        .as_ref()
-        .is_some_and(|driver| driver.name.is_empty() && !driver.options.is_empty())
-    {
-        return Err(Failure::invalid(
-            "TaskSpec: log options need the name of a log driver",
-        ));
-    }
-
     container::check(&task.container, &spec.labels, store)
 }
 
