@@ -227,7 +227,7 @@ impl InspectArgs {
         } else {
             let format = self.format.as_deref();
             for object in &mut objects {
-                decode_for(format.unwrap_or_default(), object);
+                decode_for(format.unwrap_or_default(), object)?;
             }
             output::inspected(format, &objects)?;
         }
@@ -236,14 +236,21 @@ impl InspectArgs {
 }
 
 /// Gives a template with `printf` the content of a config, as docker does. Other templates get Base64.
-fn decode_for(format: &str, object: &mut Value) {
+fn decode_for(format: &str, object: &mut Value) -> anyhow::Result<()> {
     if format.contains("printf")
-        && !format.contains("json")
+        && format.contains(".Data")
+        && !format.contains("json .Spec.Data")
         && let Ok(data) = STANDARD.decode(object.text("Spec.Data"))
         && let Some(encoded) = object.pointer_mut("/Spec/Data")
     {
-        *encoded = String::from_utf8_lossy(&data).into();
+        let Ok(text) = String::from_utf8(data) else {
+            anyhow::bail!(
+                "the config is no UTF-8 text: use --format '{{{{.Spec.Data}}}}' and base64 -d"
+            );
+        };
+        *encoded = text.into();
     }
+    Ok(())
 }
 
 fn pretty(object: &Value) -> String {
@@ -330,8 +337,10 @@ mod tests {
             ("", "az12Cg=="),
         ] {
             let mut config = serde_json::json!({"Spec": {"Data": "az12Cg=="}});
-            decode_for(format, &mut config);
+            decode_for(format, &mut config).unwrap();
             assert_eq!(config.text("Spec.Data"), expected, "{format}");
         }
+        let mut binary = serde_json::json!({"Spec": {"Data": "/w=="}});
+        assert!(decode_for(r#"{{printf "%s" .Spec.Data}}"#, &mut binary).is_err());
     }
 }
