@@ -169,8 +169,10 @@ fn place(draft: &mut Draft<'_>, dirty: &Dirty) {
         groups.sort_unstable();
         groups.dedup();
 
-        // Services that lack an address or a port may get one now.
-        let incomplete: Vec<ServiceId> = draft.store.services_incomplete().collect();
+        // Services that lack an address or a port may get one now. An address for old tasks can hide the lack,
+        // but then new tasks wait.
+        let waiting = draft.store.tasks_unallocated().map(|(service, _)| service);
+        let incomplete = BTreeSet::from_iter(draft.store.services_incomplete().chain(waiting));
         for service in incomplete {
             allocator::allocate_service(draft, service);
         }

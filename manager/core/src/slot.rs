@@ -54,8 +54,16 @@ pub(crate) fn former_networks<'a>(
 ) -> impl Iterator<Item = &'a NetworkAttachmentSpec> {
     store
         .tasks_of_service(service.id)
-        .filter(|task| task.spec_version != service.spec_version && is_alive(task))
+        .filter(|task| has_former_networks(service, task))
         .flat_map(|task| &task.spec.networks)
+}
+
+/// Returns whether the task is still on other networks than its service, or has other aliases.
+pub(crate) fn has_former_networks(service: &Service, task: &Task) -> bool {
+    task.spec_version != service.spec_version
+        && is_alive(task)
+        && !task.networks.is_empty()
+        && task.spec.networks != service.spec.task.networks
 }
 
 pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {

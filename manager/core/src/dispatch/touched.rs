@@ -10,6 +10,7 @@ use shoal_proto::object::Task;
 
 use super::{Items, record};
 use crate::change::Object;
+use crate::slot::has_former_networks;
 use crate::store::{Event, Store};
 
 /// Objects that changed between two versions of the store.
@@ -99,17 +100,16 @@ impl Touched {
     }
 
     /// Adds the tasks of services with changed ports, because their endpoints name the former ports. Adds the
-    /// services of changed old tasks, because these keep their former names.
+    /// services whose old tasks have ended, because these have kept their former names.
     pub(super) fn spread_services(&mut self, old: &Store, new: &Store) {
-        for task in self
-            .tasks
-            .iter()
-            .filter_map(|id| old.task(*id).or(new.task(*id)))
-        {
-            let service = new.service(task.service_id);
-            if service.is_some_and(|service| service.spec_version != task.spec_version) {
-                self.services.insert(task.service_id);
-            }
+        for id in &self.tasks {
+            let keeping = |store: &Store| {
+                let task = store.task(*id)?;
+                let service = store.service(task.service_id)?;
+                has_former_networks(service, task).then_some(service.id)
+            };
+            let (before, after) = (keeping(old), keeping(new));
+            self.services.extend(before.xor(after));
         }
 
         for id in &self.services {

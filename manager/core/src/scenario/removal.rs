@@ -6,8 +6,9 @@ use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::spec::{
     ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec, ServiceSpec,
 };
+use shoal_proto::task_state::TaskState;
 
-use crate::testing::{World, on, overlay, replicated, with_task};
+use crate::testing::{Fate, World, image, on, overlay, replicated, with_task};
 
 fn on_network(name: &str, network: NetworkId) -> ServiceSpec {
     with_task(replicated(name, 2), |task| {
@@ -116,6 +117,30 @@ fn a_network_is_in_use_until_an_update_has_replaced_its_tasks() {
     world
         .request(ControlRequest::RemoveNetwork(net))
         .expect("free");
+}
+
+#[test]
+fn the_address_on_a_former_network_lasts_as_long_as_the_old_tasks() {
+    let mut world = World::new(1);
+    let net = world.create_network(overlay("net"));
+    let web = world.create(on_network("web", net));
+    world.run();
+    let addresses = |world: &World| world.service(web).endpoint.virtual_ips.clone();
+    let before = addresses(&world);
+    world.fates.insert("web:2".into(), Fate::Rejected);
+    world.update(web, |spec| {
+        image(spec, "web:2");
+        std::sync::Arc::make_mut(&mut spec.task).networks.clear();
+    });
+    world.run();
+    assert_eq!(world.update_state(web), "paused");
+    assert_eq!(addresses(&world), before);
+
+    for task in world.running(web) {
+        world.report(task.id, TaskState::Failed);
+    }
+    world.run();
+    assert_eq!(addresses(&world), []);
 }
 
 #[test]

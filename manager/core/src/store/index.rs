@@ -640,14 +640,8 @@ fn may_be_incomplete(service: &Service) -> bool {
     } else {
         0
     };
-
-    // An address for old tasks on another network may hide a missing one.
-    let virtual_ips = &service.endpoint.virtual_ips;
-    let mut attached = service.spec.task.networks.iter();
-    let lacks_one = attached.any(|one| virtual_ips.iter().all(|vip| vip.network != one.target));
     !service.pending_delete
-        && (virtual_ips.len() < addresses
-            || (addresses > 0 && lacks_one)
+        && (service.endpoint.virtual_ips.len() < addresses
             || service.endpoint.ports.len() != wanted.ports.len())
 }
 
