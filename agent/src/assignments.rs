@@ -86,6 +86,10 @@ pub struct Assignments {
 }
 
 impl Assignments {
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
     /// Applies a message and returns its effect. A message that is out of sequence or outdated
     /// changes nothing.
     pub fn apply(&mut self, message: AssignmentSet) -> Result<Changed, Unusable> {

@@ -84,6 +84,13 @@ pub(crate) struct Context<'a, E: Executor> {
 }
 
 impl<E: Executor> Context<'_, E> {
+    fn first_message(&self, hello: &wire::Hello) -> ToManager {
+        ToManager::Hello(wire::Hello {
+            seen_version: self.worker.seen_version(),
+            ..hello.clone()
+        })
+    }
+
     /// Writes to the log that this node has a session again, if it had lost the last one.
     fn log_return(&self) {
         let info = self.info.borrow();
@@ -116,7 +123,7 @@ pub(crate) async fn run<E: Executor>(
     let mut client = DispatcherClient::new(CallFormat::first(context.level).on(channel))
         .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
-    send(&sender, ToManager::Hello(hello.clone())).await?;
+    send(&sender, context.first_message(&hello)).await?;
     let greeting = tokio::time::timeout(
         GREETING_TIMEOUT,
         client.session(ReceiverStream::new(receiver)),

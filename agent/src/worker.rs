@@ -88,6 +88,11 @@ impl<E: Executor> Worker<E> {
         }
     }
 
+    /// Returns the newest version of the store that this node has seen.
+    pub(crate) fn seen_version(&self) -> u64 {
+        self.assignments().version()
+    }
+
     fn assignments(&self) -> MutexGuard<'_, Assignments> {
         self.assignments
             .lock()

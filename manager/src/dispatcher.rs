@@ -27,7 +27,7 @@ pub(crate) mod standing;
 pub(crate) mod sweep;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use shoal_proto::id::NodeId;
@@ -107,6 +107,8 @@ pub(crate) struct Sessions {
 pub(crate) struct Dispatcher {
     sessions: Mutex<Sessions>,
     next_id: AtomicU64,
+    /// Whether the log has said that an agent knows a newer state than this manager.
+    told_of_old_state: AtomicBool,
     standing: Mutex<Standing>,
     /// Wakes the sweep.
     session_ended: Notify,

@@ -1,6 +1,7 @@
 //! The `Dispatcher` service: opens sessions, receives logs, and attaches containers to networks.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::codec;
@@ -63,6 +64,27 @@ impl DispatcherService {
             Err(removed())
         }
     }
+
+    /// Fails if the agent has seen a newer state than this manager has. It would refuse all assignments, so its
+    /// node must not count as ready.
+    fn check_version(&self, node: NodeId, seen: u64) -> Result<(), Status> {
+        let store = self.0.store();
+        if seen <= store.version() {
+            return Ok(());
+        }
+
+        let reason = format!(
+            "the managers have version {} of the cluster, but node {} has seen {seen}. If they were \
+             restored from older data, run `swarm init --force-new-cluster` on one of them",
+            store.version(),
+            store.node_name(node)
+        );
+        let told = &self.0.dispatcher.told_of_old_state;
+        if !told.swap(true, Ordering::Relaxed) {
+            tracing::warn!("{reason}");
+        }
+        Err(Status::unavailable(reason))
+    }
 }
 
 #[tonic::async_trait]
@@ -88,6 +110,7 @@ impl DispatcherRpc for DispatcherService {
                 "the first message of a session must be Hello",
             ));
         };
+        self.check_version(node, hello.seen_version)?;
         let description = decode_description(&hello.description)?;
         let (outbound, receiver) = mpsc::channel(OUTBOUND);
         let handle = SessionHandle {

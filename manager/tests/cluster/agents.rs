@@ -47,6 +47,29 @@ pub(crate) async fn running(cluster: &Cluster, id: shoal_proto::id::ServiceId, c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_knows_a_newer_state_does_not_become_ready() {
+    let cluster = Cluster::new(1).await;
+    let identity = cluster.worker().await;
+    let addr = cluster.addrs().remove(0);
+    let connect = |seen| Agent::connect_after(&identity, &addr, Duration::from_millis(100), seen);
+    let present = cluster.any().read().await.unwrap().version();
+    let Err(refusal) = connect(present + 1000).await else {
+        panic!("the agent got a session")
+    };
+    assert!(
+        refusal.message().contains("--force-new-cluster"),
+        "{refusal}"
+    );
+    let store = cluster.any().read().await.unwrap();
+    let node = store.node(identity.node_id()).unwrap();
+    assert_ne!(node.status.state, NodeState::Ready);
+
+    let _agent = connect(present).await.unwrap();
+    cluster.wait_node(node.id, NodeState::Ready).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_makes_a_node_ready_on_any_manager() {
     let cluster = Cluster::new(3).await;
     for addr in cluster.addrs() {

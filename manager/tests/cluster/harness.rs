@@ -428,6 +428,16 @@ impl Agent {
         addr: &str,
         heartbeat: Duration,
     ) -> Result<Self, tonic::Status> {
+        Self::connect_after(identity, addr, heartbeat, 0).await
+    }
+
+    /// Connects an agent that has seen this version of the store.
+    pub(crate) async fn connect_after(
+        identity: &Arc<NodeIdentity>,
+        addr: &str,
+        heartbeat: Duration,
+        seen_version: u64,
+    ) -> Result<Self, tonic::Status> {
         let channel = tls::connect(identity, addr, DialOptions::default())
             .await
             .map_err(|error| tonic::Status::unavailable(shoal_proto::error::chain(&error)))?;
@@ -455,6 +465,7 @@ impl Agent {
         let hello = wire::Hello {
             description: codec::encode(&description).into(),
             reads_packed: true,
+            seen_version,
         };
         sender
             .send(to_manager(ToManager::Hello(hello)))
