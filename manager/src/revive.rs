@@ -30,6 +30,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use shoal_kit::backoff::Backoff;
 use shoal_manager_core::recovery::{self, Survivor};
+use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -53,6 +54,8 @@ use crate::seal::Keyring;
 const ELECTION: Duration = Duration::from_secs(10);
 /// Number of attempts to open the log, which the thread of a stopped manager may still use.
 const OPENINGS: u32 = 20;
+/// Largest error of the clock that made a backup. A hardware clock in local time is up to 14 hours ahead.
+const CLOCK_ERROR: Duration = Duration::from_hours(24);
 
 fn internal(error: &(dyn std::error::Error + 'static)) -> Failure {
     Failure::internal(error)
@@ -72,16 +75,21 @@ impl Manager {
         }
 
         let state = read_state(options).await?;
-        replace_group(options, state, None).await
+        replace_group(options, state, None, None).await
     }
 
     /// Makes this node the only manager of a cluster, with the state in a backup. The node may be new.
-    /// [`Manager::start`] then starts the cluster.
-    pub async fn restore(options: &ManagerOptions, backup: Backup) -> Result<(), Failure> {
+    /// `present` is the last state of this node's manager, if one has run. [`Manager::start`] then
+    /// starts the cluster.
+    pub async fn restore(
+        options: &ManagerOptions,
+        backup: Backup,
+        present: Option<Store>,
+    ) -> Result<(), Failure> {
         let now = options.clock.now();
-        if now < backup.info.created_at {
+        if now.after(CLOCK_ERROR) < backup.info.created_at {
             return Err(Failure::conflict(
-                "the backup was made later than the present time of this machine: set its clock first",
+                "the backup was made more than a day after the present time of this machine: set its clock first",
             ));
         }
 
@@ -89,7 +97,7 @@ impl Manager {
             store: backup.store,
             ..State::default()
         };
-        replace_group(options, state, Some(backup.info.node)).await
+        replace_group(options, state, Some(backup.info.node), present).await
     }
 
     /// Renames the files of the manager, after the cluster was recovered without it. Returns their new
@@ -125,10 +133,13 @@ async fn replace_group(
     options: &ManagerOptions,
     state: State,
     replaces: Option<NodeId>,
+    present: Option<Store>,
 ) -> Result<(), Failure> {
     options.adopt_level(state.store.level()).await?;
+    let present = present.unwrap_or_default();
     let options = options.clone();
-    let writing = shoal_kit::blocking::run(move || write_group(&options, state, replaces));
+    let writing =
+        shoal_kit::blocking::run(move || write_group(&options, state, replaces, &present));
     writing.await.map_err(|error| internal(&error))?
 }
 
@@ -212,6 +223,7 @@ fn write_group(
     options: &ManagerOptions,
     mut state: State,
     replaces: Option<NodeId>,
+    present: &Store,
 ) -> Result<(), Failure> {
     let raft_id = (options.entropy.next_u64() >> 1).max(1);
     let node = options.identity.node_id();
@@ -220,9 +232,14 @@ fn write_group(
         node,
         member: ManagerMember { raft_id, addr },
         replaces,
+        displaced: recovery::managers(present),
     };
     let now = options.clock.now();
-    let version = recovery::next_version(&state.store, now);
+    let mut version = recovery::next_version(&state.store, now);
+    // The clock of an earlier recovery may have been ahead.
+    if present.cluster().is_some_and(|one| one.recovery.is_some()) {
+        version = version.max(recovery::next_version(present, now));
+    }
     let changes = recovery::plan(&state.store, &survivor, version, now).ok_or_else(|| {
         Failure::unavailable(
             "this manager has no data of the cluster yet: recover the cluster on another manager, or \

@@ -35,6 +35,8 @@ pub struct Survivor {
     /// A node whose labels and availability the survivor takes over if the cluster does not know it
     /// yet.
     pub replaces: Option<NodeId>,
+    /// The managers of the running cluster that a backup replaces. The backup may not know all of them.
+    pub displaced: BTreeMap<NodeId, SocketAddr>,
 }
 
 /// Returns the version with which a store continues after a recovery.
@@ -60,7 +62,7 @@ pub fn plan(
     let cluster = store.cluster()?;
     let recovery = Recovery {
         version,
-        former_managers: former_managers(store, cluster, survivor.node),
+        former_managers: former_managers(store, cluster, survivor),
     };
     let mut changes = vec![Change::put(Cluster {
         recovery: Some(recovery),
@@ -90,18 +92,22 @@ pub fn plan(
 fn former_managers(
     store: &Store,
     cluster: &Cluster,
-    survivor: NodeId,
+    survivor: &Survivor,
 ) -> BTreeMap<NodeId, SocketAddr> {
     let earlier = cluster.recovery.iter();
     let mut former: BTreeMap<_, _> = earlier
         .flat_map(|recovery| recovery.former_managers.clone())
         .collect();
-    let present = store
-        .nodes()
-        .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr)));
-    former.extend(present);
-    former.remove(&survivor);
+    former.extend(managers(store));
+    former.extend(&survivor.displaced);
+    former.remove(&survivor.node);
     former
+}
+
+/// Returns the managers of a cluster with their addresses.
+pub fn managers(store: &Store) -> BTreeMap<NodeId, SocketAddr> {
+    let member = |node: &Node| Some((node.id, node.manager.as_ref()?.addr));
+    store.nodes().filter_map(|node| member(node)).collect()
 }
 
 fn new_node(store: &Store, survivor: &Survivor) -> Node {
@@ -145,7 +151,8 @@ fn as_other(node: &Node, survivor: &Survivor, now: Timestamp) -> NodePatch {
         session_manager: Some(survivor.member.raft_id),
         ..node.status.clone()
     };
-    if node.manager.is_none() && node.spec.role == NodeRole::Worker {
+    let is_displaced = survivor.displaced.contains_key(&node.id);
+    if node.manager.is_none() && node.spec.role == NodeRole::Worker && !is_displaced {
         return NodePatch {
             status: Some(taken_over),
             ..NodePatch::default()
@@ -164,6 +171,7 @@ fn as_other(node: &Node, survivor: &Survivor, now: Timestamp) -> NodePatch {
             restarting: false,
             ..taken_over
         }),
+        certificate_role: is_displaced.then_some(NodeRole::Manager),
         manager: Some(None),
         ..NodePatch::default()
     }
@@ -194,6 +202,7 @@ mod tests {
             node,
             member: member(9),
             replaces: Some(OWN),
+            displaced: BTreeMap::new(),
         }
     }
 

@@ -120,7 +120,7 @@ async fn a_new_machine_continues_from_a_backup() {
     let addr = cluster.addrs().remove(0);
     let agent = Agent::connect(&worker, &addr).await.unwrap();
     cluster.wait_node(worker.node_id(), NodeState::Ready).await;
-    let backup = cluster.any().backup().await.unwrap();
+    let mut backup = cluster.any().backup().await.unwrap();
     write(&cluster.any(), "too-late").await.unwrap();
     let seen = cluster.any().read().await.unwrap().version();
     drop(agent);
@@ -133,7 +133,9 @@ async fn a_new_machine_continues_from_a_backup() {
     let entropy = Entropy::from_system();
     let identity = backup.create_identity(&directory, &clock(), &entropy);
     let options = options(&root, identity.unwrap());
-    Manager::restore(&options, backup).await.unwrap();
+    // The clock of the former manager was ahead.
+    backup.info.created_at = backup.info.created_at.after(Duration::from_hours(8));
+    Manager::restore(&options, backup, None).await.unwrap();
     let manager = Manager::start(options.clone()).await.unwrap();
     manager.handle().wait_leading().await.unwrap();
     let store = manager.handle().read().await.unwrap();

@@ -181,6 +181,35 @@ fn regular_backups_replace_each_other_and_can_be_restored() -> anyhow::Result<()
 }
 
 #[test]
+fn a_restore_also_dismisses_managers_that_the_backup_does_not_know() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("promoted", 1, 2)?;
+    let path = |name: &str| format!("{}/{name}", lab.dir());
+    let (key, file) = (path("key"), path("swarm.backup"));
+    std::fs::write(&key, "correct horse\n")?;
+    let with_key = ["--passphrase-file", &key, &file];
+    shoal(&lab, "m1", &[&["swarm", "backup"], &with_key[..]].concat())?.ok()?;
+    lab.ok("m1", "node promote w1 w2")?;
+    for node in ["w1", "w2"] {
+        until_shown(&lab, "m1", node, "Ready,Reachable")?;
+    }
+
+    let restore = [&["swarm", "restore", "--force"], &with_key[..]].concat();
+    shoal(&lab, "m1", &restore)?.ok()?;
+    for node in ["w1", "w2"] {
+        until(60, &format!("{node} is a worker"), || {
+            let role = lab.ok(node, "info --format {{.Swarm.ControlAvailable}}")?;
+            ensure!(role == "false", "it is still a manager");
+            Ok(())
+        })?;
+        until_shown(&lab, "m1", node, "Ready,")?;
+    }
+    lab.down()
+}
+
+#[test]
 fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

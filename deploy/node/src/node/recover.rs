@@ -104,7 +104,8 @@ impl Node {
             file.write(&options.data_dir)?;
             let directory = NodeIdentity::directory(&options.data_dir);
             let identity = backup.create_identity(&directory, &options.clock, &options.entropy)?;
-            Manager::restore(&manager_options(options, identity, &file), backup).await?;
+            let manager = manager_options(options, identity, &file);
+            Manager::restore(&manager, backup, None).await?;
             self.restart_member().await
         };
         let started = started.await;
@@ -156,6 +157,7 @@ impl Node {
         let file = self.readdressed(file, addresses)?;
         let manager = manager_options(options, Arc::new(identity), &file);
         let running = self.member();
+        let present = self.running_manager().map(|manager| manager.local());
         self.set(Membership::Pending);
         if let Some(member) = running {
             member.stop().await;
@@ -163,7 +165,7 @@ impl Node {
 
         let recovered = match backup {
             None => Manager::recover(&manager).await,
-            Some(backup) => Manager::restore(&manager, backup).await,
+            Some(backup) => Manager::restore(&manager, backup, present).await,
         };
         let recovered = recovered.and_then(|()| file.write(&options.data_dir));
         let started = self.restart_member().await;
