@@ -108,7 +108,7 @@ impl Member {
     pub(crate) async fn restart(
         options: NodeOptions,
         identity: Arc<NodeIdentity>,
-        file: NodeFile,
+        mut file: NodeFile,
     ) -> Result<Self, Failure> {
         let manager = match identity.role() {
             NodeRole::Manager => {
@@ -123,6 +123,17 @@ impl Member {
             }
             NodeRole::Worker => None,
         };
+
+        // A file that replaces a lost one has the default port.
+        let store = manager.as_ref().map(|manager| manager.handle().local());
+        if let Some(cluster) = store.as_ref().and_then(|store| store.cluster())
+            && ![0, file.data_path_port].contains(&cluster.pools.data_path_port)
+        {
+            file.data_path_port = cluster.pools.data_path_port;
+            if let Err(failure) = file.write(&options.data_dir) {
+                tracing::warn!(%failure, "cannot store the data path port of this node");
+            }
+        }
         Ok(Self::start(options, identity, file, manager))
     }
 
@@ -288,8 +299,12 @@ impl Member {
 
     /// Leaves the cluster. A manager first leaves the raft group.
     pub(crate) async fn leave(&self, force: bool) -> Result<Departure, Failure> {
-        let mut departure = Departure::Settled;
         let manager = self.manager();
+        // The files of a manager that does not run may still be there.
+        let mut departure = match manager {
+            Some(_) => Departure::Settled,
+            None => Departure::Unnoticed,
+        };
         if let Some(manager) = manager.as_ref().filter(|_| !force) {
             let members = manager.members().await;
             let reachable = members.iter().filter(|member| member.reachable).count();

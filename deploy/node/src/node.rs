@@ -45,7 +45,7 @@ use super::control::{
 use super::machine::Machine;
 use super::member::{Departure, Member};
 use super::node_file::{AddressOptions, NodeFile};
-use folder::{LEFT, beside, has_raft_data, lost_identity, rebuild_file, rename_folder};
+use folder::{LEFT, beside, has_any_raft_data, lost_identity, rebuild_file, rename_folder};
 
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -135,7 +135,7 @@ impl Node {
         let interfaces = options.machine.interfaces()?;
         let mut file = match file {
             Some(file) => file,
-            None => rebuild_file(&options.data_dir, &interfaces)?,
+            None => rebuild_file(&options.data_dir, identity.role(), &interfaces)?,
         };
         match file.follow(&interfaces, false) {
             Ok(has_moved) => {
@@ -413,7 +413,7 @@ impl Node {
         };
         self.shared.options.machine.stay_outside();
         self.shared.options.machine.remove_tasks().await;
-        if departure == Departure::Unnoticed && has_raft_data(&self.shared.options.data_dir) {
+        if departure == Departure::Unnoticed && has_any_raft_data(&self.shared.options.data_dir) {
             self.keep_aside()?;
         } else {
             self.erase().await?;

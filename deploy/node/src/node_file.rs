@@ -126,8 +126,8 @@ impl NodeFile {
             Ok(text) => format::decode(&text).map(Some).map_err(|error| {
                 let advice = match error {
                     format::DecodeError::Malformed(_) => {
-                        ": repair or delete this damaged file, and restart the daemon. A deleted file \
-                         is replaced by default settings"
+                        ": repair or delete this damaged file, and restart the daemon. A manager \
+                         replaces a deleted file by default settings"
                     }
                     format::DecodeError::Newer(_) => "",
                 };

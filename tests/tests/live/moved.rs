@@ -112,11 +112,40 @@ fn managers_and_overlay_networks_follow_new_addresses() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_worker_names_its_missing_file_and_keeps_a_former_state() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("worker-files", 1, 1)?;
+    let data = std::path::PathBuf::from(format!("{}/w1/data", lab.dir()));
+    let (file, aside) = (data.join("cluster/node.json"), data.join("aside"));
+    let restart_after = |from, to| {
+        lab.shoal(&["kill", "w1", "-9"])?.ok()?;
+        std::fs::rename(from, to)?;
+        lab.shoal(&["start", "w1"])?.ok()
+    };
+    restart_after(&file, &aside)?;
+    let said = lab.ok("w1", "info --format {{.Swarm.Error}}")?;
+    ensure!(said.contains("node.json is missing"), "{said}");
+    restart_after(&aside, &file)?;
+
+    // After a recovery without this node, such a folder may have the only copy of its last changes.
+    std::fs::create_dir(data.join("cluster/raft.former-1"))?;
+    lab.ok("w1", "swarm leave")?;
+    let mut folders = std::fs::read_dir(&data)?.flatten();
+    let is_kept = folders.any(|folder| folder.path().join("raft.former-1").exists());
+    ensure!(is_kept, "the former state is gone");
+    lab.down()
+}
+
+#[test]
 fn a_missing_file_never_costs_the_cluster() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
     let lab = Lab::up("missing", 1, 0)?;
+    lab.ok("m1", "swarm leave --force")?;
+    lab.ok("m1", "swarm init --data-path-port 4790")?;
     lab.ok("m1", "config create kept /etc/hostname")?;
     let folder = format!("{}/m1/data/cluster", lab.dir());
     let info = || {
@@ -135,6 +164,8 @@ fn a_missing_file_never_costs_the_cluster() -> anyhow::Result<()> {
         ensure!(configs == "kept", "{configs}");
         Ok(())
     })?;
+    let rebuilt = std::fs::read_to_string(format!("{folder}/node.json"))?;
+    ensure!(rebuilt.contains("4790"), "the port is lost: {rebuilt}");
 
     // Keys and other files of the manager can't. The start names them and changes nothing.
     for name in [

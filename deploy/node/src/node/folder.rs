@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::spec::NodeRole;
 
 use crate::address;
 use crate::node_file::NodeFile;
@@ -34,8 +35,20 @@ pub(super) fn rename_folder(from: &Path, to: &Path) -> Result<(), Failure> {
 }
 
 /// Returns whether the folder has the data of a manager, complete or not.
-pub(super) fn has_raft_data(data_dir: &Path) -> bool {
+fn has_raft_data(data_dir: &Path) -> bool {
     std::fs::read_dir(data_dir.join("raft")).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+/// Returns whether the folder has the data of a manager, or a copy from its time as a manager.
+pub(super) fn has_any_raft_data(data_dir: &Path) -> bool {
+    let mut entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    has_raft_data(data_dir)
+        || entries.any(|entry| {
+            entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with("raft.former")
+        })
 }
 
 /// Returns whether the node was a member of a cluster.
@@ -68,12 +81,22 @@ pub(super) fn lost_identity(directory: &Path, data_dir: &Path) -> Option<Failure
     )))
 }
 
-/// Replaces a missing `node.json` by the default settings.
+/// Replaces a missing `node.json` by the default settings. Fails on a worker, which knows its managers only
+/// from this file.
 pub(super) fn rebuild_file(
     data_dir: &Path,
+    role: NodeRole,
     interfaces: &address::Interfaces,
 ) -> Result<NodeFile, Failure> {
     let path = NodeFile::path(data_dir);
+    if role == NodeRole::Worker {
+        return Err(Failure::conflict(format!(
+            "{} is missing: put the file back from a backup and restart the daemon, or leave the cluster \
+             with `swarm leave --force` and join it again",
+            path.display()
+        )));
+    }
+
     let file = NodeFile::rebuild(interfaces).map_err(|failure| {
         Failure::conflict(format!(
             "{} is missing, and the address of this node is unclear: put the file back from a backup \
