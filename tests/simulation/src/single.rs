@@ -18,8 +18,8 @@ pub(crate) const COMMAND: &str = "single";
 /// Variable with the filter for the logs of the nodes. Without it, the run prints only its result.
 pub(crate) const LOG: &str = "SHOAL_LOG";
 pub(crate) const NO_FLAWS: &str = "this program was built without the feature \"flaws\"";
-/// Real time after which a run counts as an endless loop. A run needs about a second.
-const LIMIT: Duration = Duration::from_secs(180);
+/// Processor time after which a run counts as an endless loop. A run needs a few seconds.
+const LIMIT: Duration = Duration::from_secs(120);
 
 /// Runs the seed and prints a summary, which begins with the simulated seconds.
 pub(crate) fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), String> {
@@ -37,10 +37,27 @@ pub(crate) fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), String> {
     let (sender, result) = mpsc::channel();
     report_panics(sender.clone());
     std::thread::spawn(move || sender.send(simulate(seed)));
-    let result = result.recv_timeout(LIMIT);
-    let summary = result.map_err(|error| format!("the run does not end: {error}"))??;
-    println!("{summary}");
+    println!("{}", wait(result)?);
     Ok(())
+}
+
+/// Waits for the result of the run. Real time is no limit, because other programs may get the processors first.
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "a later panic must find no receiver"
+)]
+fn wait(result: mpsc::Receiver<Result<String, String>>) -> Result<String, String> {
+    let mut used = Duration::ZERO;
+    loop {
+        if let Ok(result) = result.recv_timeout(LIMIT) {
+            return result;
+        }
+
+        let before = std::mem::replace(&mut used, system::processor_time());
+        if used > LIMIT || used - before < Duration::from_millis(1) {
+            return Err(format!("the run does not end, after {used:?} of work"));
+        }
+    }
 }
 
 /// Makes a panic the result of the run.

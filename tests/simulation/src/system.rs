@@ -7,6 +7,7 @@
 
 use std::cell::RefCell;
 use std::ffi::{c_int, c_uint};
+use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -21,6 +22,18 @@ thread_local! {
 /// Gives this thread the simulated time, and random numbers that follow from the seed.
 pub(crate) fn simulate(seed: u64) {
     RANDOM.set(Some(SmallRng::seed_from_u64(seed)));
+}
+
+/// Returns the processor time that this process has used. The calling thread must run no simulation.
+pub(crate) fn processor_time() -> Duration {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: The pointer is valid.
+    unsafe { clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    Duration::from_secs(time.tv_sec.unsigned_abs())
+        + Duration::from_nanos(time.tv_nsec.unsigned_abs())
 }
 
 /// # Safety

@@ -16,6 +16,8 @@ use crate::host::Host;
 
 /// One day more than certificates are valid.
 const ABSENCE_SECONDS: i64 = 91 * 24 * 3600;
+/// Time in which a daemon notices that its machine has slept.
+const AWAKENING: Duration = Duration::from_secs(60);
 /// Time in which a recovered cluster has to answer.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// Time in which agents have to find the only manager that is left.
@@ -54,6 +56,14 @@ impl Run {
         random: &mut StdRng,
     ) -> Result<(), String> {
         match disaster {
+            Disaster::Absence if random.random() => {
+                // While a laptop sleeps, only its wall clock runs, and its connections break.
+                for host in self.world.hosts() {
+                    host.clock().shift(ABSENCE_SECONDS);
+                    host.interface().reset();
+                }
+                sleep(AWAKENING).await;
+            }
             Disaster::Absence => {
                 let hosts = self.world.hosts();
                 hosts.iter().for_each(Host::cut_power);
