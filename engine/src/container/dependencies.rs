@@ -2,12 +2,13 @@
 //! namespaces it shares, and the targets of its links. After a reboot, all of them start at the same time.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::instance::Container;
-use super::lifecycle::{self, Phase};
+use super::lifecycle::Phase;
 use super::{links, network};
 use crate::engine::Inner;
 
@@ -18,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// Waits until the container can start: for the cluster if it joins one of its networks, and for other
 /// containers that are going to start.
 pub(super) async fn ready(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let needed = needed(inner, container);
+    let needed = coming(inner, container);
     let mut all = needed.iter().chain([container]);
     if all.any(|one| network::joins_cluster(inner, &one.record().clone())) {
         inner.cluster.ready().await;
@@ -32,6 +33,20 @@ pub(super) async fn ready(inner: &Arc<Inner>, container: &Arc<Container>) {
     let _ = timeout(LIMIT, started).await;
 }
 
+/// Returns the containers that are going to start and that this one needs, also through others.
+fn coming(inner: &Inner, container: &Container) -> Vec<Arc<Container>> {
+    let mut found: Vec<Arc<Container>> = Vec::new();
+    let mut unchecked = needed(inner, container);
+    while let Some(one) = unchecked.pop() {
+        let is_new = one.id != container.id && found.iter().all(|known| known.id != one.id);
+        if is_new && is_coming(&one) {
+            unchecked.extend(needed(inner, &one));
+            found.push(one);
+        }
+    }
+    found
+}
+
 fn needed(inner: &Inner, container: &Container) -> Vec<Arc<Container>> {
     let host = container.record().host_config.clone();
     let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
@@ -43,10 +58,9 @@ fn needed(inner: &Inner, container: &Container) -> Vec<Arc<Container>> {
 }
 
 fn is_coming(container: &Container) -> bool {
-    let record = container.record();
-    match record.state.phase {
+    match container.phase() {
         Phase::Restarting => true,
-        Phase::Exited => lifecycle::wants_boot(&record.host_config.restart_policy, &record.state),
+        Phase::Exited => container.boots.load(Ordering::Relaxed),
         _ => false,
     }
 }

@@ -72,6 +72,8 @@ pub(crate) struct Container {
     /// Whether the container's files are known to equal those of its image: this daemon has created the
     /// container, and has neither started it nor copied files into it.
     pub(crate) is_pristine: AtomicBool,
+    /// Whether the container is still to be started together with the daemon.
+    pub(crate) boots: AtomicBool,
 }
 
 /// Prevents the automatic removal of a container after its exit, until dropped. The option `--rm`
@@ -158,6 +160,7 @@ impl Container {
             oom_told: AtomicU64::new(0),
             oom_kills: AtomicU64::new(0),
             is_pristine: AtomicBool::new(false),
+            boots: AtomicBool::new(false),
         })
     }
 

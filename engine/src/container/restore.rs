@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
@@ -420,6 +421,14 @@ fn has_run(state: &State) -> bool {
 /// Finishes the work of the previous daemon: schedules pending restarts, starts containers as their
 /// restart policies demand, and completes removals.
 fn resume(inner: &Arc<Inner>) {
+    // Containers wait for those that they need, so all are marked before the first one starts.
+    for container in inner.containers.all() {
+        let record = container.record();
+        let boots = record.state.phase == Phase::Exited
+            && lifecycle::wants_boot(&record.host_config.restart_policy, &record.state);
+        container.boots.store(boots, Ordering::Relaxed);
+    }
+
     for container in inner.containers.all() {
         let record = container.record().clone();
         let state = &record.state;

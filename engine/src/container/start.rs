@@ -5,6 +5,7 @@
 //! the container's program.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure};
@@ -326,16 +327,17 @@ pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) 
             () = inner.ending.cancelled() => return,
             () = dependencies::ready(&inner, &container) => {}
         }
-        if !is_wanted(&container) {
-            return;
-        }
-        if let Err(failure) = start(&inner, &container, true).await {
+        if container.boots.load(Ordering::Relaxed)
+            && is_wanted(&container)
+            && let Err(failure) = start(&inner, &container, true).await
+        {
             tracing::warn!(
                 container = %container.id, error = failure.message,
                 "cannot start the container together with the daemon"
             );
             retry_while_unavailable(&inner, &container, &failure).await;
         }
+        container.boots.store(false, Ordering::Relaxed);
     });
 }
 

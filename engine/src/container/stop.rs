@@ -1,6 +1,7 @@
 //! The operations `stop`, `kill`, `restart`, `pause` and `unpause` on containers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure};
@@ -31,6 +32,7 @@ pub(crate) async fn stop(
     let stop_signal = stop_signal(asked.unwrap_or(&config.stop_signal))?;
     let grace_s = options.timeout_s.or(config.stop_timeout).unwrap_or(GRACE_S);
 
+    container.boots.store(false, Ordering::Relaxed);
     if cancel_late_start(container, grace_s).await {
         return Ok(());
     }
