@@ -501,3 +501,24 @@ fn requests_may_leave_out_the_log_driver_and_capital_letters() -> anyhow::Result
     );
     lab.down()
 }
+
+#[test]
+fn the_logs_of_a_service_name_a_task_of_a_removed_node() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("gone-logs", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    let program = ["sh", "-c", "echo hello; exec sleep 1000"];
+    lab.service("m1", "web", "--init --replicas 2", &program)?;
+    converged(&lab, "m1", "web", "2/2")?;
+    lab.ok("w1", "swarm leave")?;
+    lab.ok("m1", "node rm --force w1")?;
+    until(20, "the logs name the lost task", || {
+        let logs = lab.docker("m1", &["service", "logs", "web"])?;
+        ensure!(logs.err.contains("its node was removed"), "{}", logs.err);
+        ensure!(logs.ok()?.contains("hello"), "the other lines are missing");
+        Ok(())
+    })?;
+    lab.down()
+}

@@ -10,7 +10,6 @@ use shoal_kit::clock::Clock;
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
-use shoal_proto::object::Task;
 use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -22,6 +21,7 @@ use crate::stdcopy::{self, Channel};
 
 /// Longest pause between two checks for new tasks of a followed service.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const GONE: &str = "(the log is gone, because its node was removed)\n";
 
 /// Reads logs until they end or the client leaves.
 pub(super) struct Reader {
@@ -174,12 +174,23 @@ impl Reader {
             return None;
         }
         let is_news = task.is_none_or(|task| self.reading.cut_off(task, Instant::now()));
-        is_news.then(|| LogChunk {
+        let text = if is_gone(&self.manager.local(), &chunk.task_id) {
+            GONE.to_owned()
+        } else {
+            format!("(the log cannot be read: {}; trying again)\n", chunk.error)
+        };
+        is_news.then(|| self.note(chunk.task_id, text))
+    }
+
+    /// Returns a line of a task that tells about its log. The docker CLI refuses lines without a task.
+    fn note(&self, task_id: String, text: String) -> LogChunk {
+        LogChunk {
+            task_id,
             stream: 2,
             timestamp: self.clock.now().0,
-            line: format!("(the log cannot be read: {}; trying again)\n", chunk.error).into(),
-            ..chunk
-        })
+            line: text.into(),
+            ..LogChunk::default()
+        }
     }
 
     async fn pass(&mut self, line: LogChunk) -> Result<(), ClientLeft> {
@@ -206,11 +217,13 @@ impl Reader {
     }
 
     async fn tell_failures(&mut self) -> Result<(), ClientLeft> {
-        let gone = gone(&self.manager.local(), &mut self.failures);
-        if let Some(text) = gone {
-            // This is no failure, because it would come back with every request.
-            let text = stdcopy::frame_if(!self.render.tty, Channel::Stderr, Bytes::from(text));
-            self.client.send(text).await.map_err(|_| ClientLeft)?;
+        // A removed node is no failure, because it would come back with every request.
+        let store = self.manager.local();
+        let gone = self
+            .failures
+            .extract_if(.., |task, _| is_gone(&store, task));
+        for (task, _) in Vec::from_iter(gone) {
+            self.send(self.note(task, GONE.to_owned())).await?;
         }
         if self.failures.is_empty() {
             return Ok(());
@@ -231,23 +244,11 @@ fn piece(chunk: LogChunk) -> Piece<LogChunk> {
     }
 }
 
-/// Takes the tasks of removed nodes out of `failures`, and returns a line that names them.
-fn gone(store: &Store, failures: &mut BTreeMap<String, String>) -> Option<String> {
-    let mut names = Vec::new();
-    failures.retain(|id, _| {
-        let task = id.parse().ok().and_then(|id| store.task(id));
-        match task.filter(|task| is_on_removed_node(store, task)) {
-            Some(task) => names.push(store.place(task)),
-            None => return true,
-        }
-        false
-    });
-    let names = names.join(", ");
-    (!names.is_empty()).then(|| format!("(the logs of removed nodes are gone: {names})\n"))
-}
-
-fn is_on_removed_node(store: &Store, task: &Task) -> bool {
-    task.node_id.is_some_and(|node| store.node(node).is_none())
+/// Returns whether the task was on a node that has been removed.
+fn is_gone(store: &Store, task_id: &str) -> bool {
+    let task = task_id.parse().ok().and_then(|id| store.task(id));
+    let node = task.and_then(|task| task.node_id);
+    node.is_some_and(|node| store.node(node).is_none())
 }
 
 /// Returns the warning that names each task whose log could not be read, with its node and the reason.
@@ -282,9 +283,7 @@ mod tests {
         let unknown = TaskId::from_bits(99).to_string();
         let reason = "the node is not connected".to_owned();
         let failures = BTreeMap::from([(known.clone(), reason.clone()), (unknown.clone(), reason)]);
-        let mut unread = failures.clone();
-        assert_eq!(gone(&store, &mut unread), None);
-        assert_eq!(unread, failures);
+        assert!(!failures.keys().any(|task| is_gone(&store, task)));
         let text = incomplete(&store, &failures);
         assert_eq!(text.matches(&known).count(), 1);
         assert!(
