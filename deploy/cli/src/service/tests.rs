@@ -147,6 +147,16 @@ fn an_update_changes_what_its_flags_say_and_nothing_else() {
 }
 
 #[test]
+fn a_host_is_removed_by_its_name() {
+    let hosts = "--host db:10.0.0.1 --host db:10.0.0.2 --host web:10.0.0.1 web:1";
+    let after = updated(&created(&words(hosts)).unwrap(), "--host-rm db");
+    assert_eq!(
+        after["TaskTemplate"]["ContainerSpec"]["Hosts"],
+        json!(["10.0.0.1 web"])
+    );
+}
+
+#[test]
 fn an_update_says_what_is_wrong_with_a_variable() {
     let mut body = created(&words("-e A=1 web")).unwrap();
     let refused = parse::<Update>(&words("--env-add =x web"))

@@ -127,8 +127,8 @@ pub(crate) struct UpdateArgs {
     /// Add a custom host-to-IP mapping ("host:ip")
     #[arg(long, value_name = "HOST:IP", value_parser = limit::extra_host)]
     host_add: Vec<(String, String)>,
-    /// Remove a custom host-to-IP mapping ("host:ip")
-    #[arg(long, value_name = "HOST:IP", value_parser = limit::extra_host)]
+    /// Remove a custom host-to-IP mapping ("host:ip"), or all mappings of a host
+    #[arg(long, value_name = "HOST[:IP]", value_parser = removed_host)]
     host_rm: Vec<(String, String)>,
     /// Add or update a sysctl option
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair::check)]
@@ -228,6 +228,13 @@ impl UpdateArgs {
         };
 
         let whole = |entry: &Value| entry.as_str().unwrap_or_default().to_owned();
+        let is_removed = |entry: &String| {
+            let (address, name) = entry.split_once(' ').unwrap_or_default();
+            let mut removed = self.host_rm.iter();
+            removed.any(|one| one.0 == name && (one.1.is_empty() || one.1 == address))
+        };
+        let present = body.items(&format!("{CONTAINER}.Hosts")).iter().map(whole);
+        let removed_hosts = Vec::from_iter(present.filter(is_removed));
         let key = |entry: &Value| pair::split(entry.as_str().unwrap_or_default()).0;
         let mut edit =
             |path: &str, add: &[String], remove: &[String], key: &dyn Fn(&Value) -> String| {
@@ -253,12 +260,7 @@ impl UpdateArgs {
             &self.dns_search_rm,
             &whole,
         );
-        edit(
-            "Hosts",
-            &hosts(&self.host_add),
-            &hosts(&self.host_rm),
-            &whole,
-        );
+        edit("Hosts", &hosts(&self.host_add), &removed_hosts, &whole);
         Ok(())
     }
 
@@ -476,6 +478,15 @@ fn merge(
         }
     }
     set(body, path, entries);
+}
+
+/// Parses a value of `--host-rm`. Without an address, the address in the result is empty.
+fn removed_host(text: &str) -> Result<(String, String), String> {
+    if text.contains([':', '=']) {
+        limit::extra_host(text)
+    } else {
+        Ok((text.to_owned(), String::new()))
+    }
 }
 
 fn target_port(port: &Value) -> String {
