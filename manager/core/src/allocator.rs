@@ -10,6 +10,7 @@
 //! reports the end of the task, or when the node is known to be lost. A task that was only told to
 //! stop keeps its address.
 
+mod former;
 mod network;
 mod service;
 mod task;
@@ -21,6 +22,7 @@ use shoal_proto::spec::{PortConfig, PublishMode};
 
 use crate::store::Store;
 
+pub(crate) use former::{former_networks, has_former_networks};
 pub(crate) use network::{
     allocate_networks, allocate_nodes, find_subnet, mesh_subnet, overlapping,
 };

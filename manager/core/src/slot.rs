@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Task};
-use shoal_proto::spec::NetworkAttachmentSpec;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -45,25 +44,6 @@ pub(crate) fn is_runnable(task: &Task) -> bool {
 /// Returns whether `task` is runnable and has not terminated.
 pub(crate) fn is_alive(task: &Task) -> bool {
     is_runnable(task) && !task.status.state.is_terminal()
-}
-
-/// Returns the networks and aliases of the tasks that an update of the service has not replaced yet.
-pub(crate) fn former_networks<'a>(
-    store: &'a Store,
-    service: &'a Service,
-) -> impl Iterator<Item = &'a NetworkAttachmentSpec> {
-    store
-        .tasks_of_service(service.id)
-        .filter(|task| has_former_networks(service, task))
-        .flat_map(|task| &task.spec.networks)
-}
-
-/// Returns whether the task is still on other networks than its service, or has other aliases.
-pub(crate) fn has_former_networks(service: &Service, task: &Task) -> bool {
-    task.spec_version != service.spec_version
-        && is_alive(task)
-        && !task.networks.is_empty()
-        && task.spec.networks != service.spec.task.networks
 }
 
 pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {

@@ -6,10 +6,9 @@ use shoal_proto::id::{NetworkId, ServiceId};
 use shoal_proto::object::{Endpoint, Network, Service, VirtualIp};
 use shoal_proto::spec::{EndpointMode, PortConfig, Protocol, PublishMode};
 
-use super::{free_address, is_managed, uses_ingress};
+use super::{former_networks, free_address, is_managed, uses_ingress};
 use crate::change::ServicePatch;
 use crate::draft::Draft;
-use crate::slot::former_networks;
 use crate::store::{AUTOMATIC_PORTS, Store, ingress_ports};
 
 /// Updates the endpoint of a service to match its spec, as far as addresses and ports are

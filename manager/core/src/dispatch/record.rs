@@ -12,7 +12,7 @@ use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template::Values;
 
-use crate::slot::former_networks;
+use crate::allocator::former_networks;
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.

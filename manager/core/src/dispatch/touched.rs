@@ -9,8 +9,8 @@ use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, Servi
 use shoal_proto::object::Task;
 
 use super::{Items, record};
+use crate::allocator::has_former_networks;
 use crate::change::Object;
-use crate::slot::has_former_networks;
 use crate::store::{Event, Store};
 
 /// Objects that changed between two versions of the store.
