@@ -19,6 +19,7 @@ mod reload;
 mod roots;
 mod signals;
 mod sockets;
+mod systemd;
 mod tags;
 mod tls;
 
@@ -133,7 +134,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         entropy: Entropy::from_system(),
     });
     tracing::info!(version = VERSION, pid = std::process::id(), "ready");
-    sockets::notify_ready();
+    tokio::spawn(systemd::report_ready(engine.clone()));
     api.await;
     stop(&node, &engine, &reloader.settings()).await;
     drop(registry.await);
@@ -249,14 +250,15 @@ fn node_options(settings: &Settings, engine: &Engine) -> NodeOptions {
 }
 
 async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
-    if settings.engine.live_restore {
-        tracing::info!("stopping; containers keep running");
-    } else {
+    let ends_containers = !settings.engine.live_restore || systemd::is_shutting_down().await;
+    if ends_containers {
         tracing::info!("stopping the daemon and all containers");
+    } else {
+        tracing::info!("stopping; containers keep running");
     }
     node.stop().await;
-    if !settings.engine.live_restore {
-        engine.stop_containers(settings.shutdown_timeout).await;
+    if ends_containers {
+        systemd::asking_for_time(engine.stop_containers(settings.shutdown_timeout)).await;
     }
     engine.shutdown().await;
 }

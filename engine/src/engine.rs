@@ -37,6 +37,7 @@ use shoal_model::{EngineInfo, EngineVersion, HostConfig};
 use shoal_network::{NetworkController, NetworkOptions};
 use shoal_registry::RegistryOptions;
 use shoal_runtime::cgroup::Cgroup;
+use shoal_runtime::shim::Warnings;
 use shoal_runtime::shim::client::ShimProgram;
 use shoal_runtime::user::ContainerUser;
 
@@ -84,6 +85,9 @@ pub(crate) struct Inner {
     /// Cancelled when the engine stops all containers, so that no restart policy starts a container
     /// again.
     pub(crate) ending: CancellationToken,
+    /// Starts of containers together with the daemon that need no cluster. Closed when all containers
+    /// are restored.
+    pub(crate) boots: TaskTracker,
     /// Connection to the cluster that this node belongs to.
     pub(crate) cluster: Cluster,
     /// All background tasks of the engine.
@@ -104,6 +108,13 @@ impl std::fmt::Debug for Inner {
 }
 
 impl Inner {
+    /// Returns whether an exit leads to a restart by policy. An exit before the engine has opened, or
+    /// while it stops all containers, is no failure of the container. Such a container starts together
+    /// with the daemon, and its count of restarts begins again.
+    pub(crate) fn restarts_containers(&self) -> bool {
+        self.boots.is_closed() && !self.ending.is_cancelled()
+    }
+
     pub(crate) fn now(&self) -> Timestamp {
         self.options.clock.now()
     }
@@ -248,6 +259,7 @@ impl Engine {
             teardowns: Teardowns::default(),
             metrics: Metrics::default(),
             ending: CancellationToken::new(),
+            boots: TaskTracker::new(),
             cluster: Cluster::new(options.joins_cluster),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
@@ -262,14 +274,27 @@ impl Engine {
         // The first container then need not wait for the profile. An error comes again at its start.
         drop(tokio::task::spawn_blocking(crate::apparmor::load_default));
         observers::install(&inner);
+        let warnings = Warnings::open(&inner.options.exec_root)
+            .map_err(|error| failed("cannot set up the exec root", &error))?;
+        let logged = inner
+            .stopping
+            .clone()
+            .run_until_cancelled_owned(warnings.log());
+        inner.tasks.spawn(logged);
         restore::restore(&inner).await?;
         inner.images.reserve_space();
         Ok(Self { inner })
     }
 
+    /// Waits until the containers that start together with the daemon run or have failed. Containers on
+    /// networks of the cluster do not count.
+    pub async fn booted(&self) {
+        self.inner.boots.wait().await;
+    }
+
     /// Stops all containers. The daemon calls this at its exit if containers must not outlive the
-    /// daemon. Each container has its own stop timeout, limited to `at_most`. The next engine
-    /// starts containers again if their restart policy requires it.
+    /// daemon. `at_most` limits the wait for containers without a stop timeout of their own. The next
+    /// engine starts containers again if their restart policy requires it.
     pub async fn stop_containers(&self, at_most: Option<Duration>) {
         self.inner.ending.cancel();
         stop::stop_all(&self.inner, at_most).await;

@@ -1,7 +1,6 @@
 //! Opens the sockets of the HTTP API.
 
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -162,16 +161,4 @@ async fn bind_unix(path: &Path, group: Option<Gid>) -> anyhow::Result<UnixListen
             .with_context(|| format!("cannot change the group of {} to {group}", path.display()))?;
     }
     Ok(listener)
-}
-
-/// Reports to a service manager such as systemd that the daemon is ready, if `NOTIFY_SOCKET` is
-/// set.
-pub(crate) fn notify_ready() {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
-        return;
-    };
-    let sent = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path));
-    if let Err(error) = sent {
-        tracing::warn!(%error, "cannot tell the service manager that the daemon is ready");
-    }
 }

@@ -338,8 +338,15 @@ impl Snapshots {
             id_map,
         };
 
-        if let Err(error) = self.make(container, &record) {
-            let _ = inner.root.remove_tree(OsStr::new(container));
+        // After a power failure, the directory may exist without a valid `snapshot.json`. Keep such
+        // a directory, because it contains the files that the container wrote.
+        let name = OsStr::new(container);
+        let found = inner.root.stat(name);
+        let found = found.map_err(failed("open the root file system", container))?;
+        if let Err(error) = self.make(container, &record, found.is_some()) {
+            if found.is_none() {
+                let _ = inner.root.remove_tree(name);
+            }
             return Err(error.into());
         }
 
@@ -348,13 +355,10 @@ impl Snapshots {
         self.describe(container)
     }
 
-    fn make(&self, container: &str, record: &Record) -> Result<(), SnapshotError> {
+    fn make(&self, container: &str, record: &Record, found: bool) -> Result<(), SnapshotError> {
         let inner = &*self.inner;
         let make = failed("make the root file system", container);
         let name = OsStr::new(container);
-        // After a power failure, the directory may exist without a valid `snapshot.json`. Keep such
-        // a directory, because it contains the files that the container wrote.
-        let found = inner.root.stat(name).map_err(&make)?.is_some();
         if !found {
             inner.root.make_dir(name, 0o700).map_err(&make)?;
         }

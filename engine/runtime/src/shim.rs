@@ -30,8 +30,10 @@ mod entry;
 pub(crate) mod init;
 pub mod protocol;
 mod server;
+mod warnings;
 mod zygote;
 
 pub use entry::main;
 pub use init::init_main;
-pub(crate) use server::say;
+pub use warnings::Warnings;
+pub(crate) use warnings::{say, warn};

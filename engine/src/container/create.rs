@@ -299,15 +299,7 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
             )
         })?;
 
-    let options = PrepareOptions {
-        volatile: record.host_config.auto_remove,
-        id_map: inner.id_map(&record.host_config).cloned(),
-    };
-
-    inner
-        .snapshots
-        .prepare(&record.id, &record.layers, options)?;
-    image_mounts::make(inner, &record)?;
+    prepare_snapshots(inner, &record)?;
     make_volumes(inner, &mut record, &mut undo.volumes)?;
     let files = std::mem::take(&mut record.internal.files);
     record.files = files::write_secrets(
@@ -325,6 +317,17 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
     let container = Container::new(record, folder);
     container.is_pristine.store(true, Ordering::SeqCst);
     Ok(container)
+}
+
+/// Creates the root file system and the mounted images of a container, unless they exist. Blocks.
+pub(super) fn prepare_snapshots(inner: &Inner, record: &Record) -> Result<(), Failure> {
+    let options = PrepareOptions {
+        volatile: record.host_config.auto_remove,
+        id_map: inner.id_map(&record.host_config).cloned(),
+    };
+    let snapshots = &inner.snapshots;
+    snapshots.prepare(&record.id, &record.layers, options)?;
+    image_mounts::make(inner, record)
 }
 
 /// Undoes the steps of a failed creation when dropped, unless `armed` is false.

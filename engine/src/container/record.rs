@@ -2,18 +2,19 @@
 //!
 //! ## Design notes
 //! A new version of the file replaces the old one by rename, so a crash of the daemon leaves one
-//! complete version. The file is not synced to the disk. After a power failure a record may
-//! therefore be some seconds old, unreadable, or missing if the container was just created. This is
-//! acceptable, because the cluster's desired state is in the replicated store. If a record is
-//! unreadable, the engine ignores the container but keeps the container's files. Only the exit
-//! status of a process must not be lost, so the shim syncs the exit status to the disk.
+//! complete version. The file is not synced to the disk, which would take longer than a whole start.
+//! After a power failure, it may therefore be some seconds old or empty. For that case, a version that is
+//! old enough to be on the disk stays as `config.json.old` when it is replaced. If no version is
+//! readable, the engine ignores the container but keeps the container's files.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use shoal_proto::id::NetworkId;
 use shoal_proto::time::Timestamp;
@@ -24,6 +25,9 @@ use shoal_image::Digest;
 use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint};
 
 pub(crate) const RECORD_FILE: &str = "config.json";
+const FALLBACK_FILE: &str = "config.json.old";
+/// Age at which a file is on the disk. The kernel writes files after about 30 s.
+const WRITTEN_BACK: Duration = Duration::from_secs(60);
 
 /// Everything the engine stores about one container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -248,6 +252,8 @@ impl Record {
     /// Writes the record to the container's folder.
     pub fn save(&self, folder: &Path) -> io::Result<()> {
         let bytes = serde_json::to_vec(self)?;
+        // The new record matters more than the fallback, and a new container has no old record.
+        let _ = keep_fallback(folder);
         write_atomically(&folder.join(RECORD_FILE), &bytes, 0o600)
     }
 
@@ -256,12 +262,37 @@ impl Record {
     /// # Errors
     /// The file cannot be read or does not contain a valid record.
     pub fn load(folder: &Path) -> io::Result<Option<Self>> {
-        match std::fs::read(folder.join(RECORD_FILE)) {
-            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        let read = |name: &str| -> io::Result<Self> {
+            Ok(serde_json::from_slice(&std::fs::read(folder.join(name))?)?)
+        };
+        match read(RECORD_FILE) {
+            Ok(record) => Ok(Some(record)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+            Err(error) => {
+                let Ok(older) = read(FALLBACK_FILE) else {
+                    return Err(error);
+                };
+                tracing::warn!(
+                    container = older.id, %error,
+                    "the container's record is damaged: using an older version"
+                );
+                Ok(Some(older))
+            }
         }
     }
+}
+
+/// Keeps the present record as the fallback, if it has reached the disk.
+fn keep_fallback(folder: &Path) -> io::Result<()> {
+    let (present, fallback) = (folder.join(RECORD_FILE), folder.join(FALLBACK_FILE));
+    let age = present.metadata()?.modified()?.elapsed();
+    if age.is_ok_and(|age| age >= WRITTEN_BACK) {
+        // A damaged record must not replace a good fallback.
+        serde_json::from_slice::<IgnoredAny>(&std::fs::read(&present)?)?;
+        let _ = std::fs::remove_file(&fallback);
+        std::fs::hard_link(present, fallback)?;
+    }
+    Ok(())
 }
 
 /// Replaces a file by rename. Concurrent writers of one file must be serialized by the caller.
@@ -325,5 +356,23 @@ pub(crate) mod tests {
         );
         std::fs::write(dir.path().join(RECORD_FILE), "{").unwrap();
         assert!(Record::load(dir.path()).is_err());
+    }
+
+    #[test]
+    fn a_record_that_a_power_failure_has_emptied_is_replaced_by_an_older_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let path = dir.path().join(RECORD_FILE);
+            std::fs::File::options().write(true).open(path).unwrap()
+        };
+        let save = |name| record(&"1".repeat(64), name).save(dir.path()).unwrap();
+        save("settled");
+        for _failure in 0..2 {
+            open().set_modified(std::time::UNIX_EPOCH).unwrap();
+            save("recent");
+            save("latest");
+            open().set_len(0).unwrap();
+            assert_eq!(Record::load(dir.path()).unwrap().unwrap().name, "settled");
+        }
     }
 }

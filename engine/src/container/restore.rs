@@ -20,7 +20,7 @@ use shoal_proto::time::Timestamp;
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, Record};
-use super::{end, files, image_mounts, launch, remove, start, transition};
+use super::{create, end, files, image_mounts, launch, remove, start, transition};
 use crate::engine::Inner;
 use crate::health;
 use shoal_runtime::shim::client::{self, Presence, Shim, ShimError};
@@ -81,6 +81,10 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
         .map(|(container, _)| container.id.clone())
         .collect();
     inner.networks.restore(&live).await?;
+    // A container that has ended would otherwise unmount the volumes that it shares with these.
+    for container in all.iter().filter(|container| live.contains(&container.id)) {
+        claim_volumes(inner, container);
+    }
     for (container, found) in found {
         adopt(inner, &container, found).await;
     }
@@ -88,6 +92,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let blocking = Arc::clone(inner);
     let cleaned = tokio::task::spawn_blocking(move || {
         blocking.volumes.unmount_unused();
+        repair_snapshots(&blocking);
         let unknown = |id: &String| blocking.containers.get(id).is_none();
         // A container's own snapshot has the container's id as its name. The snapshots of mounted
         // images have names of the form `<container id>-<number>`.
@@ -143,6 +148,22 @@ fn read_records(inner: &Arc<Inner>) -> Result<Vec<Record>, Failure> {
         }
     }
     Ok(records)
+}
+
+/// Writes the descriptions of root file systems again that a power failure has destroyed. Blocks.
+fn repair_snapshots(inner: &Arc<Inner>) {
+    for container in inner.containers.all() {
+        let record = container.record().clone();
+        if record.state.phase != Phase::Removing
+            && let Err(failure) = create::prepare_snapshots(inner, &record)
+        {
+            tracing::warn!(
+                container = record.id,
+                error = failure.message,
+                "cannot open the container's root file system"
+            );
+        }
+    }
 }
 
 fn id_of(path: &Path) -> Option<String> {
@@ -308,8 +329,7 @@ async fn record_missed_start(
     recorded.is_ok()
 }
 
-/// Takes over a running container: marks the container's volumes as in use, watches for the exit,
-/// and begins the health checks.
+/// Takes over a running container: watches for the exit, and begins the health checks.
 async fn adopt_running(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
@@ -324,7 +344,6 @@ async fn adopt_running(
     }
     container.record().state.pid = status.pid;
     container.set_shim(Some(shim.clone()));
-    claim_volumes(inner, container);
 
     end::watch(inner, container, shim);
     health::resume(inner, container);
@@ -421,11 +440,11 @@ fn has_run(state: &State) -> bool {
 /// Finishes the work of the previous daemon: schedules pending restarts, starts containers as their
 /// restart policies demand, and completes removals.
 fn resume(inner: &Arc<Inner>) {
+    inner.boots.close();
     // Containers wait for those that they need, so all are marked before the first one starts.
     for container in inner.containers.all() {
         let record = container.record();
-        let boots = record.state.phase == Phase::Exited
-            && lifecycle::wants_boot(&record.host_config.restart_policy, &record.state);
+        let boots = lifecycle::wants_boot(&record.host_config.restart_policy, &record.state);
         container.boots.store(boots, Ordering::Relaxed);
     }
 
@@ -442,10 +461,12 @@ fn resume(inner: &Arc<Inner>) {
             Phase::Restarting | Phase::Exited
                 if !auto_remove && !inner.options.starts_containers => {}
             Phase::Restarting => {
-                let delay = state.restart_at.since(inner.now());
+                // After a reboot, the clock may be far behind.
+                let whole = Duration::from_millis(state.restart_delay_ms);
+                let delay = state.restart_at.since(inner.now()).min(whole);
                 start::restart_after(inner, &container, delay);
             }
-            Phase::Exited if lifecycle::wants_boot(&record.host_config.restart_policy, state) => {
+            Phase::Exited if container.boots.load(Ordering::Relaxed) => {
                 start::start_with_daemon(inner, &container);
             }
             _ if was_to_be_removed => finish_removal(inner, &container, auto_remove),

@@ -321,7 +321,10 @@ pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) 
     let inner = Arc::clone(inner);
     let container = Arc::clone(container);
     let tracker = inner.tasks.clone();
+    let is_local = !network::joins_cluster(&inner, &container.record().clone());
+    let awaited = is_local.then(|| inner.boots.token());
     tracker.spawn(async move {
+        let _awaited = awaited;
         tokio::select! {
             () = inner.stopping.cancelled() => return,
             () = inner.ending.cancelled() => return,

@@ -118,8 +118,10 @@ async fn stop_for_now(
     let config = container.record().config.clone();
     deliver(inner, container, &shim, stop_signal(&config.stop_signal)?).await;
 
-    let own_limit = grace(config.stop_timeout.unwrap_or(GRACE_S));
-    let limit = own_limit.into_iter().chain(at_most).min();
+    let limit = match config.stop_timeout {
+        Some(seconds) => grace(seconds),
+        None => grace(GRACE_S).into_iter().chain(at_most).min(),
+    };
     if within(limit, container.ended()).await {
         Ok(())
     } else {

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use shoal_model::RestartPolicy;
+
 use super::instance::Container;
 use super::lifecycle::{self, Command, Commands, Input, Phase, Refusal};
 use super::{end, links, remove, start};
@@ -19,7 +21,7 @@ pub(crate) async fn apply(
     container: &Arc<Container>,
     input: Input,
 ) -> Result<Phase, Refusal> {
-    let (phase, commands) = container.step(input)?;
+    let (phase, commands) = container.step(input, || inner.restarts_containers())?;
     let mut saved = true;
     for command in commands {
         match command {
@@ -54,10 +56,19 @@ pub(crate) async fn apply(
 
 impl Container {
     /// Changes the state in memory. Only [`apply`] may call this method, because only `apply`
-    /// carries out the commands.
-    fn step(&self, input: Input) -> Result<(Phase, Commands), Refusal> {
+    /// carries out the commands. `restarts` tells whether restart policies apply at present.
+    fn step(
+        &self,
+        input: Input,
+        restarts: impl FnOnce() -> bool,
+    ) -> Result<(Phase, Commands), Refusal> {
         let mut record = self.record();
+        let never = RestartPolicy::default();
         let mut wishes = record.wishes();
+        // Asked under the lock of the record, so that `restore::resume` cannot miss this exit.
+        if !restarts() {
+            wishes.restart = &never;
+        }
         wishes.auto_remove &= !self.is_kept();
         let (state, commands) = lifecycle::step(&record.state, wishes, input)?;
         record.state = state;
@@ -91,20 +102,20 @@ mod tests {
                 oom_killed: false,
                 at,
             };
-            let (_, commands) = container.step(ended).unwrap();
+            let (_, commands) = container.step(ended, || true).unwrap();
             commands
                 .into_iter()
                 .any(|command| command == Command::Remove)
         };
 
-        let (phase, _) = container.step(launched.clone()).unwrap();
+        let (phase, _) = container.step(launched.clone(), || true).unwrap();
         assert_eq!(phase, Phase::Running);
         let kept = container.keep();
         assert!(!removes_itself());
         assert!(container.record().host_config.auto_remove);
 
         drop(kept);
-        container.step(launched).map(drop).unwrap();
+        container.step(launched, || true).map(drop).unwrap();
         assert!(removes_itself());
     }
 }

@@ -19,7 +19,7 @@ use super::json_file::Stream;
 use super::lines::{MAX_MESSAGE_BYTES, Message};
 use super::log::{Entry, Records};
 use super::remote::{Buffer, Encoder, Remote};
-use crate::shim::say;
+use crate::shim::warn;
 
 /// Size of a message header: length, stream, flags, part number, time.
 const HEADER_BYTES: usize = 4 + 1 + 1 + 4 + 8;
@@ -166,7 +166,7 @@ fn run(mut messages: UnixStream, mut records: Records) -> io::Result<()> {
         // After the first error, report no further errors until writing succeeds again. A full disk
         // costs log lines but does not stop the container.
         if let (Err(error), false) = (&written, has_failed) {
-            say(&format!("cannot write the log: {error}"));
+            warn(&format!("cannot write the log: {error}; lines are lost"));
         }
         has_failed = written.is_err();
     }

@@ -16,7 +16,8 @@ use super::config::{
     BUNDLE_FILE, EXEC_FILE, ExecConfig, LogSink, SOCKET_FILE, SPEC_FILE, ShimConfig,
 };
 use super::protocol::{Response, RuntimeFailure, message};
-use super::server::{Parts, Server, ServerOptions, Streams, say};
+use super::server::{Parts, Server, ServerOptions, Streams};
+use super::warnings::{self, say};
 use super::zygote::{self, ShimLaunch};
 use crate::logs::Log;
 use crate::logs::remote::Target;
@@ -111,6 +112,7 @@ fn container_parts(dir: &Path) -> Result<Parts, RuntimeFailure> {
         RuntimeFailure::other(format!("cannot prepare a shim in {dir:?}: {error}"))
     };
 
+    warnings::prepare(dir);
     let config: ShimConfig = read_json(&dir.join(BUNDLE_FILE)).map_err(failed)?;
     let streams = container_streams(dir, &config).map_err(failed)?;
     let log = Log::open(&config.log).map_err(|error| log_failure(&config.log, &error))?;

@@ -17,7 +17,7 @@ mod end;
 mod requests;
 mod streams;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -36,6 +36,7 @@ use self::streams::Output;
 pub(super) use self::streams::Streams;
 use super::config::{ExitRecord, STATE_FILE, ShimState, WindowSize};
 use super::protocol::{FailureKind, FrameKind, Phase, Response, RuntimeFailure, frame, message};
+use super::warnings::{say, warn};
 use crate::logs::Log;
 use crate::{Cancellation, Runtime};
 
@@ -569,7 +570,7 @@ impl Server {
     /// lost, but the container continues.
     fn note_log(&mut self, written: io::Result<()>) {
         if let (Err(error), false) = (&written, self.log_failed) {
-            say(&format!("cannot write the log: {error}"));
+            warn(&format!("cannot write the log: {error}; lines are lost"));
         }
         self.log_failed = written.is_err();
     }
@@ -669,11 +670,6 @@ struct Readiness {
     log: bool,
     outputs: Vec<(Output, bool)>,
     connections: Vec<PollFlags>,
-}
-
-/// Writes a line to `shim.log`. Ignores write errors, for example on a full disk.
-pub(crate) fn say(text: &str) {
-    let _ = writeln!(io::stderr(), "{} {text}", SystemClock.now());
 }
 
 /// Writes a file atomically: readers see the whole file or none, even if the shim is killed. The
