@@ -167,13 +167,14 @@ impl Source {
         Self { option, interface }
     }
 
-    /// Returns whether the operator named the address itself, not an interface.
-    pub(crate) fn is_fixed(&self) -> bool {
-        self.option.parse::<IpAddr>().is_ok()
+    /// Returns whether the operator named this address itself, not its interface.
+    pub(crate) fn names(&self, addr: IpAddr) -> bool {
+        self.option.parse() == Ok(addr)
     }
 
-    /// Returns the address that replaces `addr`, or `None` if the host still has `addr`. While the
-    /// interface only waits for its next address, another interface counts only if `elsewhere` is true.
+    /// Returns the address that replaces `addr`, or `None` if `addr` is still right. What the operator
+    /// named comes first whenever the host has it. While the interface may only be waiting for its next
+    /// address, another interface counts only if `elsewhere` is true.
     ///
     /// # Errors
     /// Fails if the host has lost the address, and it is unclear which one to use instead.
@@ -190,13 +191,20 @@ impl Source {
             let present = host(&self.option, interfaces, "--advertise-addr")?;
             return Ok(Some(present).filter(|present| *present != addr));
         }
-        if holder(addr, interfaces).is_some() {
-            return Ok(None);
+        let named = self.option.parse().ok();
+        let mut preferred = named.into_iter().chain([addr]);
+        if let Some(present) = preferred.find(|one| holder(*one, interfaces).is_some()) {
+            return Ok(Some(present).filter(|present| *present != addr));
         }
         match interfaces.get(&self.interface).map(Vec::as_slice) {
             Some([only]) => Ok(Some((*only).into())),
             Some([]) if !elsewhere => Err(Failure::unavailable(format!(
                 "interface {} has no IPv4 address at present",
+                self.interface
+            ))),
+            // The interface of a VPN often appears after the daemon has started.
+            None if !elsewhere && !self.option.is_empty() => Err(Failure::unavailable(format!(
+                "interface {} does not exist at present",
                 self.interface
             ))),
             _ => advertise("", 0, interfaces).map(|found| Some(found.ip())),
@@ -333,7 +341,7 @@ mod tests {
         let chosen = Source::new("", old, &before);
         let fixed = Source::new("10.0.0.1:2377", old, &before);
         let named = Source::new("eth0", old, &before);
-        assert!(fixed.is_fixed() && !chosen.is_fixed() && !named.is_fixed());
+        assert!(fixed.names(old) && !chosen.names(old) && !named.names(old));
         let translated = Source::new("203.0.113.9", [203, 0, 113, 9].into(), &before);
 
         let same = host_with(&[("eth0", [10, 0, 0, 1]), ("eth1", [10, 0, 9, 1])]);
@@ -345,7 +353,7 @@ mod tests {
             let new = Some(IpAddr::from([10, 0, 0, 2]));
             assert_eq!(source.successor(old, &renewed, false), Ok(new));
             let new = Some(IpAddr::from([10, 0, 7, 1]));
-            assert_eq!(source.successor(old, &other_link, false), Ok(new));
+            assert_eq!(source.successor(old, &other_link, true), Ok(new));
             assert!(source.successor(old, &unclear, true).is_err());
             assert!(source.successor(old, &Interfaces::new(), true).is_err());
         }
@@ -365,6 +373,21 @@ mod tests {
             translated.successor([203, 0, 113, 9].into(), &renewed, true),
             Ok(None)
         );
+    }
+
+    #[test]
+    fn a_node_waits_for_a_late_vpn_and_returns_to_it() {
+        let (private, public): (IpAddr, IpAddr) = ([10, 8, 0, 2].into(), [192, 0, 2, 7].into());
+        let without = host_with(&[("eth0", [192, 0, 2, 7])]);
+        let with = host_with(&[("eth0", [192, 0, 2, 7]), ("wg0", [10, 8, 0, 2])]);
+        for option in ["10.8.0.2", "wg0"] {
+            let source = Source::new(option, private, &with);
+            assert!(source.successor(private, &without, false).is_err());
+            assert_eq!(source.successor(private, &without, true), Ok(Some(public)));
+            let moved = source.at(public, &without);
+            assert_eq!(moved.successor(public, &without, false), Ok(None));
+            assert_eq!(moved.successor(public, &with, false), Ok(Some(private)));
+        }
     }
 
     #[test]

@@ -191,7 +191,7 @@ impl NodeFile {
             for manager in self.managers.iter_mut().filter(|one| **one == former) {
                 *manager = self.advertise_addr.to_string();
             }
-            if sources.advertise.is_fixed() {
+            if sources.advertise.names(advertised.ip()) {
                 tracing::warn!(
                     former = %advertised.ip(), %addr,
                     "this host has lost the address that --advertise-addr named: using another one"
