@@ -15,7 +15,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -33,6 +32,7 @@ use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, Volume
 
 mod name;
 mod options;
+mod server;
 
 /// Hides the passwords in mount options. Two commas stand for a comma in a password.
 fn without_passwords(options: &str) -> String {
@@ -46,32 +46,6 @@ fn without_passwords(options: &str) -> String {
             _ => option.replace('\0', ",,"),
         });
     hidden.collect::<Vec<_>>().join(",")
-}
-
-/// Replaces the host name in the option `addr` of a network file system by an address, because the kernel
-/// resolves no names.
-fn with_address(kind: &str, options: &str) -> io::Result<String> {
-    if !matches!(kind, "nfs" | "nfs4" | "cifs" | "smb3") {
-        return Ok(options.to_owned());
-    }
-    let resolved = options.split(',').map(|option| {
-        let Some(host) = option.strip_prefix("addr=") else {
-            return Ok(option.to_owned());
-        };
-        if host.parse::<IpAddr>().is_ok() {
-            return Ok(option.to_owned());
-        }
-        let address = preferred((host, 0).to_socket_addrs()?).ok_or(io::ErrorKind::NotFound)?;
-        Ok(format!("addr={address}"))
-    });
-    Ok(resolved.collect::<io::Result<Vec<_>>>()?.join(","))
-}
-
-/// Returns the first IPv4 address, or else the first address. Exports of NFS are often limited to IPv4.
-fn preferred(found: impl Iterator<Item = SocketAddr>) -> Option<IpAddr> {
-    let found: Vec<_> = found.map(|address| address.ip()).collect();
-    let first = found.iter().find(|address| address.is_ipv4());
-    first.or(found.first()).copied()
 }
 
 #[cfg(test)]
@@ -122,6 +96,33 @@ struct Known {
     source: Option<MountSource>,
     /// Ids of the running containers that the volume is mounted for.
     mounted_for: Mutex<BTreeSet<String>>,
+}
+
+impl Known {
+    /// Reads the volume in a folder. An administrator may have put the folder there, or a link to another
+    /// disk. The link counts even while that disk is missing, so that no empty volume takes its name.
+    fn find(folder: &Path) -> Option<Self> {
+        let kind = folder.symlink_metadata().ok()?.file_type();
+        if !kind.is_dir() && !kind.is_symlink() {
+            return None;
+        }
+        let read = std::fs::read(folder.join(RECORD));
+        let read = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        // The volume's data is worth more than its record.
+        let record: Record = read.unwrap_or_else(|error: io::Error| {
+            tracing::warn!(
+                volume = %folder.display(), %error,
+                "cannot read the record of a volume; using default options"
+            );
+            Record::default()
+        });
+        let source = options::parse(record.options.as_ref().unwrap_or(&BTreeMap::new()));
+        Some(Self {
+            record,
+            source: source.unwrap_or_default(),
+            mounted_for: Mutex::default(),
+        })
+    }
 }
 
 /// Store of this node's volumes. Clones are cheap.
@@ -242,33 +243,11 @@ impl VolumeStore {
                 root.remove_tree(&entry.name).map_err(open)?;
                 continue;
             }
-            if name::check(&name).is_err()
-                || !root
-                    .stat(&entry.name)
-                    .map_err(open)?
-                    .is_some_and(|entry| entry.is_dir())
+            if name::check(&name).is_ok()
+                && let Some(found) = Known::find(&options.root.join(&name))
             {
-                continue;
+                known.insert(name, Arc::new(found));
             }
-            // Keep a volume whose record is unreadable, and use default options. The volume's data
-            // is worth more than its record.
-            let record = read_record(&root, &entry.name).unwrap_or_else(|error| {
-                tracing::error!(
-                    volume = name, %error,
-                    "cannot read the record of a volume; using default options"
-                );
-                Record::default()
-            });
-            let source = options::parse(record.options.as_ref().unwrap_or(&BTreeMap::new()))
-                .unwrap_or_default();
-            known.insert(
-                name,
-                Arc::new(Known {
-                    record,
-                    source,
-                    mounted_for: Mutex::default(),
-                }),
-            );
         }
         let inner = Inner {
             options,
@@ -290,7 +269,8 @@ impl VolumeStore {
             .unwrap_or_else(PoisonError::into_inner) = Some(users);
     }
 
-    /// Creates a volume. If a volume of this name exists, returns the existing volume unchanged.
+    /// Creates a volume. If a volume of this name exists, returns the existing volume unchanged. That
+    /// includes a folder that was restored while the daemon runs.
     ///
     /// # Errors
     /// The name, the driver or an option is invalid, or writing to the disk failed.
@@ -314,6 +294,14 @@ impl VolumeStore {
         let mut known = inner.known();
         if let Some(existing) = known.get(&name) {
             return Ok(inner.show(&name, &existing.record));
+        }
+        let folder = inner.options.root.join(&name);
+        if folder.join(DATA).exists()
+            && let Some(found) = Known::find(&folder)
+        {
+            let volume = inner.show(&name, &found.record);
+            known.insert(name, Arc::new(found));
+            return Ok(volume);
         }
         let options = request.driver_opts;
         let source = options::parse(options.as_ref().unwrap_or(&BTreeMap::new()))?;
@@ -511,7 +499,7 @@ impl VolumeStore {
         };
         if !mount::is_mountpoint(&path).map_err(mount)? {
             let (options, data) = mount::parse_options(&source.options);
-            let data = with_address(&source.kind, &data).map_err(mount)?;
+            let data = server::with_address(&source.kind, &source.device, &data).map_err(mount)?;
             mount::mount_with(&source.kind, &source.device, &path, &options, &data)
                 .map_err(mount)?;
         }
@@ -621,9 +609,4 @@ fn bytes_below(directory: &Directory, depth: usize) -> io::Result<u64> {
         }
     }
     Ok(bytes)
-}
-
-fn read_record(root: &Directory, name: &OsStr) -> io::Result<Record> {
-    let file = root.enter(name)?.open_file(Path::new(RECORD))?;
-    serde_json::from_reader(io::BufReader::new(file)).map_err(io::Error::other)
 }

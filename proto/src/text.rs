@@ -1,5 +1,16 @@
 //! Reads text files that people and other programs have written.
 
+use std::io;
+use std::path::Path;
+
+/// Reads a text file, see [`decode`].
+///
+/// # Errors
+/// Fails if the file cannot be read.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(decode(&std::fs::read(path)?))
+}
+
 /// Decodes the content of a text file. Removes a byte order mark, which also selects UTF-16, as some
 /// editors for Windows write it. Other bytes that are not UTF-8 are replaced, so that one of them, for
 /// example in a comment, does not spoil the rest.

@@ -167,10 +167,10 @@ impl Cli {
             TopCommand::Volume(args) => args.run(context).await,
             TopCommand::Build(args) => args.run(context).await,
             TopCommand::Builder(args) => args.run(context).await,
-            TopCommand::Plugin(args) => args.run(refused::NOT_SUPPORTED),
+            TopCommand::Plugin(args) => args.run(refused::PLUGIN),
             TopCommand::Search(args) => args.run(context).await,
             TopCommand::Stack(args) => args.run(refused::STACK),
-            TopCommand::Trust(args) => args.run(refused::NOT_SUPPORTED),
+            TopCommand::Trust(args) => args.run(refused::TRUST),
             command => command.on_container().run(context).await,
         }
     }

@@ -21,9 +21,13 @@ impl RefusedArgs {
 }
 
 pub(crate) const STACK: &str =
-    "stacks are not available yet: create the services with 'shoal service create'";
-pub(crate) const CLUSTER_VOLUME: &str = "cluster volumes are not supported";
-pub(crate) const NOT_SUPPORTED: &str = "Shoal does not support this command";
+    "stacks are not available yet: use 'docker stack' with DOCKER_HOST, or 'shoal service create'";
+pub(crate) const CLUSTER_VOLUME: &str =
+    "cluster volumes are not supported: use a local volume of the type nfs or cifs";
+pub(crate) const PLUGIN: &str =
+    "Shoal does not support this command: use the built-in drivers that 'shoal info' lists";
+pub(crate) const TRUST: &str =
+    "Shoal does not support this command: name images by their digests, as NAME@sha256:...";
 
 /// Fails if an unsupported flag was given. Each entry holds the flag's name, whether the flag was
 /// given, and the reason why it is not supported.

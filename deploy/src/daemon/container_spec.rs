@@ -171,7 +171,10 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
     let resources = &task.spec.resources;
     let list = |texts: &[String]| (!texts.is_empty()).then(|| texts.to_vec());
     let dns = container.dns.clone().unwrap_or_default();
-    let (cpu_period, cpu_quota) = cpu_quota(resources.limits.nano_cpus);
+    let (nano_cpus, (cpu_period, cpu_quota)) = match resources.limits.nano_cpus {
+        limit if fits_nano_cpus(limit) => (limit, (0, 0)),
+        limit => (0, cpu_quota(limit)),
+    };
     let driver = task
         .spec
         .log_driver
@@ -197,6 +200,7 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
         // As in dockerd, only the scheduler uses reservations. They do not limit the container.
         memory: resources.limits.memory_bytes,
         memory_swap: resources.memory_swap_bytes,
+        nano_cpus,
         cpu_period,
         cpu_quota,
         pids_limit: (resources.limits.pids != 0).then_some(resources.limits.pids),
@@ -216,12 +220,16 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
     })
 }
 
+/// Returns whether the engine takes a CPU limit as `NanoCpus`. A service runs on nodes of different sizes,
+/// so its limit may exceed what one node has.
+fn fits_nano_cpus(limit: i64) -> bool {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let most = i64::try_from(cores).unwrap_or(1) * 1_000_000_000;
+    (10_000_000..=most).contains(&limit)
+}
+
 /// Translates a CPU limit in billionths of a core into a CFS period and quota, both in
 /// microseconds.
-///
-/// As dockerd does for tasks, this function does not set `NanoCpus`, because the engine refuses a
-/// value of `NanoCpus` above the node's number of cores. A service runs on nodes of different
-/// sizes, so its limit may exceed what one node has.
 fn cpu_quota(nano_cpus: i64) -> (i64, i64) {
     const PERIOD: i64 = 100_000;
     /// Smallest CFS quota that the kernel accepts, in microseconds.
@@ -616,6 +624,7 @@ mod tests {
             (0, 100_000, 6_400_000)
         );
         assert_eq!((host.memory, host.memory_reservation), (8 << 20, 0));
+        assert!(fits_nano_cpus(500_000_000) && !fits_nano_cpus(9_000_000));
         assert_eq!(cpu_quota(0), (0, 0));
         assert_eq!(cpu_quota(500_000_000), (100_000, 50_000));
         assert_eq!(cpu_quota(10_000_000), (100_000, 1_000));

@@ -39,6 +39,7 @@ use super::digest::{Digest, Hasher};
 pub mod apply;
 mod damage;
 mod held;
+mod members;
 pub mod path;
 pub mod recipe;
 mod staged;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use shoal_model::ImageDescriptor;
+use shoal_model::go_json::{self, JsonError};
 
 use super::digest::Digest;
 use super::platform::Platform;
@@ -113,7 +114,7 @@ pub enum Node {
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("invalid manifest")]
-    Json(#[from] serde_json::Error),
+    Json(#[from] JsonError),
     #[error("invalid manifest: schema version {0} is not supported")]
     Version(u32),
     #[error("invalid manifest: it has the fields of both an index and a manifest")]
@@ -144,7 +145,7 @@ impl Node {
     /// Fails if the document is neither. A document that could be read as both an index and a
     /// manifest is refused (CVE-2021-41190).
     pub fn parse(bytes: &[u8], announced: &str) -> Result<Self, NodeError> {
-        let raw: Raw = serde_json::from_slice(bytes)?;
+        let raw: Raw = go_json::from_slice(bytes)?;
         if raw.schema_version != 2 {
             return Err(NodeError::Version(raw.schema_version));
         }
@@ -209,7 +210,7 @@ pub fn is_image(config: &Descriptor, layers: &[Descriptor]) -> bool {
 /// Returns the media type of an index or a manifest, which a registry wants to know. Only documents
 /// of the OCI specification may leave it out.
 pub fn media_type_of(bytes: &[u8]) -> Result<String, NodeError> {
-    let raw: Raw = serde_json::from_slice(bytes)?;
+    let raw: Raw = go_json::from_slice(bytes)?;
     let default = if raw.manifests.is_some() {
         INDEX
     } else {

@@ -20,7 +20,7 @@ pub mod write;
 
 use shoal_proto::error::{Failure, chain};
 
-use header::{BLOCK, Block, Flavour};
+use header::{BLOCK, Block};
 use pax::Records;
 
 /// Maximum size in bytes of an extension header or a long name.
@@ -262,6 +262,11 @@ impl<R: BufRead, T: Tap> TarReader<R, T> {
         while self.content + self.padding > 0 {
             let offset = self.offset;
             let buffer = self.source.fill_buf()?;
+            if buffer.is_empty() && self.content == 0 {
+                // Some programs leave out the padding of the last file.
+                self.padding = 0;
+                break;
+            }
             if buffer.is_empty() {
                 return Err(TarError::Truncated { offset });
             }
@@ -432,7 +437,7 @@ impl<R: BufRead, T: Tap> TarReader<R, T> {
             b'4' => EntryKind::BlockDevice,
             b'5' => EntryKind::Directory,
             b'6' => EntryKind::Fifo,
-            0 if block.flavour() == Flavour::V7 && path.ends_with(b"/") => EntryKind::Directory,
+            0 if path.ends_with(b"/") => EntryKind::Directory,
             0 | b'0' | b'7' | b'S' => EntryKind::File,
             other => {
                 return Err(fail(format!(

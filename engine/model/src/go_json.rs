@@ -122,8 +122,38 @@ pub enum JsonError {
 /// # Errors
 /// Fails if the text is not JSON, or if a member has a value of the wrong type.
 pub fn from_slice<T: DeserializeOwned>(text: &[u8]) -> Result<T, JsonError> {
-    let value = serde_json::from_slice(text).map_err(|error| syntax(text, &error))?;
+    let value = serde_json::from_slice(text).or_else(|_| {
+        let repaired = without_broken_characters(text);
+        serde_json::from_str(&repaired).map_err(|error| syntax(repaired.as_bytes(), &error))
+    })?;
     Ok(T::deserialize(Folded::new(value))?)
+}
+
+/// Replaces bytes that are not UTF-8, and escapes of half a surrogate pair, as Go does. Python writes such
+/// escapes for the bytes of a variable that is not UTF-8.
+fn without_broken_characters(text: &[u8]) -> String {
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let text = String::from_utf8_lossy(text);
+    let mut rest = &*text;
+    let mut repaired = String::with_capacity(rest.len());
+    while let Some(start) = rest.find('\\') {
+        let (plain, escape) = rest.split_at(start);
+        repaired.push_str(plain);
+        let length = match (unit(escape), escape.get(6..).and_then(unit)) {
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
+            (Some(0xd800..=0xdfff), _) => {
+                repaired.push(char::REPLACEMENT_CHARACTER);
+                rest = escape.split_at(6).1;
+                continue;
+            }
+            _ if escape.starts_with("\\\\") => 2,
+            _ => 1,
+        };
+        let (kept, after) = escape.split_at(length);
+        repaired.push_str(kept);
+        rest = after;
+    }
+    repaired + rest
 }
 
 /// Describes a syntax error with the words of Go's decoder.
@@ -210,6 +240,18 @@ fn rename(members: Map<String, Value>, names: &[&str]) -> Map<String, Value> {
         }
     }
     renamed
+}
+
+/// Members of dockerd's `HostConfig` that are lists, but may be written as one string.
+const STRING_OR_LIST: [&str; 2] = ["CapAdd", "CapDrop"];
+
+fn with_lists(mut members: Map<String, Value>) -> Map<String, Value> {
+    for name in STRING_OR_LIST {
+        if let Some(one) = members.get_mut(name).filter(|value| value.is_string()) {
+            *one = Value::Array(vec![one.take()]);
+        }
+    }
+    members
 }
 
 struct Members {
@@ -310,7 +352,7 @@ impl<'de> Deserializer<'de> for Folded {
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
         match self.or(Value::Object(Map::new())).value {
-            Value::Object(members) => visit_map(rename(members, names), visitor),
+            Value::Object(members) => visit_map(with_lists(rename(members, names)), visitor),
             // Refuse lists, because serde would otherwise decode a list as the values of the
             // struct's members in their order.
             Value::Array(_) => Err(serde::de::Error::invalid_type(
@@ -383,6 +425,21 @@ mod tests {
     struct Inner {
         retries: i64,
         ratio: f32,
+    }
+
+    #[test]
+    fn one_capability_needs_no_list() {
+        let host: crate::HostConfig = from_slice(br#"{"capadd": "NET_ADMIN"}"#).unwrap();
+        assert_eq!(host.cap_add.unwrap(), ["NET_ADMIN"]);
+    }
+
+    #[test]
+    fn broken_characters_are_replaced() {
+        let text = b"[\"\\udce9\", \"K\xfcche\", \"\\ud83d\\ude00\\ud83d\", \"\\\\udce9\\n\"]";
+        assert_eq!(
+            from_slice::<Vec<String>>(text).unwrap(),
+            ["\u{fffd}", "K\u{fffd}che", "\u{1f600}\u{fffd}", "\\udce9\n"]
+        );
     }
 
     #[test]

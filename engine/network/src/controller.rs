@@ -357,8 +357,14 @@ impl NetworkController {
             return host;
         }
 
-        let host = files::without_stub(host);
-        files::resolv_conf(&host, options, state.resolver(id).is_some())
+        if on_host {
+            return files::resolv_conf(&host, options, files::Servers::Host);
+        }
+        let servers = match state.resolver(id) {
+            Some(_) => files::Servers::Embedded,
+            None => files::Servers::Reachable,
+        };
+        files::resolv_conf(&files::without_stub(host), options, servers)
     }
 
     /// Replaces the state of the cluster's networks, and applies it to the kernel before returning.

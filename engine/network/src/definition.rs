@@ -218,14 +218,14 @@ pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, F
     {
         return Err(Failure::new(
             ErrorKind::NotImplemented,
-            "config-only networks are not supported",
+            "config-only networks are not supported: give the options to the network itself",
         ));
     }
 
     if request.enable_ipv6 == Some(true) || request.enable_ipv4 == Some(false) {
         return Err(Failure::new(
             ErrorKind::NotImplemented,
-            "networks with IPv6 or without IPv4 are not supported yet",
+            "networks with IPv6 or without IPv4 are not supported yet: use IPv4; published ports accept IPv6 clients",
         ));
     }
 

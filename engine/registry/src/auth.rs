@@ -278,7 +278,7 @@ async fn request_token(
         return Err(read_error(response).await);
     }
     let bytes = crate::client::read_whole(response, LONGEST_ANSWER).await?;
-    serde_json::from_slice(&bytes).map_err(|_| RegistryError::BadToken)
+    shoal_model::go_json::from_slice(&bytes).map_err(|_| RegistryError::BadToken)
 }
 
 /// Adds the parameters of a token request to the URL of the service.

@@ -66,7 +66,7 @@ pub(crate) async fn ask(options: &RegistryOptions, domain: &str) -> Result<Accou
     let Some(answer) = answer else {
         return Ok(Account::default());
     };
-    let found: Found = serde_json::from_slice(&answer)
+    let found: Found = shoal_model::go_json::from_slice(&answer)
         .map_err(|error| format!("{program} returned invalid JSON: {error}"))?;
     if found.secret.is_empty() {
         return Err(format!("the answer of {program} has no Secret"));

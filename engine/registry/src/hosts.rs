@@ -40,7 +40,7 @@ pub(crate) fn mirrors(folders: &[PathBuf], domain: &str) -> Result<Vec<Mirror>, 
     let mut mirrors = Vec::new();
     for folder in folders {
         let path = folder.join(domain).join("hosts.toml");
-        match std::fs::read_to_string(&path) {
+        match shoal_proto::text::read(&path) {
             Ok(text) => mirrors.extend(read(&path, &text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -54,7 +54,6 @@ pub(crate) fn mirrors(folders: &[PathBuf], domain: &str) -> Result<Vec<Mirror>, 
 
 fn read(path: &Path, text: &str) -> Result<Vec<Mirror>, Failure> {
     let invalid = |reason: String| Failure::invalid(format!("{}: {reason}", path.display()));
-    let text = text.trim_start_matches('\u{feff}');
     let file: Table = text.parse().map_err(|error| invalid(format!("{error}")))?;
     let hosts = match file.get("host") {
         None => return Ok(Vec::new()),

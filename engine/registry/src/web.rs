@@ -50,7 +50,9 @@ pub(crate) async fn import(
         let line = format!("Downloading from {shown}");
         reporter.line(ProgressMessage::status(line)).await;
         let content = content(answer, &reporter);
-        let id = shared.images.import(content, request).await?;
+        // Some clients close the connection after the first line. The import then goes on.
+        let import = tokio::spawn(async move { shared.images.import(content, request).await });
+        let id = import.await.map_err(|error| Failure::internal(&error))??;
         reporter.line(ProgressMessage::status(id.to_string())).await;
         Ok(())
     }))

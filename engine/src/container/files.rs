@@ -203,7 +203,8 @@ pub(crate) fn write_secrets(
         .create(folder);
 
     made.map_err(|error| failed("make", folder, &error))?;
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    // Stacks bring their scripts as configs, so the files may be executed.
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
     let options = c"mode=0700";
     rustix::mount::mount("tmpfs", folder, "tmpfs", flags, options)
         .map_err(|error| failed("mount a memory file system at", folder, &error.into()))?;

@@ -17,6 +17,8 @@ pub fn merge(mut config: ContainerConfig, image: &ImageConfig) -> Result<Contain
     }
     if config.working_dir.is_empty() {
         config.working_dir.clone_from(&image.working_dir);
+    } else {
+        config.working_dir = super::mounts::clean(&config.working_dir);
     }
     if config.stop_signal.is_empty() {
         config.stop_signal.clone_from(&image.stop_signal);

@@ -69,7 +69,9 @@ impl Security {
             ("label", _) => {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,
-                    format!("SELinux labels are not supported: {option}"),
+                    format!(
+                        "SELinux labels are not supported: {option}; leave it out, or use an AppArmor or seccomp profile"
+                    ),
                 ));
             }
             _ => return Err(invalid(2)),

@@ -1,8 +1,10 @@
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use shoal_kit::clock::ManualClock;
 
+use super::server::{preferred, with_address};
 use super::*;
 
 #[test]
@@ -284,7 +286,12 @@ fn subpaths_stay_inside() {
 
 #[test]
 fn servers_are_found_by_name() {
-    let with = |kind: &str, options: &str| with_address(kind, options);
+    let with = |kind: &str, options: &str| with_address(kind, ":/export", options);
+    let share = |options| with_address("cifs", "//localhost/share", options).unwrap();
+    let found = share("password=a,,b");
+    let expected = ["addr=127.0.0.1,password=a,,b", "addr=::1,password=a,,b"];
+    assert!(expected.contains(&found.as_str()), "{found}");
+    assert_eq!(share("ip=10.0.0.1"), "ip=10.0.0.1");
     let found = with("nfs", "nolock,addr=localhost,rw").unwrap();
     assert!(
         ["nolock,addr=127.0.0.1,rw", "nolock,addr=::1,rw"].contains(&found.as_str()),
@@ -306,4 +313,18 @@ fn messages_have_no_passwords() {
         without_passwords("user=u,password=a,,b,ro,pass=c"),
         "user=u,password=********,ro,pass=********"
     );
+}
+
+#[test]
+fn folders_and_links_of_an_administrator_are_volumes() {
+    let Fixture { host, store } = Fixture::new();
+    let path = |below: &str| host.path().join(below);
+    std::fs::create_dir_all(path("volumes/restored/_data")).unwrap();
+    std::fs::write(path("volumes/restored/_data/file"), "kept").unwrap();
+    store.create(request("restored", &[])).unwrap();
+
+    std::fs::rename(path("volumes/restored"), path("big")).unwrap();
+    std::os::unix::fs::symlink(path("big"), path("volumes/restored")).unwrap();
+    let data = open(host.path()).mount("restored", "container").unwrap();
+    assert_eq!(std::fs::read(data.join("file")).unwrap(), b"kept");
 }

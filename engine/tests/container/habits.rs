@@ -1,15 +1,17 @@
 //! Tests of things that programs written for Docker rely on.
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use futures::StreamExt;
 use shoal_engine::events::Delivery;
 use shoal_engine::model::network::NetworkCreate;
-use shoal_engine::model::{Filters, HostConfig};
+use shoal_engine::model::{Filters, HostConfig, InternalFile};
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::time::Timestamp;
 
-use super::harness::{Host, patience};
+use super::harness::{Host, patience, request};
 
 fn with(change: impl FnOnce(&mut HostConfig)) -> HostConfig {
     let mut host = HostConfig::default();
@@ -126,6 +128,71 @@ pub(crate) async fn prompts_are_in_the_log(host: Host) -> Host {
         .await;
     host.until("the prompt is in the log", async || {
         host.output(&id).await == "name: "
+    })
+    .await;
+    host
+}
+
+pub(crate) async fn scripts_in_configs_can_be_run(host: Host) -> Host {
+    let mut wanted = request(&["/entry.sh"], HostConfig::default());
+    wanted.config.working_dir = "/etc/../tmp/".to_owned();
+    wanted.internal.files = vec![InternalFile {
+        path: "/entry.sh".to_owned(),
+        uid: 0,
+        gid: 0,
+        mode: 0o555,
+        data: b"#!/bin/sh\npwd".to_vec(),
+    }];
+    let containers = host.engine.containers();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+    host.until_status(&id, "exited").await;
+    assert_eq!(host.output(&id).await, "/tmp\n");
+    assert_eq!(host.inspect(&id).await.config.working_dir, "/tmp");
+    host
+}
+
+pub(crate) async fn exporters_see_the_devices_of_the_host(host: Host) -> Host {
+    let options = with(|host| host.binds = Some(vec!["/dev:/dev:ro".to_owned()]));
+    let command = ["stat", "-c", "%d", "/dev", "/dev/pts"];
+    let device = |path| std::fs::metadata(path).unwrap().dev();
+    let expected = format!("{}\n{}\n", device("/dev"), device("/dev/pts"));
+    assert_eq!(host.run(&command, options).await, (0, expected));
+    host
+}
+
+/// As systemd and dockerd do in a container, the first process moves to a cgroup of its own, and enables
+/// a controller. The kernel then refuses processes in the container's cgroup.
+pub(crate) async fn execs_enter_containers_with_cgroups_of_their_own(host: Host) -> Host {
+    if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        eprintln!("skipped: needs cgroup v2, see 'tests/run vm'");
+        return host;
+    }
+    let script = "cd /sys/fs/cgroup && mkdir init && echo 0 > init/cgroup.procs && \
+        echo +memory > cgroup.subtree_control && echo nested && exec sleep 1000";
+    let writable = vec!["writable-cgroups=true".to_owned()];
+    let options = with(|host| host.security_opt = Some(writable));
+    let id = host.create("nested", &["sh", "-c", script], options).await;
+    host.engine.containers().start(&id).await.unwrap();
+    host.until("the container has nested its cgroups", async || {
+        host.output(&id).await == "nested\n"
+    })
+    .await;
+    assert_eq!(host.exec(&id, "cat /proc/self/cgroup").await, "0::/init\n");
+    host
+}
+
+pub(crate) async fn a_power_failure_loses_no_files_of_a_container(host: Host) -> Host {
+    let script = "cat /mark; echo kept > /mark";
+    let id = host.start("cut", &["sh", "-c", script]).await;
+    host.until_status(&id, "exited").await;
+    let snapshot = host.options.data_root.join("image/snapshots").join(&id);
+    std::fs::write(snapshot.join("snapshot.json"), "").unwrap();
+
+    let host = host.reopen().await;
+    host.engine.containers().start(&id).await.unwrap();
+    host.until("the container reads its file", async || {
+        host.output(&id).await.contains("kept")
     })
     .await;
     host

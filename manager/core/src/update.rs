@@ -33,8 +33,10 @@ use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, newest};
 pub(crate) use replace::keeps_old_task;
 
-/// A task of an update fails if it does not reach the state `STARTING` within this time.
+/// A task of an update fails if no node begins to prepare it within this time.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
+/// A task that a node prepares has to start within this time. The pull of a large image takes long.
+const PULL_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// Returns whether an update or a rollback of the service is running and not paused.
 pub(crate) fn is_running(service: &Service) -> bool {
@@ -83,7 +85,11 @@ fn deadline(task: &Task) -> Timestamp {
         .created_at
         .min(task.meta.updated_at)
         .max(task.not_before)
-        .after(PROGRESS_DEADLINE)
+        .after(if task.status.state < TaskState::Preparing {
+            PROGRESS_DEADLINE
+        } else {
+            PULL_DEADLINE
+        })
 }
 
 /// Returns whether `task` counts as a failure of the running update.

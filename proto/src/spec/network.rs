@@ -19,6 +19,11 @@ pub struct NetworkSpec {
     pub driver: String,
     /// Driver options. Supported are `com.docker.network.driver.mtu` and `encrypted`.
     pub driver_options: BTreeMap<String, String>,
+    /// Whether the option for the MTU describes the path between the hosts, as in dockerd. In networks that
+    /// older releases have created, it is the MTU of the containers. That stays, because running containers
+    /// would lose their largest packets.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub mtu_is_of_path: bool,
     /// Whether the network is internal: containers cannot reach addresses outside the cluster
     /// through it.
     pub internal: bool,

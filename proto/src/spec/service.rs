@@ -30,6 +30,10 @@ pub struct ServiceSpec {
     /// API 1.25. The networks are stored in the template, but the API shows them where the user
     /// gave them.
     pub networks_beside: bool,
+    /// Whether the request contained only one of the limits and the reservations. The API then shows only
+    /// that one, because Terraform would take the other for a change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lone_amount: bool,
 }
 
 /// The rule that determines the number of tasks in a service.

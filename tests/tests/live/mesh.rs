@@ -187,3 +187,24 @@ fn a_teardown_frees_the_ports_of_services() -> anyhow::Result<()> {
     ensure!(!sockets.contains(":8080"), "{sockets}");
     lab.down()
 }
+
+#[test]
+fn the_mtu_of_an_overlay_network_is_that_of_the_path_between_the_hosts() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-mtu", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let option = "com.docker.network.driver.mtu=1400";
+    lab.ok(
+        "m1",
+        &format!("network create -d overlay --attachable -o {option} vpn"),
+    )?;
+    let run = format!(
+        "run --rm --network vpn {} cat /sys/class/net/eth0/mtu",
+        shoal_tests::image::NAME
+    );
+    let mtu = lab.ok("m1", &run)?;
+    ensure!(mtu == "1350", "{mtu}");
+    lab.down()
+}

@@ -226,15 +226,18 @@ pub(super) async fn update(context: Arc<Context>, mut request: Request) -> Answe
 
 /// Returns the height and width of a terminal, in characters, from the query of a `resize` request.
 pub(super) fn terminal_size(request: &Request) -> Result<(u16, u16), ApiError> {
-    let size = |key: &str| {
-        let missing = || {
-            ApiError::invalid(format!(
-                "the parameter {key} is missing: give the size of the terminal in characters"
-            ))
+    let size = |key: &str, name: &str| {
+        let text = request.query.text(key);
+        let reason = match text.parse::<i128>().map(u32::try_from) {
+            Ok(Ok(size)) => return Ok(u16::try_from(size).unwrap_or(u16::MAX)),
+            Ok(Err(_)) => "value out of range",
+            Err(_) => "invalid syntax",
         };
-        request.query.number(key)?.ok_or_else(missing)
+        Err(ApiError::invalid(format!(
+            "invalid resize {name} {text:?}: {reason}"
+        )))
     };
-    Ok((size("h")?, size("w")?))
+    Ok((size("h", "height")?, size("w", "width")?))
 }
 
 pub(super) async fn resize(context: Arc<Context>, request: Request) -> Answer {

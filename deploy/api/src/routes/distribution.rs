@@ -124,7 +124,14 @@ async fn find_in_cluster(
             "keeping the image that runs as {}: no registry and no reachable manager has a newer one{reason}",
             tag.familiar()
         );
-        context.kept_digests.note(tag, &deployed.digest, warning);
+        let tagged = match search.latest {
+            Some((node, _)) => manager.describe_tag(node, &name).await.ok(),
+            None => None,
+        };
+        // Nothing is kept from the user if the tag means this very image.
+        if tagged.is_none_or(|image| image.digest != deployed.digest) {
+            context.kept_digests.note(tag, &deployed.digest, warning);
+        }
         return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
     }
 

@@ -76,7 +76,7 @@ pub(super) async fn count_users(
 }
 
 fn parse_platform(text: &str) -> Result<Platform, ApiError> {
-    serde_json::from_str(text)
+    shoal_engine::model::go_json::from_slice(text.as_bytes())
         .map_err(|error| ApiError::invalid(format!("failed to parse platform: {error}")))
 }
 
@@ -286,7 +286,19 @@ pub(super) async fn load(context: Arc<Context>, request: Request) -> Answer {
     let quiet = request.query.flag_or("quiet", true);
     let archive = byte_stream(request.body);
     let images = context.engine.images();
-    Ok(progress(images.load(archive, quiet, platform)).await)
+    let mut messages = images.load(archive, quiet, platform);
+    // A client that closes the connection after the head would cut off its own upload. So the last bar of
+    // each layer waits until the whole archive is here.
+    let mut held: Vec<ProgressMessage> = Vec::new();
+    while let Some(message) = messages.next().await {
+        let is_bar = message.progress_detail.is_some();
+        held.pop_if(|last| is_bar && last.id == message.id);
+        held.push(message);
+        if !is_bar {
+            break;
+        }
+    }
+    Ok(progress(futures::stream::iter(held).chain(messages)).await)
 }
 
 pub(super) async fn save_one(context: Arc<Context>, request: Request) -> Answer {

@@ -43,12 +43,12 @@ async fn no_such_plugin(_: Arc<Context>, request: Request) -> Answer {
 
 async fn plugin(_: Arc<Context>, _: Request) -> Answer {
     Err(ApiError::not_implemented(
-        "plugins are not offered by Shoal",
+        "plugins are not offered by Shoal: use the built-in drivers that 'docker info' lists",
     ))
 }
 
 async fn cluster_volume(_: Arc<Context>, _: Request) -> Answer {
     Err(ApiError::not_implemented(
-        "Shoal does not support cluster volumes",
+        "Shoal does not support cluster volumes: use a local volume of the type nfs or cifs",
     ))
 }

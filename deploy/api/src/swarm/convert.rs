@@ -43,7 +43,12 @@ pub(crate) trait Resolve {
 
 /// Returns the error for an option that the API has but Shoal does not support.
 pub(crate) fn unsupported(member: &str) -> ApiError {
-    ApiError::not_implemented(format!("Shoal does not support {member}: leave it out"))
+    replaced(member, "leave it out")
+}
+
+/// Returns the error for an unsupported option, with advice on what to do `instead`.
+pub(crate) fn replaced(member: &str, instead: &str) -> ApiError {
+    ApiError::not_implemented(format!("Shoal does not support {member}: {instead}"))
 }
 
 /// Decodes base64 as Go does, which skips line ends. The program `base64` writes one after 76 letters.

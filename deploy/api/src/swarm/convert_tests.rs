@@ -492,3 +492,23 @@ fn a_default_endpoint_is_a_virtual_address() {
         EndpointMode::Vip
     );
 }
+
+#[test]
+fn specs_that_people_write_by_hand_mean_what_they_mean_to_dockerd() {
+    let spec = convert(
+        r#"{"Name": "a", "RollbackConfig": {"FailureAction": "rollback"}, "TaskTemplate": {
+            "Resources": {"Limits": {"Pids": -1}},
+            "ContainerSpec": {"Image": "a", "Mounts": [
+                {"source": "/a", "target": "/a", "Readonly": true},
+                {"Type": "Volume", "Target": "/b"}]}}}"#,
+    )
+    .expect("converted");
+    let mounts = &spec.task.container.mounts;
+    assert!(mounts[0].read_only && mounts[0].kind == MountKind::Bind);
+    assert_eq!(mounts[1].kind, MountKind::Volume);
+    let shown = serde_json::to_value(convert::service_spec_json(&spec)).expect("JSON");
+    assert_eq!(
+        shown["TaskTemplate"]["Resources"],
+        serde_json::json!({"Limits": {"Pids": -1}})
+    );
+}

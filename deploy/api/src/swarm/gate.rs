@@ -69,7 +69,7 @@ fn task_spec(task: &mut TaskSpec, version: ApiVersion) {
     if !version.at_least(46) {
         container.oom_score_adj = 0;
         for mount in &mut container.mounts {
-            if let Some(tmpfs) = &mut mount.mount.tmpfs_options {
+            if let Some(tmpfs) = &mut mount.tmpfs_options {
                 tmpfs.options = None;
             }
         }

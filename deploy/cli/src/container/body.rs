@@ -542,7 +542,7 @@ fn device(flag: &str) -> anyhow::Result<Value> {
 fn security_option(option: &str) -> anyhow::Result<String> {
     match option.split_once('=').or_else(|| option.split_once(':')) {
         Some(("seccomp", file)) if !["unconfined", "builtin"].contains(&file) => {
-            let text = std::fs::read_to_string(file)
+            let text = shoal_proto::text::read(file)
                 .with_context(|| format!("opening seccomp profile ({file}) failed"))?;
             let profile: Value = serde_json::from_str(&text)
                 .with_context(|| format!("compacting json for seccomp profile ({file}) failed"))?;

@@ -30,15 +30,14 @@ const LOGIN_FIELDS: [&str; 5] = [
 pub(crate) struct ConfigFile(Value);
 
 impl ConfigFile {
-    /// Parses a file. An empty file has no logins. Editors on Windows begin files with a byte order
-    /// mark.
+    /// Parses a file. An empty file has no logins.
     pub(super) fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-        if bytes.trim_ascii().is_empty() {
+        let text = shoal_proto::text::decode(bytes);
+        if text.trim_ascii().is_empty() {
             return Ok(Self(Value::Object(Map::new())));
         }
 
-        let content: Map<String, Value> = serde_json::from_slice(bytes)?;
+        let content: Map<String, Value> = serde_json::from_str(&text)?;
         Ok(Self(Value::Object(content)))
     }
 

@@ -2,12 +2,12 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde_json::{Map, Value};
 use shoal_engine::EngineOptions;
 use shoal_engine::builder::cache::collect::CacheRules;
@@ -385,6 +385,8 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
     };
     let mut gateways = reader.list("host-gateway-ips");
     gateways.extend(reader.text("host-gateway-ip"));
+    // No network has IPv6, so such addresses and pools are never needed.
+    gateways.retain(|address| address.parse::<Ipv6Addr>().is_err());
     let host_gateway = match gateways.as_slice() {
         [] => None,
         [one] => Some(
@@ -435,6 +437,11 @@ fn pools(reader: &Reader<'_>) -> anyhow::Result<Vec<AddressPool>> {
         .into_iter()
         .flatten();
     items
+        .filter(|pool| {
+            pool["base"]
+                .as_str()
+                .is_none_or(|base| base.parse::<Ipv6Net>().is_err())
+        })
         .map(|pool| {
             let base = pool["base"].as_str().unwrap_or_default();
             let size = pool["size"].as_i64().unwrap_or_default();
@@ -491,7 +498,7 @@ fn containers(reader: &Reader<'_>) -> anyhow::Result<ContainerDefaults> {
             Some("unconfined") => SeccompDefault::Unconfined,
             Some(path) => SeccompDefault::Profile {
                 path: PathBuf::from(path),
-                text: std::fs::read_to_string(path)
+                text: shoal_proto::text::read(path)
                     .with_context(|| format!("opening seccomp profile ({path}) failed"))?,
             },
         },

@@ -5,6 +5,10 @@ use std::io::{self, BufRead, Cursor, Read};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
+use bzip2::bufread::BzDecoder;
+use flate2::bufread::GzDecoder;
+
+use super::members::Members;
 use crate::digest::{Digest, Hasher};
 
 /// Size in bytes of the chunks that the threads exchange.
@@ -307,7 +311,7 @@ pub fn decoder<'a, R: BufRead + Send + 'a>(
 ) -> io::Result<Box<dyn Read + Send + 'a>> {
     Ok(match compression {
         Compression::None => Box::new(source),
-        Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
+        Compression::Gzip => Box::new(Members::new(source, GzDecoder::new, GzDecoder::into_inner)),
         Compression::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::with_buffer(source)?;
             decoder.window_log_max(ZSTD_WINDOW_LOG)?;
@@ -320,7 +324,7 @@ pub fn decoder<'a, R: BufRead + Send + 'a>(
             )?;
             Box::new(liblzma::bufread::XzDecoder::new_stream(source, stream))
         }
-        Compression::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(source)),
+        Compression::Bzip2 => Box::new(Members::new(source, BzDecoder::new, BzDecoder::into_inner)),
     })
 }
 

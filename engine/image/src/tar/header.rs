@@ -55,10 +55,6 @@ impl Block {
         Ok(Self { bytes, flavour })
     }
 
-    pub(super) fn flavour(&self) -> Flavour {
-        self.flavour
-    }
-
     pub(super) fn kind(&self) -> u8 {
         self.bytes[156]
     }

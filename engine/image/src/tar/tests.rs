@@ -252,9 +252,10 @@ fn empty_values_mean_nothing_said() {
 #[test]
 fn half_an_archive_is_an_error() {
     let archive = ended(file("a", &[1; 5000]));
-    for length in [100, 512, 700, 512 + 5000, 5600] {
+    for length in [100, 512, 700, 5511, 5512, 5600, 5632, 5700] {
         let result = read_all(&archive[..length]);
-        if length == 5632 {
+        // The content is complete, and only its padding is not.
+        if (5512..=5632).contains(&length) {
             result.unwrap();
         } else {
             assert!(

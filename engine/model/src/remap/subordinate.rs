@@ -134,7 +134,7 @@ impl Account {
 }
 
 fn read(path: &Path) -> Result<String, RemapError> {
-    std::fs::read_to_string(path).map_err(|source| RemapError::Read {
+    shoal_proto::text::read(path).map_err(|source| RemapError::Read {
         path: path.to_owned(),
         source,
     })

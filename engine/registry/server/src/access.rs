@@ -337,9 +337,9 @@ fn invalid(path: &Path, line: usize, reason: &str) -> AccessError {
 
 /// Returns the lines of a file with their numbers, without empty lines and comments.
 fn lines(path: &Path) -> Result<Vec<(usize, String)>, AccessError> {
-    let text = std::fs::read_to_string(path)
+    let text = shoal_proto::text::read(path)
         .map_err(|error| AccessError::Unreadable(path.to_owned(), error))?;
-    let lines = text.trim_start_matches('\u{feff}').lines().enumerate();
+    let lines = text.lines().enumerate();
     let lines = lines.map(|(number, line)| (number + 1, line.trim().to_owned()));
     Ok(lines
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))

@@ -15,6 +15,9 @@ use shoal_proto::template::Values;
 use crate::allocator::former_networks;
 use crate::store::Store;
 
+/// Size of the headers that an overlay network adds to a packet.
+const VXLAN_BYTES: u32 = 50;
+
 /// Number of digits in the short id of a container.
 const SHORT_ID: usize = 12;
 /// The kernel refuses longer host names.
@@ -79,7 +82,8 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
     let mtu = spec
         .driver_options
         .get("com.docker.network.driver.mtu")
-        .and_then(|mtu| mtu.parse().ok());
+        .and_then(|mtu| mtu.parse::<u32>().ok());
+    let overhead = if spec.mtu_is_of_path { VXLAN_BYTES } else { 0 };
     let own_address = store.node(node).and_then(|node| node.ingress_address);
     Some(AssignmentItem::Network(NetworkRecord {
         id,
@@ -97,7 +101,7 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
             .allocation
             .as_ref()
             .map_or(0, |allocation| allocation.vni),
-        mtu: mtu.unwrap_or(0),
+        mtu: mtu.unwrap_or(0).saturating_sub(overhead),
         internal: spec.internal,
         ingress: spec.ingress,
         attachable: spec.attachable,

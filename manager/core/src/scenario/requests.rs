@@ -156,13 +156,22 @@ fn placement() {
         |task| task.placement.constraints = vec!["node.role=manager".into()],
         "invalid constraint \"node.role=manager\": constraint expected one operator from ==, !=",
     );
-    refuses(
-        |spec| {
-            *spec = with_task(spec.clone(), |task| task.placement.max_replicas = 1);
-            spec.mode = ServiceMode::Global;
-        },
-        "replicas-max-per-node can only be used with replicated mode",
-    );
+}
+
+#[test]
+fn needless_settings_of_stack_files_are_taken() {
+    let mut world = World::new(2);
+    let mut spec = with_task(replicated("agent", 1), |task| {
+        task.placement.max_replicas = 1;
+        task.resources.limits.pids = -1;
+    });
+    spec.mode = ServiceMode::Global;
+    spec.rollback = Some(UpdateConfig {
+        failure_action: FailureAction::Rollback,
+        ..UpdateConfig::default()
+    });
+    let request = ControlRequest::CreateService(Box::new(spec));
+    world.request(request).expect("created");
 }
 
 #[test]
@@ -204,16 +213,6 @@ fn updates_and_rollbacks() {
         );
     }
 
-    refuses(
-        |spec| {
-            let failure_action = FailureAction::Rollback;
-            spec.rollback = Some(UpdateConfig {
-                failure_action,
-                ..UpdateConfig::default()
-            });
-        },
-        "TaskSpec: rollback-failure-action cannot be rollback",
-    );
     refuses(
         |spec| {
             spec.update = Some(UpdateConfig {

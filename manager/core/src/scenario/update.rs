@@ -537,11 +537,10 @@ fn a_task_that_never_gets_to_start_is_a_failure_in_the_end() {
     world.update(web, |spec| image(spec, "web:2"));
     world.run();
     assert_eq!(world.update_state(web), "updating");
-    assert_eq!(
-        world.planner.wake_at(),
-        Some(world.now.after(Duration::from_secs(600)))
-    );
     world.pass(600);
+    world.run();
+    assert_eq!(world.update_state(web), "updating");
+    world.pass(3000);
     world.run();
     assert_eq!(world.update_state(web), "paused");
     let message = message(&world, web);

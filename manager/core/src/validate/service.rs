@@ -7,8 +7,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
-    EndpointMode, EndpointSpec, FailureAction, Placement, PublishMode, ResourceAmount, ServiceMode,
-    ServiceSpec, TaskSpec, UpdateConfig,
+    EndpointMode, EndpointSpec, Placement, PublishMode, ResourceAmount, ServiceMode, ServiceSpec,
+    TaskSpec, UpdateConfig,
 };
 
 use super::{container, dns_name, size};
@@ -56,15 +56,6 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
     }
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
-    if spec
-        .rollback
-        .as_ref()
-        .is_some_and(|config| config.failure_action == FailureAction::Rollback)
-    {
-        return Err(Failure::invalid(
-            "TaskSpec: rollback-failure-action cannot be rollback",
-        ));
-    }
 
     endpoint(&spec.endpoint)?;
     networks(&spec.task, store)?;
@@ -81,7 +72,7 @@ fn task(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
         duration("TaskSpec: restart-window", policy.window)?;
     }
 
-    placement(&task.placement, spec.mode)?;
+    placement(&task.placement)?;
     container::check(&task.container, &spec.labels, store)
 }
 
@@ -121,9 +112,9 @@ fn amounts(what: &str, amount: &ResourceAmount) -> Result<(), Failure> {
             "invalid memory value {bytes} of the {what}: Must be at least 4MiB"
         )));
     }
-    if amount.pids < 0 {
+    if amount.pids < -1 {
         return Err(Failure::invalid(format!(
-            "invalid pids value {} of the {what}: cannot be negative",
+            "invalid pids value {} of the {what}: use -1 or 0 for no limit",
             amount.pids
         )));
     }
@@ -163,16 +154,10 @@ fn swap(task: &TaskSpec) -> Result<(), Failure> {
     Ok(())
 }
 
-fn placement(placement: &Placement, mode: ServiceMode) -> Result<(), Failure> {
+fn placement(placement: &Placement) -> Result<(), Failure> {
     for text in &placement.constraints {
         Constraint::parse(text)
             .map_err(|error| Failure::invalid(format!("invalid constraint {text:?}: {error}")))?;
-    }
-
-    if placement.max_replicas > 0 && mode == ServiceMode::Global {
-        return Err(Failure::invalid(
-            "replicas-max-per-node can only be used with replicated mode",
-        ));
     }
 
     Ok(())

@@ -1,5 +1,8 @@
 //! Tests options and events on which tools for dockerd rely.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
 use anyhow::ensure;
 use shoal_tests::image::NAME;
 
@@ -45,6 +48,161 @@ fn a_signal_is_announced_before_the_exit_that_it_causes() -> anyhow::Result<()> 
         let events = daemon.ok(&Vec::from_iter(events.split(' ')))?;
         let events = events.replace('\n', " ");
         ensure!(events == "kill15 kill9 die kill9 die kill9 die", "{events}");
+        Ok(())
+    })?;
+    Ok(())
+}
+
+#[test]
+fn files_and_flags_work_as_people_write_them() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("written")?;
+    let utf16 = |name: &str, text: &str| {
+        let text = format!("\u{feff}{text}\r\n");
+        let bytes = text.encode_utf16().flat_map(u16::to_le_bytes);
+        std::fs::write(host.path(name), Vec::from_iter(bytes))
+    };
+    let profile = r#"{"DefaultAction": "SCMP_ACT_ALLOW",
+        "Syscalls": [{"Names": ["mkdir", "mkdirat"], "Action": "SCMP_ACT_ERRNO"}]}"#;
+    utf16("seccomp.json", profile)?;
+    let file = serde_json::json!({"log-level": "INFO", "host-gateway-ips": ["10.0.0.1", "fd00::1"], 
+        "default-address-pools": [{"base": "fd00::/48", "size": 64}], "seccomp-profile": host.path("seccomp.json")});
+    utf16("a.json", &file.to_string())?;
+    let nothing = [&host.dockerd()?, "--validate", "--config-file", "/dev/null"];
+    host.run(&nothing)?.ok()?;
+
+    let daemon = host.start("a", &["--mtu=1300", "--mtu=1400", "--iptables=false"])?;
+    ensure!(daemon.log().contains("the API listens"), "{}", daemon.log());
+    daemon.load_image()?;
+    let said = daemon.script(
+        "--rm --runtime io.containerd.runc.v2",
+        "mkdir /a 2>&1; cat /sys/class/net/eth0/mtu",
+    )?;
+    ensure!(said.ends_with("Operation not permitted\n1400"), "{said}");
+
+    daemon.script(
+        "-d --name web -p 8080:80",
+        "echo hello > /index.html; httpd -f",
+    )?;
+    until(10, "the port answers without rules", || {
+        let page = host.run(&["curl", "-sS", "127.0.0.1:8080"])?.ok()?;
+        ensure!(page == "hello", "{page}");
+        Ok(())
+    })?;
+    let versions = "version --format {{.Server.Version}},{{.Server.Platform.Name}}";
+    let versions = daemon.line(versions)?;
+    ensure!(versions.starts_with("28.5.2,Shoal"), "{versions}");
+    ensure!(daemon.line("info --format {{.ServerVersion}}")? == "28.5.2");
+    daemon.line("rm -f web").map(drop)
+}
+
+#[test]
+fn odd_networks_work() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("odd")?;
+    host.run(&["iptables", "--policy", "FORWARD", "DROP"])?
+        .ok()?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("network create --subnet 10.77.2.0/32 single")?;
+    daemon.line("network create --subnet 10.77.1.0/31 pair")?;
+    let named = "network create -o com.docker.network.bridge.name";
+    daemon.line(&format!("{named}=br.a a"))?;
+    let page = "echo hello > /index.html; httpd -f";
+    daemon.script("-d --name web --network a -p 8080:80", page)?;
+    daemon.line(&format!("{named}=br_a --internal b"))?;
+    until(10, "the port answers another network", || {
+        let page = daemon.script("--rm --network pair", "timeout 3 wget -qO- 10.77.1.0:8080")?;
+        ensure!(page == "hello", "{page}");
+        Ok(())
+    })?;
+    daemon.line("rm -f web").map(drop)
+}
+
+#[test]
+fn clients_that_read_only_the_status_get_what_they_asked_for() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("status")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line(&format!("save -o {} IMAGE", host.path("saved.tar")))?;
+    daemon.line("rmi IMAGE")?;
+    let archive = std::fs::read(host.path("saved.tar"))?;
+    let post = |path: &str, length: usize| {
+        let mut socket = UnixStream::connect(host.path("a.sock"))?;
+        let head = format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n");
+        socket.write_all(head.as_bytes())?;
+        anyhow::Ok(BufReader::new(socket))
+    };
+
+    // Such a client would stop its upload at the first byte of the answer.
+    let mut load = post("/images/load?quiet=0", archive.len())?;
+    let (most, rest) = archive.split_at(archive.len() - 2048);
+    load.get_mut().write_all(most)?;
+    let pause = std::time::Duration::from_millis(500);
+    load.get_ref().set_read_timeout(Some(pause))?;
+    ensure!(
+        load.fill_buf().is_err(),
+        "the answer began during the upload"
+    );
+    load.get_mut().write_all(rest)?;
+    load.get_ref().set_read_timeout(None)?;
+    ensure!(load.fill_buf()?.starts_with(b"HTTP/1.1 200"));
+    drop(load);
+
+    daemon.line("run -dt --name shell IMAGE sh")?;
+    for (query, expected) in [
+        ("h=1", r#"invalid resize width \"\": invalid syntax"#),
+        (
+            "h=-1&w=1",
+            r#"invalid resize height \"-1\": value out of range"#,
+        ),
+        ("h=5000000000&w=1", "value out of range"),
+        ("h=70000&w=1", "200 OK"),
+    ] {
+        let mut answer = post(&format!("/containers/shell/resize?{query}"), 0)?;
+        let mut lines = std::iter::from_fn(|| {
+            let mut line = String::new();
+            answer
+                .read_line(&mut line)
+                .ok()
+                .filter(|length| *length > 0)?;
+            Some(line)
+        });
+        let last = lines.find(|line| line.contains("200 OK") || line.starts_with('{'));
+        ensure!(
+            last.as_ref().is_some_and(|line| line.contains(expected)),
+            "{query}: {last:?}"
+        );
+    }
+    daemon.line("rm -f shell").map(drop)
+}
+
+#[test]
+fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("lost")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let id = daemon.line("create IMAGE seq 100000")?;
+    let folder = host.path(&format!("a/data/containers/{id}"));
+    host.run(&["mount", "-t", "tmpfs", "-o", "size=256k", "small", &folder])?
+        .ok()?;
+    let ran = daemon.line(&format!("start -a {id}"));
+    host.run(&["umount", "--lazy", &folder])?.ok()?;
+    ran?;
+    until(10, "the daemon warns", || {
+        let log = daemon.log();
+        let is_warning = |line: &str| line.contains("lines are lost") && line.contains(&id);
+        ensure!(log.lines().any(is_warning), "{log}");
         Ok(())
     })?;
     Ok(())

@@ -105,6 +105,16 @@ impl Host {
 
     /// Starts a daemon under the name `dockerd` and waits until it answers.
     pub(super) fn start(&self, name: &str, more: &[&str]) -> anyhow::Result<Daemon<'_>> {
+        self.start_with(name, more, &[])
+    }
+
+    /// Starts a daemon with more environment variables.
+    pub(super) fn start_with(
+        &self,
+        name: &str,
+        more: &[&str],
+        variables: &[(&str, &str)],
+    ) -> anyhow::Result<Daemon<'_>> {
         let (socket, file) = (
             format!("unix://{}", self.path(&format!("{name}.sock"))),
             self.path(&format!("{name}.json")),
@@ -119,6 +129,7 @@ impl Host {
             .open(self.folder.join(format!("{name}.log")))?;
         let process = self
             .command(&words)
+            .envs(variables.iter().copied())
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()?;
@@ -178,6 +189,23 @@ impl Daemon<'_> {
         self.docker(args)?
             .ok()
             .with_context(|| format!("docker {args:?}: {}", self.log()))
+    }
+
+    /// Runs `docker` with the words of `line`, in which `IMAGE` stands for the image of the tests.
+    pub(super) fn line(&self, line: &str) -> anyhow::Result<String> {
+        let line = line.replace("IMAGE", image::NAME);
+        self.ok(&Vec::from_iter(line.split_whitespace()))
+    }
+
+    /// Runs a shell script in a new container with these flags of `docker run`.
+    pub(super) fn script(&self, flags: &str, script: &str) -> anyhow::Result<String> {
+        let words = ["run"].into_iter().chain(flags.split_whitespace());
+        self.ok(&Vec::from_iter(words.chain([
+            image::NAME,
+            "sh",
+            "-c",
+            script,
+        ])))
     }
 
     pub(super) fn load_image(&self) -> anyhow::Result<()> {

@@ -1,9 +1,11 @@
-//! Containers that their restart policies start after a reboot.
+//! Containers during a shutdown of the machine, and after the next boot.
+
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use anyhow::ensure;
-use shoal_tests::image;
 
-use super::host::Host;
+use super::host::{Daemon, Host};
 use super::{live, until};
 
 #[test]
@@ -21,21 +23,86 @@ fn containers_start_after_those_that_they_need() -> anyhow::Result<()> {
         "--pid container:first",
         "--ipc container:first",
     ] {
-        let words = format!("run -d --restart always {flags} {} sleep 1000", image::NAME);
-        daemon.ok(&Vec::from_iter(words.split(' ')))?;
+        daemon.line(&format!(
+            "run -d --restart on-failure:1 {flags} IMAGE sleep 1000"
+        ))?;
     }
-    daemon.stop()?;
-    let teardown = ["--teardown", "--shutdown-timeout", "0"];
-    host.run(&host.words(&host.dockerd()?, "a", &teardown))?
-        .ok()?;
 
-    let daemon = host.start("a", &[])?;
-    until(30, "all containers run", || {
-        let states = daemon.ok(&["ps", "-a", "--format", "{{.State}}"])?;
-        ensure!(states.lines().eq(["running"; 5]), "{states}");
-        Ok(())
-    })?;
+    // Reboots are no failures, so they do not use up the one restart.
+    let mut daemon = daemon;
+    for is_power_failure in [true, false, true] {
+        daemon.stop()?;
+        let saved = "cd \"$0\" && for record in */config.json; do cp $record $record.running; done";
+        let containers = host.path("a/data/containers");
+        host.run(&["sh", "-c", saved, &containers])?.ok()?;
+        let teardown = ["--teardown", "--shutdown-timeout", "0"];
+        host.run(&host.words(&host.dockerd()?, "a", &teardown))?
+            .ok()?;
+        if is_power_failure {
+            let stale =
+                "cd \"$0\" && for record in */config.json; do mv $record.running $record; done";
+            host.run(&["sh", "-c", stale, &containers])?.ok()?;
+        }
+
+        daemon = host.start("a", &[])?;
+        until(30, "all containers run", || {
+            let states = daemon.ok(&["ps", "-a", "--format", "{{.State}}"])?;
+            ensure!(states.lines().eq(["running"; 5]), "{states}");
+            Ok(())
+        })?;
+    }
     let all = daemon.ok(&["ps", "-q"])?;
     daemon.ok(&Vec::from_iter(["rm", "-f"].into_iter().chain(all.lines())))?;
     Ok(())
+}
+
+#[test]
+fn a_shutdown_of_the_machine_stops_containers_as_they_wish() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("shutdown")?;
+    let systemctl = host.write("systemctl", "#!/bin/sh\ncat \"$0.state\"")?;
+    host.run(&["chmod", "+x", &systemctl])?.ok()?;
+    let socket = host.path("notify");
+    let systemd = UnixDatagram::bind(&socket)?;
+    systemd.set_read_timeout(Some(Duration::from_secs(60)))?;
+    let path = format!("{}:{}", host.folder.display(), std::env::var("PATH")?);
+    let start = || {
+        let variables = [("NOTIFY_SOCKET", socket.as_str()), ("PATH", &path)];
+        let daemon = host.start_with("a", &["--shutdown-timeout=0"], &variables)?;
+        let mut message = [0; 64];
+        while systemd
+            .recv(&mut message)
+            .map(|length| &message[..length] != b"READY=1")?
+        {}
+        anyhow::Ok(daemon)
+    };
+
+    let daemon = start()?;
+    daemon.load_image()?;
+    daemon.script(
+        "-d --name db --restart always --stop-signal USR1 --stop-timeout 60",
+        "trap 'sleep 1; echo flushed; exit' USR1; echo up; sleep 1000 & wait",
+    )?;
+    let logged = |daemon: &Daemon<'_>, expected: &str| {
+        until(10, "the log is complete", || {
+            let log = daemon.line("logs db")?;
+            ensure!(log == expected, "{log}");
+            Ok(())
+        })
+    };
+    logged(&daemon, "up")?;
+    host.write("systemctl.state", "running\n")?;
+    daemon.stop()?;
+    let daemon = start()?;
+    logged(&daemon, "up")?;
+
+    host.write("systemctl.state", "stopping\n")?;
+    daemon.stop()?;
+    let daemon = start()?;
+    // The daemon is ready only when the container runs.
+    daemon.line("exec db true")?;
+    logged(&daemon, "up\nflushed\nup")?;
+    daemon.line("rm -f db").map(drop)
 }

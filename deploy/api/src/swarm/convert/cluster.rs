@@ -59,12 +59,9 @@ pub(crate) fn cluster_spec(
             "minimum certificate expiry time is: 1h0m0s",
         ));
     }
-    let history = match spec.orchestration.task_history_retention_limit {
-        None => base.task_history_limit,
-        Some(limit) => u64::try_from(limit).map_err(|_| {
-            ApiError::invalid("Orchestration.TaskHistoryRetentionLimit cannot be negative")
-        })?,
-    };
+    // A negative limit keeps all tasks.
+    let history = spec.orchestration.task_history_retention_limit;
+    let history = history.map_or(base.task_history_limit, i64::cast_unsigned);
     let or_base = |given: Duration, base: Duration| if given.is_zero() { base } else { given };
     Ok(ClusterSpec {
         name: if spec.name.is_empty() {
@@ -130,7 +127,7 @@ fn cluster_spec_json(spec: &ClusterSpec) -> model::ClusterSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),
         orchestration: model::Orchestration {
-            task_history_retention_limit: i64::try_from(spec.task_history_limit).ok(),
+            task_history_retention_limit: Some(spec.task_history_limit.cast_signed()),
         },
         raft: model::Raft {
             snapshot_interval: spec.raft.snapshot_interval,

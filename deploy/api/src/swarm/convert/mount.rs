@@ -5,23 +5,18 @@ use shoal_engine::model::{
 };
 use shoal_proto::spec::{Mount, MountKind};
 
-use super::unsupported;
+use super::{replaced, unsupported};
 use crate::error::ApiError;
-use crate::swarm::model::SpecMount;
 
-pub(super) fn mount(spec: SpecMount) -> Result<Mount, ApiError> {
-    if spec.cluster_options.is_some() || spec.mount.kind == "cluster" {
-        return Err(unsupported("a mount of type cluster"));
-    }
-    if spec.mount.image_options.is_some() || spec.mount.kind == "image" {
-        return Err(unsupported("a mount of type image"));
-    }
-    let given = spec.mount;
-    let kind = match given.kind.as_str() {
-        "bind" => MountKind::Bind,
+pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
+    let kind = match given.kind.to_ascii_lowercase().as_str() {
+        "" | "bind" => MountKind::Bind,
         "volume" => MountKind::Volume,
         "tmpfs" => MountKind::Tmpfs,
-        "npipe" => return Err(unsupported("a mount of type npipe")),
+        other @ ("cluster" | "image" | "npipe") => {
+            let instead = "use the type volume, bind or tmpfs";
+            return Err(replaced(&format!("a mount of type {other}"), instead));
+        }
         other => return Err(ApiError::invalid(format!("invalid MountType: {other:?}"))),
     };
     let misplaced = [
@@ -37,6 +32,7 @@ pub(super) fn mount(spec: SpecMount) -> Result<Mount, ApiError> {
             kind != MountKind::Tmpfs && given.tmpfs_options.is_some(),
             "TmpfsOptions",
         ),
+        (given.image_options.is_some(), "ImageOptions"),
     ];
     if let Some((_, member)) = misplaced.iter().find(|(wrong, _)| *wrong) {
         let kind = given.kind;
@@ -56,7 +52,7 @@ pub(super) fn mount(spec: SpecMount) -> Result<Mount, ApiError> {
         source: given.source,
         target: given.target,
         read_only: given.read_only,
-        propagation: bind.propagation,
+        propagation: bind.propagation.to_ascii_lowercase(),
         non_recursive: bind.non_recursive,
         no_copy: volume.no_copy,
         subpath: volume.subpath,
@@ -81,7 +77,7 @@ fn bind_options(options: BindOptions) -> Result<BindOptions, ApiError> {
     }
 }
 
-pub(super) fn mount_json(mount: &Mount) -> SpecMount {
+pub(super) fn mount_json(mount: &Mount) -> MountJson {
     let kind = match mount.kind {
         MountKind::Bind => "bind",
         MountKind::Volume => "volume",
@@ -108,7 +104,7 @@ pub(super) fn mount_json(mount: &Mount) -> SpecMount {
         mode: mount.tmpfs_mode,
         options: None,
     };
-    let given = MountJson {
+    MountJson {
         kind: kind.to_owned(),
         source: mount.source.clone(),
         target: mount.target.clone(),
@@ -118,9 +114,5 @@ pub(super) fn mount_json(mount: &Mount) -> SpecMount {
         volume_options: Some(volume).filter(|volume| *volume != VolumeOptions::default()),
         tmpfs_options: Some(tmpfs).filter(|tmpfs| *tmpfs != TmpfsOptions::default()),
         image_options: None,
-    };
-    SpecMount {
-        mount: given,
-        cluster_options: None,
     }
 }

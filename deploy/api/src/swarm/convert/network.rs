@@ -42,11 +42,13 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
             "IPAM.Options {name:?} of a cluster network"
         )));
     }
+    let driver_options = request.options.unwrap_or_default();
     Ok(NetworkSpec {
         name: request.name,
         labels: request.labels.unwrap_or_default(),
         driver: request.driver,
-        driver_options: request.options.unwrap_or_default(),
+        mtu_is_of_path: driver_options.contains_key("com.docker.network.driver.mtu"),
+        driver_options,
         internal: request.internal,
         attachable: request.attachable,
         ingress: request.ingress,

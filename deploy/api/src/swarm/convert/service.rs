@@ -10,7 +10,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::time::Timestamp;
 
-use super::{Resolve, duration, nanoseconds, task, unsupported};
+use super::{Resolve, duration, nanoseconds, replaced, task, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -23,6 +23,9 @@ pub(crate) fn service_spec(
     if networks_beside {
         template.networks = spec.networks;
     }
+    let resources = template.resources.as_ref();
+    let lone_amount =
+        resources.is_some_and(|given| given.limits.is_some() != given.reservations.is_some());
     Ok(ServiceSpec {
         name: spec.name,
         labels: spec.labels,
@@ -34,19 +37,21 @@ pub(crate) fn service_spec(
             .transpose()?,
         rollback: spec
             .rollback_config
-            .map(|config| rollback_config(&config))
+            .map(|config| update_config("RollbackConfig", &config))
             .transpose()?,
         endpoint: endpoint_spec(&spec.endpoint_spec.unwrap_or_default())?,
         networks_beside,
+        lone_amount,
     })
 }
 
 fn mode(mode: &model::ServiceMode) -> Result<ServiceMode, ApiError> {
+    let instead = "use a service with the restart condition none or on-failure";
     if mode.replicated_job.is_some() {
-        return Err(unsupported("Mode.ReplicatedJob"));
+        return Err(replaced("Mode.ReplicatedJob", instead));
     }
     if mode.global_job.is_some() {
-        return Err(unsupported("Mode.GlobalJob"));
+        return Err(replaced("Mode.GlobalJob", instead));
     }
     match (&mode.replicated, &mode.global) {
         (Some(_), Some(_)) => Err(ApiError::invalid("must specify only one service mode")),
@@ -96,16 +101,6 @@ fn update_config(member: &str, config: &model::UpdateConfig) -> Result<UpdateCon
             }
         },
     })
-}
-
-fn rollback_config(config: &model::UpdateConfig) -> Result<UpdateConfig, ApiError> {
-    let converted = update_config("RollbackConfig", config)?;
-    if converted.failure_action == FailureAction::Rollback {
-        return Err(ApiError::invalid(
-            "unrecognized rollback failure action rollback: use pause or continue",
-        ));
-    }
-    Ok(converted)
 }
 
 fn endpoint_spec(spec: &model::EndpointSpec) -> Result<EndpointSpec, ApiError> {
@@ -177,7 +172,8 @@ pub(super) fn attachment(
     }
     Ok(NetworkAttachmentSpec {
         target: resolve.network(&config.target)?,
-        aliases: config.aliases,
+        // A stack file gives an empty alias if its variable is not set.
+        aliases: Vec::from_iter(config.aliases.into_iter().filter(|alias| !alias.is_empty())),
         driver_options: config.driver_opts,
     })
 }
@@ -221,6 +217,16 @@ fn when(instant: Timestamp) -> Option<String> {
 
 pub(crate) fn service_spec_json(spec: &ServiceSpec) -> model::ServiceSpec {
     let mut task_template = task::task_spec_json(&spec.task);
+    if let Some(resources) = task_template
+        .resources
+        .as_mut()
+        .filter(|_| spec.lone_amount)
+    {
+        let is_empty = |amount: &mut model::Resources| *amount == model::Resources::default();
+        if resources.reservations.take_if(is_empty).is_none() {
+            resources.limits.take_if(is_empty);
+        }
+    }
     let networks = if spec.networks_beside {
         std::mem::take(&mut task_template.networks)
     } else {

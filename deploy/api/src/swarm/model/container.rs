@@ -42,7 +42,7 @@ pub(crate) struct ContainerSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub read_only: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub mounts: Vec<SpecMount>,
+    pub mounts: Vec<Mount>,
     /// Time between the stop signal and `SIGKILL`, in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_grace_period: Option<i64>,
@@ -69,17 +69,6 @@ pub(crate) struct ContainerSpec {
     pub ulimits: Vec<Ulimit>,
     #[serde(skip_serializing_if = "is_default")]
     pub oom_score_adj: i64,
-}
-
-/// A mount of a service. It has the options of a container's mount and options that only services
-/// have.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct SpecMount {
-    #[serde(flatten)]
-    pub mount: Mount,
-    #[serde(rename = "ClusterOptions", skip_serializing_if = "Option::is_none")]
-    pub cluster_options: Option<Value>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
