@@ -156,8 +156,15 @@ pub(super) fn is_current(
         manifest.1.digest == *id && is_complete(inner, &catalog, scope, manifest)
     };
     // A registry that has only one image has it for every platform.
-    let is_index = matches!(catalog.manifests.get(target), Some(Node::Index(_)));
-    let fits = !is_index || image.is_some_and(|image| platform.fits(&image.document.platform()));
+    let fits = match (catalog.manifests.get(target), image) {
+        (Some(Node::Index(children)), Some(image)) => {
+            let present = image.document.platform();
+            let mut offered = children.iter().filter_map(|child| child.platform.as_ref());
+            let is_newer = present.generation() < platform.generation();
+            platform.fits(&present) && !(is_newer && offered.any(|other| platform.equals(other)))
+        }
+        _ => true,
+    };
     known == Some(target)
         && fits
         && is_intact

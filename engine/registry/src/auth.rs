@@ -2,6 +2,7 @@
 //! service that a registry names.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -85,6 +86,7 @@ pub(crate) struct Auth {
     account: Account,
     /// What the endpoint has asked for; `None` before its first answer.
     challenge: Mutex<Option<Challenge>>,
+    pinged: AtomicBool,
 }
 
 impl Auth {
@@ -93,7 +95,14 @@ impl Auth {
             tokens,
             account,
             challenge: Mutex::new(None),
+            pinged: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether there are credentials, for which the endpoint's challenge is worth a request of its
+    /// own. Returns true at most once.
+    pub(crate) fn may_ping(&self) -> bool {
+        !self.account.is_anonymous() && !self.pinged.swap(true, Ordering::Relaxed)
     }
 
     /// Makes the next request send the password although the endpoint has not asked for it. Returns
@@ -230,6 +239,11 @@ async fn request_token(
         .base
         .join(&key.realm)
         .map_err(|_| RegistryError::Realm(key.realm.clone()))?;
+    // A token service on a port of its own may really lack TLS.
+    let service = match service.port() == endpoint.base.port() {
+        true => endpoint.with_tls(service),
+        false => service,
+    };
     let anonymous = key.account.is_anonymous();
     let allowed = match service.scheme() {
         "https" => true,

@@ -189,8 +189,27 @@ impl Repository {
                 refusals += 1;
                 continue;
             }
+            let may_be_hidden = matches!(status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND);
+            if may_be_hidden && is_own && header.is_none() && self.learn_challenge().await {
+                continue;
+            }
             return Err(read_error(response).await);
         }
+    }
+
+    /// Asks the registry once how to log in. Some hide their repositories from anonymous clients, and ask for
+    /// a login only at `/v2/`. Returns whether the credentials are sent from now on.
+    async fn learn_challenge(&self) -> bool {
+        let url = self.endpoint.base.join("v2/").ok();
+        let is_registry = self.endpoint.role == Role::Registry;
+        let Some(url) = url.filter(|_| is_registry && self.auth.may_ping()) else {
+            return false;
+        };
+        let request = self.endpoint.http.get(url).timeout(ANSWER_TIMEOUT);
+        request.send().await.is_ok_and(|response| {
+            response.status() == StatusCode::UNAUTHORIZED
+                && self.auth.learn(Challenge::of(response.headers()), None)
+        })
     }
 
     /// Sends a request and follows redirects. Other servers never see the credentials.
@@ -247,24 +266,12 @@ impl Repository {
         let url = text
             .and_then(|text| response.url().join(text).ok())
             .ok_or(RegistryError::Redirect)?;
-        let url = self.with_tls(url);
+        let url = self.endpoint.with_tls(url);
         match url.scheme() {
             "https" => Ok(url),
             "http" if self.endpoint.insecure => Ok(url),
             _ => Err(RegistryError::Redirect),
         }
-    }
-
-    /// Corrects the URL of a registry behind a TLS proxy, which names itself without TLS.
-    fn with_tls(&self, mut url: Url) -> Url {
-        if self.endpoint.base.scheme() == "https"
-            && url.scheme() == "http"
-            && url.host() == self.endpoint.base.host()
-        {
-            // This fails only for changes between special and other schemes.
-            let _ = url.set_scheme("https");
-        }
-        url
     }
 
     /// Returns the digest of a manifest; `None` if the registry does not tell it.
@@ -499,7 +506,7 @@ impl Repository {
             tags.extend(page.tags.unwrap_or_default());
             // The next page must come from the same server, which gets the credentials.
             match next
-                .map(|next| self.with_tls(next))
+                .map(|next| self.endpoint.with_tls(next))
                 .filter(|next| next.origin() == self.endpoint.base.origin())
             {
                 Some(next) => url = next,

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use serde::Deserialize;
+use shoal_model::go_json;
 
 use crate::endpoint::DOCKER_HUB;
 
@@ -59,14 +60,14 @@ impl Credentials {
     /// Parses the header `X-Registry-Auth`: a JSON document in Base64. An empty or invalid header
     /// means anonymous access, as in dockerd.
     pub fn from_header(text: &str) -> Self {
-        let document = decode(text).and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let document = decode(text).and_then(|bytes| go_json::from_slice(&bytes).ok());
         document.unwrap_or_default()
     }
 
     /// Parses the header `X-Registry-Config`: credentials by the address of their registry, as a JSON
     /// document in Base64. An empty or invalid header means anonymous access.
     pub fn all_from_header(text: &str) -> BTreeMap<String, Self> {
-        let document = decode(text).and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let document = decode(text).and_then(|bytes| go_json::from_slice(&bytes).ok());
         document.unwrap_or_default()
     }
 
@@ -165,6 +166,17 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_names_that_the_python_sdk_sends_are_read() {
+        let json = r#"{"Username": "anna", "Password": "secret", "ServerAddress": "reg.test"}"#;
+        let header = base64::engine::general_purpose::URL_SAFE.encode(json);
+        assert!(
+            Credentials::from_header(&header)
+                .account_for("reg.test")
+                .has_password()
+        );
+    }
 
     #[test]
     fn credentials_belong_to_one_registry() {

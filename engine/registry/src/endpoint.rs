@@ -50,6 +50,16 @@ impl Endpoint {
     pub(crate) fn host(&self) -> String {
         host_of(&self.base)
     }
+
+    /// Corrects the URL of a registry behind a TLS proxy, which names itself without TLS.
+    pub(crate) fn with_tls(&self, mut url: Url) -> Url {
+        if self.base.scheme() == "https" && url.scheme() == "http" && url.host() == self.base.host()
+        {
+            // This fails only for changes between special and other schemes.
+            let _ = url.set_scheme("https");
+        }
+        url
+    }
 }
 
 /// Returns the server that a URL names, with the port if it has one.
@@ -156,9 +166,7 @@ pub(crate) fn client(
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(&options.user_agent)
         .no_proxy();
-    // As in Go programs, loopback addresses are never reached through a proxy.
-    let direct = format!("localhost,127.0.0.0/8,::1,{}", options.no_proxy);
-    let direct = NoProxy::from_string(&direct);
+    let direct = NoProxy::from_string(&without_proxy(&options.no_proxy, host));
     let invalid = |error: reqwest::Error| Failure::invalid(format!("invalid proxy: {error}"));
     if !options.http_proxy.is_empty() {
         let proxy = Proxy::http(&options.http_proxy).map_err(invalid)?;
@@ -169,6 +177,32 @@ pub(crate) fn client(
         builder = builder.proxy(proxy.no_proxy(direct));
     }
     builder.build().map_err(|error| Failure::internal(&error))
+}
+
+/// Translates Go's list of hosts that need no proxy for the HTTP library, which knows neither `*.` nor ports.
+/// An entry with a port counts if it has the port of `host`. Loopback addresses never need a proxy.
+fn without_proxy(list: &str, host: &str) -> String {
+    let port = split_port(host).1.unwrap_or("443");
+    let entries = list.split(',').map(str::trim).filter_map(|entry| {
+        if entry == "*" {
+            return Some("*,0.0.0.0/0,::/0");
+        }
+        let (name, only) = split_port(entry.trim_start_matches('*'));
+        (!name.is_empty() && only.is_none_or(|only| only == port)).then_some(name)
+    });
+    let all = ["localhost", "127.0.0.0/8", "::1"]
+        .into_iter()
+        .chain(entries);
+    Vec::from_iter(all).join(",")
+}
+
+/// Splits `name[:port]`, and removes the brackets around an IPv6 address.
+fn split_port(host: &str) -> (&str, Option<&str>) {
+    let split = host
+        .rsplit_once(':')
+        .filter(|(name, _)| name.ends_with(']') || !name.contains(':'));
+    let (name, port) = split.map_or((host, None), |(name, port)| (name, Some(port)));
+    (name.trim_start_matches('[').trim_end_matches(']'), port)
 }
 
 /// Returns whether a registry may lack valid TLS, because its name or one of its addresses is
@@ -182,14 +216,7 @@ async fn is_insecure(options: &RegistryOptions, host: &str) -> bool {
     {
         return true;
     }
-    let name = host.rsplit_once(':').map_or(host, |(name, port)| {
-        if port.bytes().all(|digit| digit.is_ascii_digit()) {
-            name
-        } else {
-            host
-        }
-    });
-    let name = name.trim_start_matches('[').trim_end_matches(']');
+    let (name, _) = split_port(host);
     let contains = |address: &IpAddr| {
         let address = address.to_canonical();
         let mut subnets = options.insecure_subnets.iter();
@@ -200,6 +227,11 @@ async fn is_insecure(options: &RegistryOptions, host: &str) -> bool {
     }
     if name == "localhost" {
         return contains(&Ipv4Addr::LOCALHOST.into());
+    }
+    if name.ends_with(".localhost") {
+        let found = tokio::net::lookup_host((name, 0)).await;
+        let is_here = found.is_ok_and(|mut all| all.all(|address| address.ip().is_loopback()));
+        return is_here && contains(&Ipv4Addr::LOCALHOST.into());
     }
     let is_configured = |subnet: &IpNet| !subnet.addr().is_loopback();
     if host == DOCKER_HUB_HOST || !options.insecure_subnets.iter().any(is_configured) {
@@ -234,6 +266,15 @@ async fn with_scheme(registry: Endpoint) -> Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exceptions_from_the_proxy_are_read_as_go_reads_them() {
+        let list = "*.corp.test, reg.test:5000,other.test:443,10.0.0.0/8,fd00::1,[fd00::2]:5000,";
+        assert_eq!(
+            without_proxy(list, "reg.test:5000"),
+            "localhost,127.0.0.0/8,::1,.corp.test,reg.test,10.0.0.0/8,fd00::1,fd00::2"
+        );
+    }
 
     #[tokio::test]
     async fn loopback_and_configured_registries_may_lack_tls() {

@@ -11,11 +11,8 @@ use shoal_kit::tls::{provider, trust};
 use shoal_proto::error::{Failure, chain};
 
 /// The certificate authorities of the host. As in Go programs, changes count after a restart.
-static HOST_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
-});
+static HOST_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> =
+    LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
 /// Creates the TLS settings for a registry. `host` is its name, with the port if it has one.
 ///
@@ -31,9 +28,18 @@ pub(crate) fn settings(
         .map_err(|error| Failure::internal(&error))?;
 
     let mut identity = None;
-    let mut trusted = Vec::new();
-    for folder in folders {
-        let own = read_folder(&folder.join(host))?;
+    // A registry may present a self-signed certificate that is among those of the host.
+    let mut trusted = match accept_invalid {
+        true => Vec::new(),
+        false => HOST_AUTHORITIES.clone(),
+    };
+    // URLs leave out the default port, but a folder may have it in its name.
+    let names = [host.to_owned(), format!("{host}:443")];
+    for folder in folders
+        .iter()
+        .flat_map(|folder| names.iter().map(|name| folder.join(name)))
+    {
+        let own = read_folder(&folder)?;
         trusted.extend(own.authorities);
         identity = identity.or(own.identity);
     }
@@ -43,9 +49,9 @@ pub(crate) fn settings(
             .dangerous()
             .with_custom_certificate_verifier(trust::accept_all())
     } else if trusted.is_empty() {
-        builder.with_root_certificates(HOST_ROOTS.clone())
+        builder.with_root_certificates(RootCertStore::empty())
     } else {
-        let verifier = trust::verifier(trusted, &HOST_ROOTS)
+        let verifier = trust::verifier(trusted, &RootCertStore::empty())
             .map_err(|error| Failure::invalid(format!("no valid certificate: {error}")))?;
         builder
             .dangerous()
