@@ -112,6 +112,14 @@ impl Exit {
     }
 }
 
+/// The reason why a task cannot go on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum End {
+    Exited(Exit),
+    /// The container has failed its health check, and still runs.
+    Unhealthy,
+}
+
 /// Runs one task. An operation that is repeated after its success does nothing.
 ///
 /// A stopping agent may drop the future of any operation.
@@ -131,11 +139,13 @@ pub trait Controller: Send + 'static {
     fn start(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 
     /// Waits until the container is healthy. Returns at once if the container has no health check.
-    /// The caller may drop the future.
-    fn healthy(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
+    /// Returns the reason if it will never be healthy. The caller may drop the future.
+    fn healthy(&mut self) -> impl Future<Output = Result<Option<End>, Failure>> + Send {
+        std::future::ready(Ok(None))
+    }
 
-    /// Waits until the container exits. The caller may drop the future.
-    fn wait(&mut self) -> impl Future<Output = Result<Exit, Failure>> + Send;
+    /// Waits until the container exits or is unhealthy. The caller may drop the future.
+    fn wait(&mut self) -> impl Future<Output = Result<End, Failure>> + Send;
 
     /// Stops the container: sends the stop signal, waits for the grace period, and then sends
     /// SIGKILL. Succeeds if there is no container.

@@ -7,7 +7,7 @@
 //! when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
 
 use shoal_proto::error::Failure;
-use shoal_proto::object::ContainerStatus;
+use shoal_proto::object::{ContainerStatus, UNHEALTHY};
 use shoal_proto::task_state::TaskState;
 
 use crate::executor::{Exit, Observed};
@@ -47,6 +47,8 @@ pub enum Outcome {
     Healthy,
     Exited(Exit),
     Stopped(ContainerStatus),
+    /// The container has failed its health check, and still runs.
+    Unhealthy,
     Failed(Failure),
 }
 
@@ -67,6 +69,9 @@ pub struct Life {
     /// Whether the container was found created, and is not started yet. An earlier agent may have reported
     /// `STARTING` for it just before a crash.
     unstarted: bool,
+    /// Whether the container is unhealthy. The task fails when the container has stopped, so that its successor
+    /// does not run beside it. Until then, its error keeps requests away.
+    pub is_unhealthy: bool,
 }
 
 impl Life {
@@ -91,6 +96,7 @@ impl Life {
             observed: state.is_terminal(),
             fetched: false,
             unstarted: false,
+            is_unhealthy: false,
         }
     }
 
@@ -101,7 +107,7 @@ impl Life {
         if !self.observed {
             return Operation::Observe;
         }
-        if self.desired > TaskState::Running {
+        if self.desired > TaskState::Running || self.is_unhealthy {
             return Operation::Shutdown;
         }
 
@@ -159,7 +165,17 @@ impl Life {
                     self.container = Some(container);
                 }
 
-                self.enter(TaskState::Shutdown, "shutdown")
+                if self.is_unhealthy {
+                    UNHEALTHY.clone_into(&mut self.error);
+                    self.enter(TaskState::Failed, "failed")
+                } else {
+                    self.enter(TaskState::Shutdown, "shutdown")
+                }
+            }
+            Outcome::Unhealthy => {
+                self.is_unhealthy = true;
+                UNHEALTHY.clone_into(&mut self.error);
+                true
             }
             Outcome::Failed(failure) => self.failed(operation, &failure),
         }
@@ -248,6 +264,21 @@ mod tests {
         assert_eq!(operation, expected);
         life.begin(operation);
         life.finish(operation, outcome);
+    }
+
+    #[test]
+    fn an_unhealthy_task_fails_only_when_its_container_has_stopped() {
+        let mut life = running();
+        step(&mut life, Operation::Wait, Outcome::Unhealthy);
+        assert_eq!((life.state, &*life.error), (TaskState::Running, UNHEALTHY));
+        let stopped = container(Some(137));
+        step(
+            &mut life,
+            Operation::Shutdown,
+            Outcome::Stopped(stopped.clone()),
+        );
+        assert_eq!((life.state, &*life.error), (TaskState::Failed, UNHEALTHY));
+        assert_eq!(life.container, Some(stopped));
     }
 
     fn fresh(desired: TaskState) -> Life {

@@ -12,7 +12,7 @@ use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::executor::Controller;
+use crate::executor::{Controller, End};
 use crate::life::{Life, Operation, Outcome};
 use crate::reporter::Reporter;
 
@@ -127,13 +127,20 @@ async fn carry_out<C: Controller>(
     state: TaskState,
     controller: &mut C,
 ) -> Outcome {
+    let ended = |end| match end {
+        End::Exited(exit) => Outcome::Exited(exit),
+        End::Unhealthy => Outcome::Unhealthy,
+    };
     let result = match operation {
         Operation::Observe => controller.observe().await.map(Outcome::Observed),
         Operation::Fetch => controller.fetch().await.map(|()| Outcome::Fetched),
         Operation::Prepare => controller.prepare().await.map(Outcome::Prepared),
         Operation::Start => controller.start().await.map(Outcome::Started),
-        Operation::Healthy => controller.healthy().await.map(|()| Outcome::Healthy),
-        Operation::Wait => controller.wait().await.map(Outcome::Exited),
+        Operation::Healthy => {
+            let end = controller.healthy().await;
+            end.map(|end| end.map_or(Outcome::Healthy, ended))
+        }
+        Operation::Wait => controller.wait().await.map(ended),
         Operation::Shutdown => controller.shutdown().await.map(Outcome::Stopped),
         Operation::Idle => {
             if state.is_terminal() {
@@ -175,6 +182,6 @@ fn report<C: Controller>(life: &Life, controller: &C, task: TaskId, shared: &Sha
     // A state lasts if the next operation is `Wait` or `Idle`. Other components wait for such a
     // state, so it is reported at once. All other states are only displayed to users, so their
     // report may be delayed.
-    let passing = !matches!(life.next(), Operation::Wait | Operation::Idle);
+    let passing = !life.is_unhealthy && !matches!(life.next(), Operation::Wait | Operation::Idle);
     shared.reporter.report(task, status, passing);
 }

@@ -362,7 +362,15 @@ pub struct TaskStatus {
 /// Beginning of the error of a task whose node could not get the image. These are dockerd's words.
 const NO_IMAGE: &str = "No such image";
 
+/// Error of a task whose container has failed its health check.
+pub const UNHEALTHY: &str = "task: unhealthy container";
+
 impl TaskStatus {
+    /// Returns whether the task can answer requests. An unhealthy task runs until its node has stopped it.
+    pub fn can_serve(&self) -> bool {
+        self.state == TaskState::Running && self.error != UNHEALTHY
+    }
+
     /// Returns whether the task was rejected because neither a registry nor another node has sent its
     /// image.
     pub fn lacks_image(&self) -> bool {

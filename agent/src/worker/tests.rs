@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::assignments::NetworkView;
-use crate::executor::{Controller, Dependencies, Exit, LogItems, LogOptions, Observed};
+use crate::executor::{Controller, Dependencies, End, Exit, LogItems, LogOptions, Observed};
 use crate::reporter::Reporter;
 
 /// The simulated engine with its containers by task.
@@ -81,10 +81,7 @@ impl Controller for PretendedController {
             .set(self.task, Observed::Running(self.status(None)));
         Ok(self.status(None))
     }
-    async fn healthy(&mut self) -> Result<(), Failure> {
-        Ok(())
-    }
-    async fn wait(&mut self) -> Result<Exit, Failure> {
+    async fn wait(&mut self) -> Result<End, Failure> {
         let code = self
             .engine
             .exits
@@ -93,10 +90,10 @@ impl Controller for PretendedController {
             .get(&self.task)
             .copied();
         match code {
-            Some(code) => Ok(Exit {
+            Some(code) => Ok(End::Exited(Exit {
                 container: self.status(Some(code)),
                 reason: String::new(),
-            }),
+            })),
             None => std::future::pending().await,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
-    Controller, Dependencies, Executor, Exit, LogItems, LogOptions, Observed,
+    Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
 };
 use shoal_agent::{Agent, AgentOptions};
 use shoal_kit::ca_client::{self, JoinRequest};
@@ -238,11 +238,7 @@ impl Controller for FakeController {
         Ok(self.status(None))
     }
 
-    async fn healthy(&mut self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    async fn wait(&mut self) -> Result<Exit, Failure> {
+    async fn wait(&mut self) -> Result<End, Failure> {
         std::future::pending().await
     }
 

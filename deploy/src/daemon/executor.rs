@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
-    Controller, Dependencies, Executor, Exit, LogItem, LogItems, LogLine, LogOptions, Observed,
+    Controller, Dependencies, End, Executor, Exit, LogItem, LogItems, LogLine, LogOptions, Observed,
 };
 use shoal_engine::Engine;
 use shoal_engine::container::lifecycle::Phase;
@@ -399,7 +399,8 @@ impl TaskController {
     }
 
     fn exit(&self, found: &TaskContainer) -> Exit {
-        let reason = if found.oom_killed {
+        // A job may succeed although the kernel has killed one of its processes.
+        let reason = if found.oom_killed && found.exit_code != Some(0) {
             "out of memory".to_owned()
         } else {
             found.error.clone()
@@ -447,13 +448,6 @@ impl TaskController {
             _ => Ok(self.found().map(|found| status(&found)).unwrap_or_default()),
         }
     }
-
-    async fn stop_unhealthy(&mut self) -> Failure {
-        match self.stop().await {
-            Ok(_) => Failure::unavailable("task: unhealthy container"),
-            Err(failure) => failure,
-        }
-    }
 }
 
 fn status(found: &TaskContainer) -> ContainerStatus {
@@ -483,8 +477,6 @@ enum Readiness {
 /// Returns whether a task's container is ready or unhealthy, or `None` while this is not known yet.
 fn readiness(phase: Phase, health: HealthStatus) -> Option<Readiness> {
     match (phase, health) {
-        // A container that has already exited counts as ready. The agent then calls `wait`, which
-        // returns the exit status.
         (Phase::Exited | Phase::Dead, _)
         | (Phase::Running, HealthStatus::None | HealthStatus::Healthy) => Some(Readiness::Ready),
         (
@@ -543,32 +535,32 @@ impl Controller for TaskController {
         Ok(self.found().map(|found| status(&found)).unwrap_or_default())
     }
 
-    async fn healthy(&mut self) -> Result<(), Failure> {
+    async fn healthy(&mut self) -> Result<Option<End>, Failure> {
         let found = self.found().ok_or_else(container_is_gone)?;
         let containers = self.shared.engine.containers();
         let mut state = containers
             .watch_state(&found.id)
             .map_err(|_| container_is_gone())?;
-        match state.until(readiness).await {
-            None => Err(container_is_gone()),
-            Some(Readiness::Ready) => Ok(()),
-            Some(Readiness::Unhealthy) if self.has_exited(&mut state).await => {
-                self.found().map(drop).ok_or_else(container_is_gone)
-            }
-            Some(Readiness::Unhealthy) => Err(self.stop_unhealthy().await),
+        let readiness = state.until(readiness).await.ok_or_else(container_is_gone)?;
+        if readiness == Readiness::Unhealthy && !self.has_exited(&mut state).await {
+            return Ok(Some(End::Unhealthy));
         }
+        // A crashed task must not count as running for a moment: an update would stop its predecessor.
+        let found = self.found().ok_or_else(container_is_gone)?;
+        let exit = (!found.phase.is_running()).then(|| self.exit(&found));
+        Ok(exit.filter(|exit| !exit.is_success()).map(End::Exited))
     }
 
-    async fn wait(&mut self) -> Result<Exit, Failure> {
+    async fn wait(&mut self) -> Result<End, Failure> {
         let containers = self.shared.engine.containers();
         let state = containers.watch_state(&self.id)?;
         let exited = containers.begin_wait(&self.id, WaitCondition::NotRunning)?;
         tokio::select! {
             _ = exited => {}
-            () = self.unhealthy(state) => return Err(self.stop_unhealthy().await),
+            () = self.unhealthy(state) => return Ok(End::Unhealthy),
         }
         let found = self.found().ok_or_else(container_is_gone)?;
-        Ok(self.exit(&found))
+        Ok(End::Exited(self.exit(&found)))
     }
 
     async fn shutdown(&mut self) -> Result<ContainerStatus, Failure> {

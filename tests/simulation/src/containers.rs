@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
-    Controller, Dependencies, Executor, Exit, LogItems, LogOptions, Observed,
+    Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
 };
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
@@ -279,11 +279,7 @@ impl Controller for Simulated {
         Ok(container.status(None))
     }
 
-    async fn healthy(&mut self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    async fn wait(&mut self) -> Result<Exit, Failure> {
+    async fn wait(&mut self) -> Result<End, Failure> {
         let mut ended = self.engine.containers.0.ended.subscribe();
         loop {
             ended.borrow_and_update();
@@ -291,7 +287,7 @@ impl Controller for Simulated {
                 return Err(Failure::not_found("No such container"));
             };
             if let Observed::Exited(exit) = container.observed() {
-                return Ok(exit);
+                return Ok(End::Exited(exit));
             }
 
             let fated = async {
@@ -423,7 +419,9 @@ mod tests {
         for (image, code) in [("crash:1", 1), ("job:1", 0)] {
             let mut task = started(&engine, 1, image).await;
             clock::advance(Duration::from_secs(3));
-            let exit = task.wait().await.unwrap();
+            let End::Exited(exit) = task.wait().await.unwrap() else {
+                panic!("no exit")
+            };
             assert_eq!(exit.container.exit_code, Some(code));
             task.remove().await.unwrap();
         }
@@ -447,7 +445,9 @@ mod tests {
         let mut crashed = started(&engine, 2, "web:1").await;
         assert_eq!(engine.containers.running().len(), 1);
         assert!(engine.containers.crash_one(&mut engine.random()));
-        let exit = crashed.wait().await.unwrap();
+        let End::Exited(exit) = crashed.wait().await.unwrap() else {
+            panic!("no exit")
+        };
         assert_eq!(exit.container.exit_code, Some(1));
 
         let mut cut = started(&engine, 3, "web:1").await;

@@ -92,7 +92,8 @@ pub(super) fn update(
     }
 
     // After an update that changes nothing, a rollback still leads to the spec before.
-    if service.spec != spec {
+    // Tools such as shepherd expect a previous spec after every update.
+    if service.spec != spec || service.previous_spec.is_none() {
         updated.previous_spec = Some(Arc::new(service.spec.clone()));
         updated.previous_spec_version = service.spec_version;
         updated.spec = spec;

@@ -159,8 +159,7 @@ pub(super) fn task_endpoint(
     let node = store.node(id);
     let is_wanted =
         task.desired_state <= TaskState::Running && node.is_some_and(|node| is_reachable(node));
-    let serving =
-        task.status.state == TaskState::Running && (is_wanted || Flaw::DeadBackends.is_planted());
+    let serving = task.status.can_serve() && (is_wanted || Flaw::DeadBackends.is_planted());
     // The short id is the default host name of a container, and programs pass their host name to
     // others as an address. So other containers must be able to resolve it.
     let container = task.status.container.as_ref().filter(|_| serving);

@@ -132,8 +132,8 @@ fn names_images_and_numbers() {
         "invalid memory value -5 of the reservation: Must be at least 4MiB",
     );
     refuses_task(
-        |task| task.resources.limits.pids = -1,
-        "invalid pids value -1 of the limit: cannot be negative",
+        |task| task.resources.limits.pids = -2,
+        "invalid pids value -2 of the limit: use -1 or 0 for no limit",
     );
     refuses_task(
         |task| task.resources.reservations.generic = [("gpu".to_owned(), -1)].into(),
