@@ -386,7 +386,9 @@ impl Core {
             requests.push(link::set_up(found.index));
         }
 
-        if found.mtu != bridge.mtu {
+        // A bridge of the administrator keeps its settings.
+        let is_own = found.group == self.group;
+        if found.mtu != bridge.mtu && (is_own || bridge.mtu_given) {
             requests.push(link::set_mtu(found.index, bridge.mtu));
         }
 
@@ -400,7 +402,7 @@ impl Core {
         if !addresses.contains(&own) {
             // The link can still have the address of an earlier default bridge with another subnet.
             // Remove such addresses, but only if the daemon created the link.
-            let stale = addresses.iter().filter(|_| found.group == self.group);
+            let stale = addresses.iter().filter(|_| is_own);
             requests.extend(stale.map(|address| address::remove(*address)));
             requests.push(address::add(own));
         }
@@ -413,7 +415,7 @@ impl Core {
 
         drop(route);
         if changed {
-            self.link_settings(&bridge.link)?;
+            self.link_settings(&bridge.link, is_own)?;
         }
 
         Ok(changed)

@@ -2,6 +2,7 @@
 //! the host and to sandboxes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -258,12 +259,14 @@ impl Core {
         Ok(true)
     }
 
-    /// Enables routing of loopback addresses on a link of the host, and disables IPv6 on the link.
-    /// Ports that are published on 127.0.0.1 work only with this routing.
-    pub(super) fn link_settings(&self, name: &str) -> Result<()> {
+    /// Enables routing of loopback addresses on a link of the host. Ports that are published on 127.0.0.1
+    /// work only with this routing. Disables IPv6 on the link if the daemon has created it.
+    pub(super) fn link_settings(&self, name: &str, is_own: bool) -> Result<()> {
         let work = || {
-            // Ignore the error, because kernels without IPv6 do not have this setting.
-            let _ = netns::write_setting(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
+            if is_own {
+                // Ignore the error, because kernels without IPv6 do not have this setting.
+                let _ = netns::write_setting(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
+            }
             netns::write_setting(&format!("ipv4/conf/{name}/route_localnet"), "1")
         };
 
@@ -373,8 +376,9 @@ impl Core {
     }
 
     /// Removes tracked UDP connections to the given ports. The kernel would otherwise continue to
-    /// send packets of these connections to the previous container.
-    pub(super) fn forget_connections(&self, ports: &[PublishedPort]) {
+    /// send packets of these connections to the previous container. The same holds for connections
+    /// that a container at one of the `former` addresses has begun.
+    pub(super) fn forget_connections(&self, ports: &[PublishedPort], former: &[Ipv4Addr]) {
         let udp: Vec<_> = ports
             .iter()
             .filter(|port| port.protocol == Protocol::Udp)
@@ -387,7 +391,9 @@ impl Core {
 
         let mut table = lock(&self.rules);
         let forgotten = conntrack::forget(table.socket(), |connection| {
-            connection.protocol == 17 && udp.contains(&connection.destination_port)
+            connection.protocol == 17
+                && (udp.contains(&connection.destination_port)
+                    || former.contains(&connection.source))
         });
         if let Err(error) = forgotten {
             tracing::warn!(
@@ -413,6 +419,17 @@ impl Core {
             ..lock(&self.state).sandbox_rules(id)
         };
 
+        // A task that is only on the routing mesh has no DNS server, which would have opened the table.
+        if rules.ingress.is_some() && kernel.rules.is_none() {
+            let open = || NetlinkSocket::open(Family::Netfilter);
+            let opened = live
+                .namespace()
+                .and_then(|namespace| namespace.enter(open)?);
+            let what = format!("open a socket in {}", live.path.display());
+            let socket = opened.map_err(NetworkError::io(what))?;
+            kernel.rules = Some(Table::new(socket, SANDBOX_TABLE));
+        }
+
         self.apply_sandbox_rules(&mut kernel, rules)
     }
 
@@ -436,9 +453,10 @@ impl Core {
     fn forget_backends(&self, kernel: &mut SandboxKernel, before: &SandboxRules) {
         let after = &kernel.applied.virtual_addresses;
         let lost = before.virtual_addresses.iter().any(|(addr, behind)| {
-            behind
-                .iter()
-                .any(|backend| after.get(addr).is_none_or(|now| !now.contains(backend)))
+            let now = after.get(addr).map_or(&[][..], Vec::as_slice);
+            // Datagrams for a service without backends went to a closed port.
+            let was_idle = behind.is_empty() && !now.is_empty();
+            was_idle || behind.iter().any(|backend| !now.contains(backend))
         });
 
         let (true, Some(table)) = (lost, &mut kernel.rules) else {

@@ -196,7 +196,7 @@ impl Core {
             router.connect_host(&self.host_namespace, &name, mtu)?;
         }
 
-        self.link_settings(&name)?;
+        self.link_settings(&name, true)?;
         let mut route = lock(&self.route);
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;

@@ -17,6 +17,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use rustix::net::{SendFlags, sockopt};
+use rustix::process::{Resource, getrlimit};
 use shoal_proto::spec::Protocol;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -26,8 +27,7 @@ use tokio::time::Instant;
 
 use crate::state::lock;
 
-/// Maximum number of TCP connections, or of UDP clients, for each port. Further TCP connections
-/// wait. A further UDP client replaces the client that was idle for longest.
+/// Maximum number of UDP clients of a port. A further client replaces the one that was idle for longest.
 const MAX_CLIENTS: usize = 1024;
 /// Time limit for a connection to the container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -164,10 +164,17 @@ impl Relay {
     }
 }
 
+/// Returns the maximum number of TCP connections of a port; further ones wait. One port may take a quarter
+/// of the open files, two for each connection.
+fn most_connections() -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files.min(1 << 20) / 8).map_or(MAX_CLIENTS, |most| most.max(MAX_CLIENTS))
+}
+
 /// Accepts connections and relays them. When the relay is dropped, its task is cancelled, and all
 /// connections are closed.
 async fn relay_connections(listener: Weak<TcpListener>, targets: Targets, leave: Arc<Notify>) {
-    let free = Arc::new(Semaphore::new(MAX_CLIENTS));
+    let free = Arc::new(Semaphore::new(most_connections()));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -220,8 +227,11 @@ fn refuse(client: &TcpStream) {
 /// container has closed its half, the client has at most [`HALF_CLOSED_TIMEOUT`] to close the other
 /// half.
 async fn relay_connection(client: TcpStream, server: TcpStream) {
-    enable_keepalive(&client);
-    enable_keepalive(&server);
+    for stream in [&client, &server] {
+        enable_keepalive(stream);
+        // The second part of a message would otherwise wait 40 ms for an acknowledgement.
+        let _ = stream.set_nodelay(true);
+    }
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
         (client.into_split(), server.into_split());
     let up = async {

@@ -62,6 +62,13 @@ fn rebind(path: &Path, bind: impl Fn(&Path) -> std::io::Result<()>) -> Result<()
         .map_err(NetworkError::io(format!("bind {}", path.display())))
 }
 
+/// Switches IPv6 on or off for a link of a sandbox, or for its future links if `link` is `default`.
+fn set_ipv6(namespace: &netns::Namespace, link: &str, is_on: bool) {
+    let setting = format!("ipv6/conf/{link}/disable_ipv6");
+    // Kernels without IPv6 do not have this setting.
+    let _ = namespace.enter(|| netns::write_setting(&setting, if is_on { "0" } else { "1" }));
+}
+
 impl Core {
     /// Creates a network namespace with an active loopback link.
     pub(super) fn create_sandbox(
@@ -87,6 +94,9 @@ impl Core {
             netfilter,
             names,
         } = self.fresh_namespace(user)?;
+        if options.creates_links {
+            set_ipv6(&namespace, "default", true);
+        }
 
         rebind(&path, |path| namespace.bind(path))?;
         let user = user.map(|user| {
@@ -187,7 +197,7 @@ impl Core {
             lock(&self.state).rebuild_zone(&network_id);
             if !endpoint.info.ports.is_empty() {
                 self.sync_host_rules()?;
-                self.forget_connections(&endpoint.info.ports);
+                self.forget_connections(&endpoint.info.ports, &[]);
             }
 
             Ok(())
@@ -276,8 +286,15 @@ impl Core {
                 .and_then(|e| e.info.gateway)
         };
 
-        let mut kernel = lock(&live.kernel);
         let name = &endpoint.info.interface;
+        let creates_links = lock(&self.state)
+            .record(id)
+            .is_ok_and(|record| record.options.creates_links);
+        if creates_links && let Ok(namespace) = live.namespace() {
+            set_ipv6(&namespace, name, false);
+        }
+
+        let mut kernel = lock(&live.kernel);
         let index = link::find(&mut kernel.route, name)?
             .ok_or_else(|| vanished(name))?
             .index;
@@ -448,7 +465,7 @@ impl Core {
         lock(&self.state).ports.release(&endpoint.info.ports);
         if !endpoint.info.ports.is_empty() {
             errors.note(self.sync_host_rules());
-            self.forget_connections(&endpoint.info.ports);
+            self.forget_connections(&endpoint.info.ports, &[]);
         }
 
         errors.note(self.save_sandbox(id));
@@ -549,7 +566,10 @@ impl Core {
         lock(&self.state).ports.release(&ports);
         if !ports.is_empty() {
             errors.note(self.sync_host_rules());
-            self.forget_connections(&ports);
+            let publishing = record.endpoints.iter().map(|endpoint| &endpoint.info);
+            let publishing = publishing.filter(|info| !info.ports.is_empty());
+            let former: Vec<_> = publishing.filter_map(|info| info.ip).collect();
+            self.forget_connections(&ports, &former);
         }
 
         if record.own_namespace {

@@ -447,12 +447,13 @@ impl State {
                 continue;
             };
 
-            let Some(network) = self
-                .cluster_network(network)
-                .filter(|network| !network.record.ingress)
-            else {
+            let Some(network) = self.cluster_network(network) else {
                 continue;
             };
+            if network.record.ingress {
+                rules.ingress = network.record.subnet;
+                continue;
+            }
 
             let serving = self.serving.get(&network.record.id);
             for (service, record) in &network.services {

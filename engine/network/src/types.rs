@@ -99,7 +99,7 @@ pub enum SandboxUser {
     Of(PathBuf),
 }
 
-/// DNS settings of a container.
+/// Settings of a container for all of its networks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SandboxOptions {
@@ -116,6 +116,8 @@ pub struct SandboxOptions {
     /// Aliases that only this container resolves (`--link`), in lower case, each with the name of
     /// the linked container.
     pub links: BTreeMap<String, String>,
+    /// Whether the container may create links, such as the tunnel of a VPN. These links have IPv6.
+    pub creates_links: bool,
 }
 
 /// Settings for the connection of a container to a local network.

@@ -1,6 +1,10 @@
 //! Tests of the routing mesh: its subnet beside the networks of the hosts, and its ports while services change.
 
+use std::net::UdpSocket;
+use std::time::Duration;
+
 use anyhow::ensure;
+use shoal_engine_sys::netns::Namespace;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::until;
@@ -189,7 +193,7 @@ fn a_teardown_frees_the_ports_of_services() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_mtu_of_an_overlay_network_is_that_of_the_path_between_the_hosts() -> anyhow::Result<()> {
+fn options_and_filters_of_overlay_networks_mean_what_they_mean_to_dockerd() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
@@ -202,9 +206,104 @@ fn the_mtu_of_an_overlay_network_is_that_of_the_path_between_the_hosts() -> anyh
     )?;
     let run = format!(
         "run --rm --network vpn {} cat /sys/class/net/eth0/mtu",
-        shoal_tests::image::NAME
+        NAME
     );
     let mtu = lab.ok("m1", &run)?;
     ensure!(mtu == "1350", "{mtu}");
+
+    lab.ok("m1", "network create -d overlay --label keep proxy")?;
+    ensure!(
+        lab.ok("m1", "network prune -f --filter until=1h")?
+            .is_empty()
+    );
+    let pruned = lab.ok("m1", "network prune -f --filter label!=keep")?;
+    ensure!(!pruned.contains("proxy"), "{pruned}");
+    lab.down()
+}
+
+#[test]
+fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-sick", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let create = "service create -d --no-resolve-image --name web --replicas 2 -p 8080:80 \
+        --stop-signal WINCH --stop-grace-period 5m --health-interval 200ms --health-retries 1 --health-cmd";
+    let rest = ["test ! -e /sick", NAME, "sh", "-c", PAGE];
+    lab.docker("m1", &Vec::from_iter(create.split_whitespace().chain(rest)))?
+        .ok()?;
+    converged(&lab, "m1", "web", "2/2")?;
+    let containers = lab.ok("m1", "ps -q")?;
+    let (sick, sound) = containers.split_once('\n').unwrap_or_default();
+
+    let address = "inspect -f {{.NetworkSettings.Networks.ingress.IPAddress}}";
+    let address = lab.ok("m1", &format!("{address} {sick}"))?;
+    let from = |container| lab.docker("m1", &["exec", container, "wget", "-qO-", &address]);
+    from(sick)?.ok()?;
+    from(sound)?.refused()?;
+
+    lab.ok("m1", &format!("exec {sick} touch /sick"))?;
+    until(20, "the other task gets all clients", || {
+        for _ in 0..4 {
+            let page = fetch(&lab, "m1", "http://127.0.0.1:8080/")?;
+            ensure!(page.contains(sound), "{page}");
+        }
+        Ok(())
+    })?;
+    ensure!(
+        lab.ok("m1", "ps -q")? == containers,
+        "the task has ended early"
+    );
+    lab.ok("m1", &format!("kill {sick}"))?;
+    until(20, "the task has failed with the exit status", || {
+        let tasks = lab.get("m1", "/tasks")?.to_string();
+        ensure!(
+            tasks.contains("unhealthy container") && tasks.contains(r#""ExitCode":137"#),
+            "{tasks}"
+        );
+        Ok(())
+    })?;
+    lab.down()
+}
+
+#[test]
+fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -> anyhow::Result<()>
+{
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-idle", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "network create -d overlay --attachable on")?;
+    // The DNS server of busybox answers only about the names in its file.
+    let server = "echo db 10.1.2.3 > /names; exec busybox dnsd -c /names";
+    lab.service(
+        "m1",
+        "names",
+        "--replicas 0 --network on",
+        &["sh", "-c", server],
+    )?;
+    lab.ok(
+        "m1",
+        &format!("run -d --name client --network on {NAME} sleep 1000"),
+    )?;
+    let pid = lab.ok("m1", "inspect -f {{.State.Pid}} client")?;
+    let address = lab.get("m1", "/services/names")?["Endpoint"]["VirtualIPs"][0]["Addr"].clone();
+    let address = address
+        .as_str()
+        .and_then(|text| text.split('/').next())
+        .unwrap_or_default();
+    let namespace = Namespace::open(format!("/proc/{pid}/ns/net").as_ref())?;
+    let socket = namespace.enter(|| UdpSocket::bind("0.0.0.0:0"))??;
+    socket.set_read_timeout(Some(Duration::from_millis(200)))?;
+    let query = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x02db\0\0\x01\0\x01";
+    socket.send_to(query, (address, 53))?;
+
+    lab.ok("m1", "service scale -d names=1")?;
+    until(20, "the same socket gets an answer", || {
+        socket.send_to(query, (address, 53))?;
+        Ok(socket.recv(&mut [0; 512]).map(drop)?)
+    })?;
     lab.down()
 }

@@ -194,9 +194,21 @@ pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
     let filters = request.query.filters()?;
     let mut report = context.engine.networks().prune(&filters).await?;
     if let Some(cluster) = cluster(&context).await {
-        let unused = filters.with("dangling", "true").with("type", "custom");
+        let until = filters.instant("until", context.engine.options().clock.now())?;
+        let is_spared = |network: &shoal_proto::object::Network| {
+            let labels = &network.spec.labels;
+            until.is_some_and(|until| network.meta.created_at > until)
+                || filters.contains("label!") && filters.matches_labels("label!", labels)
+        };
+        let unused = filters
+            .clone()
+            .with("dangling", "true")
+            .with("type", "custom");
         for network in cluster_networks::list(&cluster, &unused)? {
             let Ok(id) = network.id.parse() else { continue };
+            if cluster.network(id).is_none_or(|network| is_spared(network)) {
+                continue;
+            }
             // Removing fails if a service has begun to use the network since it was listed. The
             // network then stays.
             if cluster_networks::remove(&cluster, id).await.is_ok() {

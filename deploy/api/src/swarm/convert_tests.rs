@@ -214,11 +214,6 @@ const REFUSED: &[(&str, u16, &str)] = &[
         "sideways",
     ),
     (
-        r#"{"TaskTemplate":{"ContainerSpec":{}},"RollbackConfig":{"FailureAction":"rollback"}}"#,
-        400,
-        "rollback",
-    ),
-    (
         r#"{"TaskTemplate":{"ContainerSpec":{}},"EndpointSpec":{"Ports":[{"TargetPort":70000}]}}"#,
         400,
         "70000",

@@ -30,8 +30,8 @@ impl Core {
 
     /// Returns the subnets that a new network must not overlap: the subnets of other networks and
     /// the destinations of the host's routes. Routes of the link `except_link` are ignored, because
-    /// the new network takes over that link.
-    fn used_subnets(&self, except_link: Option<&str>) -> Result<Vec<Ipv4Net>> {
+    /// the new network takes over that link. Routes through a gateway count only if `distant` is true.
+    fn used_subnets(&self, except_link: Option<&str>, distant: bool) -> Result<Vec<Ipv4Net>> {
         let (routes, except) = {
             let mut route = lock(&self.route);
             let except = match except_link {
@@ -45,7 +45,9 @@ impl Core {
         let net = |route: &address::Route| Ipv4Net::new(route.destination, route.prefix_len).ok();
         let routed = routes
             .iter()
-            .filter(|route| route.prefix_len > 0 && Some(route.link) != except)
+            // VPNs split the default route into two halves.
+            .filter(|route| route.prefix_len > 1 && Some(route.link) != except)
+            .filter(|route| distant || route.gateway.is_none())
             .filter_map(net);
 
         let state = lock(&self.state);
@@ -70,25 +72,24 @@ impl Core {
             return Ok(true);
         }
 
-        let used = self.used_subnets(Some(&bridge.link))?;
+        let used = self.used_subnets(Some(&bridge.link), true)?;
         Ok(!used.iter().any(|other| overlap(other, &bridge.subnet)))
     }
 
     /// Returns the first subnet of the pools that is free. `except_link` is explained at
     /// [`Self::used_subnets`].
     ///
-    /// If there is none, the bridges of daemons that were killed are removed.
+    /// If there is none, the bridges of daemons that were killed are removed. If routes through gateways cover
+    /// the rest, as those of a company's VPN do, they are ignored, as in dockerd.
     pub(super) fn free_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
-        let pick = || {
-            Ok(pick_subnet(
-                &self.pools(),
-                &self.used_subnets(except_link)?,
-            )?)
+        let pick = |distant| {
+            let used = self.used_subnets(except_link, distant)?;
+            Ok(pick_subnet(&self.pools(), &used)?)
         };
-        match pick() {
-            Err(_) if self.remove_abandoned_bridges()? > 0 => pick(),
-            result => result,
-        }
+        pick(true).or_else(|_: NetworkError| {
+            self.remove_abandoned_bridges()?;
+            pick(true).or_else(|_| pick(false))
+        })
     }
 
     /// Shows other daemons on this host that this one runs, until the daemon exits.

@@ -55,7 +55,12 @@ pub fn answer(bytes: &[u8], view: &View, rotation: u64, transport: Transport) ->
     };
 
     if let Some(records) = own_records(query, view, rotation) {
-        return Outcome::Answer(respond(&request, ResponseCode::NoError, records, transport));
+        let own = respond(&request, ResponseCode::NoError, records, transport);
+        return if view.resolver.forward && is_of_public_zone(query) {
+            Outcome::Forward(own)
+        } else {
+            Outcome::Answer(own)
+        };
     }
 
     let failure = reply(ResponseCode::ServFail);
@@ -64,6 +69,13 @@ pub fn answer(bytes: &[u8], view: &View, rotation: u64, transport: Transport) ->
     } else {
         Outcome::Answer(failure)
     }
+}
+
+/// Returns whether a query is about a domain and not about a host. A proxy or a mail server may have its
+/// public domain as an alias, and still needs these records for certificates and for SPF.
+fn is_of_public_zone(query: &Query) -> bool {
+    use RecordType::{CAA, NS, SOA, TXT};
+    query.name.num_labels() > 1 && matches!(query.query_type, TXT | SOA | NS | CAA)
 }
 
 /// Returns the records for a name that the container can resolve. The list is empty if the name has

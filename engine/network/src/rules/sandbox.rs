@@ -4,14 +4,18 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
 };
 
-use super::{PRIORITY_DESTINATION, PRIORITY_FILTER, balance};
+use super::{PRIORITY_DESTINATION, PRIORITY_FILTER, accept, balance};
 
 /// Address of the embedded DNS server, as in Docker.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// UDP port on which nobody listens.
+const CLOSED_PORT: u16 = 1;
 
 /// Data from which the rules of a sandbox are built.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -24,16 +28,43 @@ pub struct SandboxRules {
     pub virtual_addresses: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     /// Number that selects the first backend of each virtual IP address.
     pub rotation: u64,
+    /// Subnet of the routing mesh, if the sandbox is on it.
+    pub ingress: Option<Ipv4Net>,
 }
 
 fn chain_of(addr: Ipv4Addr) -> String {
     format!("vip_{addr}").replace('.', "_")
 }
 
+/// Lets the container only answer on the routing mesh. Tasks of all stacks are on that network, and must not
+/// reach each other's unpublished ports through it.
+fn keep_off(subnet: Ipv4Net, ruleset: &mut Ruleset) {
+    for (name, hook) in [
+        ("mesh_output", Hook::Output),
+        ("mesh_forward", Hook::Forward),
+    ] {
+        let others = [
+            Match::Subnet(Field::Destination, subnet.network(), subnet.prefix_len()),
+            Match::NotInterface(Field::Output, "lo".to_owned()),
+        ];
+        let rules = vec![
+            accept([Match::Established]),
+            Rule::new(others, Action::Reject),
+        ];
+        ruleset.chain(
+            name,
+            Chain::base(Purpose::Filter, hook, PRIORITY_FILTER, rules),
+        );
+    }
+}
+
 impl SandboxRules {
     /// Returns the nftables rules. The ruleset is empty if the sandbox needs no rules.
     pub fn ruleset(&self) -> Ruleset {
         let mut ruleset = Ruleset::default();
+        if let Some(subnet) = self.ingress {
+            keep_off(subnet, &mut ruleset);
+        }
         if self.names.is_none() && self.virtual_addresses.is_empty() {
             return ruleset;
         }
@@ -58,6 +89,11 @@ impl SandboxRules {
             let lookup = Action::Lookup(vec![Field::Destination], "virtual".to_owned());
             let lookup = Rule::new([], lookup);
             rules.push(lookup.clone());
+            // A filter rule would make `sendto` fail, which senders of metrics and logs do not expect. The
+            // kernel answers this closed port with "port unreachable".
+            let idle = Match::In(vec![Field::Destination], "idle".to_owned());
+            let nowhere = Action::Redirect(NAME_SERVER, Some(CLOSED_PORT));
+            rules.push(Rule::new([idle, Match::Protocol(17)], nowhere));
 
             // A container may route for others: the clients of a VPN, or containers of its own.
             ruleset.chain(
@@ -164,6 +200,7 @@ mod tests {
                 names: Some((40001, 40002)),
                 virtual_addresses,
                 rotation: 7,
+                ingress: None,
             },
         );
     }

@@ -33,7 +33,7 @@ impl Core {
     pub(super) fn announce_ports(&self, moved: &MovedPorts) -> Result<()> {
         lock(&self.route).request(link::set_hairpin(&moved.link))?;
         self.sync_host_rules()?;
-        self.forget_connections(&moved.ports);
+        self.forget_connections(&moved.ports, &[]);
         Ok(())
     }
 }
