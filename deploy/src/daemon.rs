@@ -69,6 +69,8 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     if given.validate {
         return validate(&options.settings);
     }
+    // Users in containers have to read files that the daemon writes, such as `resolv.conf`.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.settings.clone();
     let log_level = log::start(&settings.log_level, settings.log_json)?;
     for (key, why) in options.idle() {

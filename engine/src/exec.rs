@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::time::Instant;
 
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio_util::sync::CancellationToken;
@@ -40,6 +41,7 @@ struct ExecState {
     running: bool,
     pid: u32,
     exit_code: Option<i32>,
+    ended_at: Option<Instant>,
     shim: Option<Shim>,
 }
 
@@ -131,17 +133,26 @@ pub(crate) async fn create(
     Ok(exec.id.clone())
 }
 
-/// Keeps at most [`REMEMBERED`] finished execs of a container, and forgets the others.
+/// Keeps the last [`REMEMBERED`] finished execs of a container, and forgets the others.
 fn forget_old(inner: &Arc<Inner>, container: &Arc<Container>) {
     let mut table = table(inner);
-    let ended: Vec<_> = table
+    let mut ended: Vec<_> = table
         .values()
-        .filter(|exec| exec.container.id == container.id && exec.state().exit_code.is_some())
-        .map(|exec| exec.id.clone())
+        .filter(|exec| exec.container.id == container.id)
+        .filter_map(|exec| {
+            let state = exec.state();
+            state.exit_code.map(|_| (state.ended_at, exec.id.clone()))
+        })
         .collect();
-    for id in ended.iter().take(ended.len().saturating_sub(REMEMBERED)) {
+    ended.sort_unstable();
+    for (_, id) in ended.iter().rev().skip(REMEMBERED) {
         table.remove(id);
     }
+}
+
+/// Forgets the execs of a removed container.
+pub(crate) fn container_removed(inner: &Inner, container: &Container) {
+    table(inner).retain(|_, exec| exec.container.id != container.id);
 }
 
 /// Starts an exec. Returns its streams, or `None` if the exec runs detached.
@@ -271,6 +282,7 @@ async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
         state.running = false;
         state.pid = 0;
         state.exit_code = Some(code);
+        state.ended_at = Some(Instant::now());
         state.shim = None;
     }
     exec.noted.cancel();
@@ -284,17 +296,15 @@ async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
     );
 }
 
-/// Removes all execs of a container that has exited.
+/// Ends the execs of a container that has exited. Those that were started stay known, because their clients
+/// still ask for the exit status.
 pub(crate) async fn container_ended(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let execs: Vec<_> = {
-        let mut table = table(inner);
-        let ids: Vec<_> = table
-            .values()
-            .filter(|exec| exec.container.id == container.id)
-            .map(|exec| exec.id.clone())
-            .collect();
-        ids.iter().filter_map(|id| table.remove(id)).collect()
-    };
+    let mut execs = Vec::new();
+    table(inner).retain(|_, exec| {
+        let is_own = exec.container.id == container.id;
+        execs.extend(is_own.then(|| Arc::clone(exec)));
+        !is_own || exec.state().started
+    });
     for exec in execs {
         exec.shown().remove(&exec.id);
         let shim = exec.state().shim.clone();

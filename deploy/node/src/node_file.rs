@@ -267,7 +267,8 @@ mod tests {
 
         // The next address may be on another interface.
         let wireless = host(&[("wlan0", [10, 0, 9, 9]), ("lo", [127, 0, 0, 1])]);
-        assert_eq!(file.follow(&wireless, false), Ok(true));
+        assert!(file.follow(&wireless, false).is_err());
+        assert_eq!(file.follow(&wireless, true), Ok(true));
         assert_eq!(file.advertise_addr.to_string(), "10.0.9.9:2400");
         let wired = host(&[
             ("eth0", [10, 0, 0, 3]),

@@ -71,11 +71,7 @@ impl BuiltinExec {
 
         let cgroup =
             Cgroup::open(&self.container.cgroup).map_err(|error| cannot("use cgroups", &error))?;
-        let filter = if self.config.privileged {
-            None
-        } else {
-            read_filter(dir)?
-        };
+        let filter = read_filter(dir)?;
         let launch = Launch::new(&self.config.process, filter, report)?
             .with_last_scheduler(&self.config.process);
 

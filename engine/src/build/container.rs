@@ -281,7 +281,6 @@ impl Shared {
             personality: main.basis.personality(),
             console_size: None,
             open_stdin: request.stdin.is_some(),
-            privileged: record.host_config.privileged,
         };
 
         let has_secrets = !request.secret_env.is_empty();

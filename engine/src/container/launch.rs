@@ -566,7 +566,6 @@ pub(crate) async fn spawn_exec(
         personality,
         console_size,
         open_stdin: config.attach_stdin,
-        privileged: config.privileged,
     };
 
     Shim::spawn_exec(&inner.shim_program, &inner.exec_folder(id), &config).await

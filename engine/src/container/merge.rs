@@ -26,9 +26,18 @@ pub fn merge(mut config: ContainerConfig, image: &ImageConfig) -> Result<Contain
     if config.shell.is_none() {
         config.shell.clone_from(&image.shell);
     }
+    // An image may have `VOLUME data`, which means `/data`.
+    let rooted = |path: &String| match path.starts_with('/') {
+        true => path.clone(),
+        false => super::mounts::clean(&format!("/{path}")),
+    };
+    let volumes = image.volumes.as_ref().map(|volumes| {
+        let rooted = volumes.iter().map(|(path, empty)| (rooted(path), *empty));
+        rooted.collect()
+    });
     for (mine, theirs) in [
         (&mut config.exposed_ports, &image.exposed_ports),
-        (&mut config.volumes, &image.volumes),
+        (&mut config.volumes, &volumes),
     ] {
         match mine {
             Some(set) if !set.is_empty() => set.extend(

@@ -153,12 +153,19 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
             .clone()
     };
 
+    let is_admin = |name: &String| {
+        matches!(
+            &*name.to_ascii_uppercase(),
+            "ALL" | "NET_ADMIN" | "CAP_NET_ADMIN"
+        )
+    };
     SandboxOptions {
         name: record.name.clone(),
         dns: or(&host.dns, &defaults.dns),
         dns_search: or(&host.dns_search, &defaults.dns_search),
         dns_options: or(&host.dns_options, &defaults.dns_options),
         links: links::names(record),
+        creates_links: host.privileged || host.cap_add.iter().flatten().any(is_admin),
     }
 }
 

@@ -120,6 +120,7 @@ pub(crate) fn finish<'a>(
         }
 
         inner.containers.remove(&container.id, &container.name());
+        crate::exec::container_removed(inner, container);
         super::tell(inner, container, "destroy", &[]);
         container.notify_removed();
         Ok(())

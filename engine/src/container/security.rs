@@ -70,7 +70,8 @@ impl Security {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,
                     format!(
-                        "SELinux labels are not supported: {option}; leave it out, or use an AppArmor or seccomp profile"
+                        "SELinux labels are not supported: {option}; leave it out, or use an \
+                         AppArmor or seccomp profile"
                     ),
                 ));
             }
@@ -177,7 +178,8 @@ mod tests {
             ),
             (
                 "label=type:x",
-                "SELinux labels are not supported: label=type:x",
+                "SELinux labels are not supported: label=type:x; leave it out, or use an AppArmor \
+                 or seccomp profile",
             ),
         ] {
             assert_eq!(read(&[option]).unwrap_err().message, text);

@@ -53,10 +53,22 @@ impl AsFd for ChildEvents {
 /// before `execve`, because the new program would otherwise inherit the ignored and blocked
 /// signals. The Rust runtime ignores `SIGPIPE`, for example.
 pub fn reset() {
+    // The kernel's `struct sigaction` for the default handling consists of zeros on all processors. The C
+    // library would refuse the signals 32 and 33, which its `posix_spawn` leaves ignored.
+    let default = [0_u64; 4];
+    let no_old = std::ptr::null_mut::<u64>();
     for signal in 1..=64 {
-        // SAFETY: `SIG_DFL` is a valid disposition. For signals that cannot be changed, the call
-        // returns `EINVAL`.
-        unsafe { libc::signal(signal, libc::SIG_DFL) };
+        // SAFETY: `default` is as large as the structure, and the last argument is the size of a set of
+        // signals. For signals that cannot be changed, the call returns `EINVAL`.
+        unsafe {
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal,
+                &raw const default,
+                no_old,
+                8_usize,
+            )
+        };
     }
 
     let _ = SigSet::empty().thread_set_mask();

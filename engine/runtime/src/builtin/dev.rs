@@ -50,8 +50,9 @@ pub(super) fn fill(
     root: &Directory,
     devices: &[LinuxDevice],
     stage: Option<&Stage>,
+    is_mounted: impl Fn(&Path) -> bool,
 ) -> Result<(), RuntimeFailure> {
-    without_umask(|| fill_inner(root, devices, stage))
+    without_umask(|| fill_inner(root, devices, stage, is_mounted))
 }
 
 /// Creates the devices for a container in a user namespace on the staging tmpfs. The name of each
@@ -99,11 +100,16 @@ fn fill_inner(
     root: &Directory,
     devices: &[LinuxDevice],
     stage: Option<&Stage>,
+    is_mounted: impl Fn(&Path) -> bool,
 ) -> Result<(), RuntimeFailure> {
     let failed = |error: io::Error| cannot("fill /dev", &error);
     let dev = root.make_path(Path::new("/dev"), 0o755).map_err(failed)?;
     for (index, node) in nodes(devices).enumerate() {
         let node = node.map_err(failed)?;
+        // The user's mount stays, such as `/dev/urandom` at `/dev/random`. Masking needs the real null device.
+        if is_mounted(&node.path) && node.path != Path::new("/dev/null") {
+            continue;
+        }
         let made = root
             .make_path(node.path.parent().unwrap_or(Path::new("/")), 0o755)
             .and_then(|parent| match stage {

@@ -130,12 +130,13 @@ impl Root {
         }
 
         // As in runc, no devices are created in a `/dev` that is a bind mount.
-        let is_bound = mounts
-            .iter()
-            .any(|mount| mount.destination() == Path::new("/dev") && kind(mount) == "bind");
-        if !is_bound {
+        let is_bound = |path: &Path| {
+            let mut binds = mounts.iter().filter(|mount| kind(mount) == "bind");
+            binds.any(|mount| mount.destination() == path)
+        };
+        if !is_bound(Path::new("/dev")) {
             let devices = linux.devices().as_deref().unwrap_or_default();
-            dev::fill(&self.directory, devices, self.stage.as_ref())?;
+            dev::fill(&self.directory, devices, self.stage.as_ref(), is_bound)?;
         }
 
         self.write_sysctls(linux)?;

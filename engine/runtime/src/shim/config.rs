@@ -199,10 +199,6 @@ pub struct ExecConfig {
     /// Whether stdin stays open for attached clients. If false, stdin is `/dev/null`.
     #[serde(default)]
     pub open_stdin: bool,
-    /// Whether the process runs without the container's seccomp filter, as with `docker exec
-    /// --privileged`.
-    #[serde(default)]
-    pub privileged: bool,
 }
 
 /// Process ids of a shim and its init process, stored in `state.json`.

@@ -341,7 +341,8 @@ impl Server {
         if readiness.stdin {
             self.streams.write_stdin();
         }
-        self.send_log(readiness.log);
+        let had_output = readiness.outputs.iter().any(|(_, ready)| *ready);
+        self.send_log(readiness.log, had_output);
         // Serve only the connections that `poll` has watched. Connections that are accepted in this
         // round are served in the next round.
         let known = self.connections.len();
@@ -547,10 +548,11 @@ impl Server {
 
     /// Sends queued log messages when the log service can receive them, or when it is time to
     /// reconnect.
-    fn send_log(&mut self, ready: bool) {
+    fn send_log(&mut self, ready: bool, had_output: bool) {
         let now = self.now();
-        // While the output waits for a client, the rest of a line may be in the pipe.
+        // While the output waits for a client or for a slow disk, the rest of a line may be in the pipe.
         if self.may_read_output()
+            && !had_output
             && let Some(log) = &mut self.log
         {
             let written = log.write_prompts(now);

@@ -22,6 +22,7 @@ const DEFAULT_RULES: &[(LinuxDeviceType, Option<i64>, Option<i64>, &str)] = &[
     (LinuxDeviceType::C, Some(5), Some(1), "rwm"), // console
     (LinuxDeviceType::C, Some(5), Some(2), "rwm"), // ptmx
     (LinuxDeviceType::C, Some(136), None, "rwm"),  // pts/*
+    (LinuxDeviceType::C, Some(10), Some(200), "rwm"), // net/tun, which also needs CAP_NET_ADMIN
 ];
 
 /// Returns the rules of the devices cgroup. The first rule denies everything, and the later rules
@@ -69,6 +70,14 @@ pub(super) fn list(input: &SpecInput) -> Result<Vec<LinuxDevice>, SpecError> {
         devices = find(&all)?;
     }
     for device in &input.devices {
+        // A privileged container has the host's devices anyway, and starts even if one is unplugged.
+        let inside = &device.path_in_container;
+        if input.privileged
+            && (inside.as_os_str().is_empty() || *inside == device.path_on_host)
+            && !device.path_on_host.exists()
+        {
+            continue;
+        }
         for found in find(device)? {
             devices.retain(|other: &LinuxDevice| other.path() != found.path());
             devices.push(found);

@@ -108,16 +108,13 @@ fn defaults(input: &SpecInput) -> Result<Vec<Mount>, SpecError> {
             &[cgroups, "nosuid", "noexec", "nodev"],
         )?,
     ];
-    if input.ipc == NamespaceMode::Host {
-        // Without a mount at `/dev/mqueue`, the host has no message queues to share.
-        if Path::new("/dev/mqueue").exists() {
-            mounts.push(mount(
-                "/dev/mqueue",
-                "bind",
-                "/dev/mqueue",
-                &["rbind", "nosuid", "noexec", "nodev"],
-            )?);
-        }
+    if input.ipc == NamespaceMode::Host && Path::new("/dev/mqueue").exists() {
+        mounts.push(mount(
+            "/dev/mqueue",
+            "bind",
+            "/dev/mqueue",
+            &["rbind", "nosuid", "noexec", "nodev"],
+        )?);
     } else {
         mounts.push(mount(
             "/dev/mqueue",

@@ -109,8 +109,8 @@ pub fn exec_process(
         process.set_capabilities(Some(capability_sets(&capabilities::all())?));
     } else {
         process.set_capabilities(container.capabilities.clone());
-        process.set_no_new_privileges(container.no_new_privileges);
     }
+    process.set_no_new_privileges(container.no_new_privileges);
     Ok(process)
 }
 

@@ -379,7 +379,7 @@ fn an_exec_is_as_confined_as_its_container() {
     .unwrap();
     assert_eq!(
         (privileged.no_new_privileges(), privileged.terminal()),
-        (None, Some(true))
+        (process.no_new_privileges(), Some(true))
     );
     assert!(
         exec_process(

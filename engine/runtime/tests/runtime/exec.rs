@@ -97,7 +97,6 @@ impl<'a> Container<'a> {
             personality: basis.personality(),
             console_size: None,
             open_stdin: false,
-            privileged: false,
         };
         change(&mut config, &mut user, &mut cwd);
         let terminal = config.console_size.is_some();
@@ -107,7 +106,7 @@ impl<'a> Container<'a> {
             &self.input.env,
             &cwd,
             &user,
-            (terminal, config.privileged),
+            (terminal, false),
         )
         .unwrap();
         self.sandbox.wait_for(Shim::spawn_exec(
@@ -135,7 +134,6 @@ impl<'a> Container<'a> {
             personality: basis.personality(),
             console_size: None,
             open_stdin: false,
-            privileged: false,
         };
         self.sandbox.wait_for(Shim::spawn_exec(
             &self.sandbox.program,
@@ -213,21 +211,6 @@ fn an_exec_is_as_confined_as_its_container(backend: Backend) {
         "{outcome:?}"
     );
     assert!(lines[6].contains("Operation not permitted"));
-    let outcome = container.exec(
-        &[
-            "sh",
-            "-c",
-            "grep -E '^(Seccomp|CapEff):' /proc/self/status | cut -f2",
-        ],
-        |config, _, _| {
-            config.privileged = true;
-        },
-    );
-    let lines: Vec<&str> = outcome.stdout.lines().collect();
-    assert_ne!(lines[0], default, "{outcome:?}");
-    if backend != Backend::Runc {
-        assert_eq!(lines[1], "0");
-    }
 }
 
 /// Through the host's `/dev/null`, a process could reach the host's `/dev`.

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::ensure;
 use shoal_tests::image::NAME;
+use shoal_tests::lab::binary;
 
 use super::host::Host;
 use super::{live, until};
@@ -106,6 +107,10 @@ fn odd_networks_work() -> anyhow::Result<()> {
     let host = Host::new("odd")?;
     host.run(&["iptables", "--policy", "FORWARD", "DROP"])?
         .ok()?;
+    // A VPN claims all private addresses.
+    let vpn = "ip link add vpn up type bridge && ip address add 100.64.0.2/24 dev vpn && \
+        for to in 172.16.0.0/12 192.168.0.0/16 128.0.0.0/1; do ip route add $to via 100.64.0.1; done";
+    host.run(&["sh", "-c", vpn])?.ok()?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
     daemon.line("network create --subnet 10.77.2.0/32 single")?;
@@ -192,7 +197,7 @@ fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> 
     let host = Host::new("lost")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
-    let id = daemon.line("create IMAGE seq 100000")?;
+    let id = daemon.line("create IMAGE busybox seq 100000")?;
     let folder = host.path(&format!("a/data/containers/{id}"));
     host.run(&["mount", "-t", "tmpfs", "-o", "size=256k", "small", &folder])?
         .ok()?;
@@ -205,5 +210,60 @@ fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> 
         ensure!(log.lines().any(is_warning), "{log}");
         Ok(())
     })?;
+    Ok(())
+}
+
+#[test]
+fn images_for_vpns_and_other_old_habits_work() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("images")?;
+    // Hardened hosts start the daemon with this umask.
+    let program = std::fs::canonicalize(binary())?;
+    let wrapper = format!(
+        "#!/bin/sh\numask 077; exec {} daemon \"$@\"",
+        program.display()
+    );
+    host.run(&["chmod", "+x", &host.write("dockerd", &wrapper)?])?
+        .ok()?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run --rm -u 1000 IMAGE cat /etc/resolv.conf /etc/hosts")?;
+    let ignored = daemon.line("run --rm IMAGE grep SigIgn /proc/self/status")?;
+    ensure!(ignored == "SigIgn:\t0000000000000000", "{ignored}");
+    let tunnel = "mkdir /dev/net && busybox mknod /dev/net/tun c 10 200 && busybox tunctl -t tun0 > /dev/null; \
+        cd /proc/sys/net/ipv6/conf && cat tun0/disable_ipv6 eth0/disable_ipv6";
+    let disabled = daemon.script("--rm --cap-add NET_ADMIN", tunnel)?;
+    ensure!(disabled == "0\n1", "{disabled}");
+    let minor = daemon.script(
+        "--rm -v /dev/urandom:/dev/random",
+        "busybox stat -c %T /dev/random",
+    )?;
+    ensure!(minor == "9", "{minor}");
+
+    daemon.line("run -d --name db --security-opt no-new-privileges IMAGE sleep 1000")?;
+    let status = daemon.line("exec --privileged db grep -E NoNew|Seccomp: /proc/self/status")?;
+    ensure!(status == "NoNewPrivs:\t1\nSeccomp:\t2", "{status}");
+    let capabilities = |flag| daemon.line(&format!("exec {flag} db grep CapEff /proc/self/status"));
+    ensure!(capabilities("--privileged")? != capabilities("")?);
+    daemon.ok(&["commit", "--change", "VOLUME data", "db", "relative"])?;
+    daemon.line("run --rm relative busybox mountpoint /data")?;
+
+    // The client asks for the exit status of a command when the container may have ended already.
+    let socket = host.path("a.sock");
+    let curl = |path: &str, more: &[&str]| {
+        let url = format!("http://a{path}");
+        let words = [&["curl", "-sSf", "--unix-socket", &socket, &url], more].concat();
+        let text = host.run(&words)?.ok()?;
+        anyhow::Ok(serde_json::from_str::<serde_json::Value>(&text).unwrap_or_default())
+    };
+    let exec = curl("/containers/db/exec", &["--json", r#"{"Cmd": ["false"]}"#])?;
+    let exec = format!("/exec/{}", exec["Id"].as_str().unwrap_or_default());
+    curl(&format!("{exec}/start"), &["--json", "{}"])?;
+    daemon.line("stop -t 0 db")?;
+    ensure!(curl(&format!("{exec}/json"), &[])?["ExitCode"].is_i64());
+    daemon.line("rm db")?;
+    ensure!(curl(&format!("{exec}/json"), &[]).is_err());
     Ok(())
 }
