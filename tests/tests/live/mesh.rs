@@ -276,34 +276,36 @@ fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -
     let lab = Lab::up("mesh-idle", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create -d overlay --attachable on")?;
-    // The DNS server of busybox answers only about the names in its file.
-    let server = "echo db 10.1.2.3 > /names; exec busybox dnsd -c /names";
     lab.service(
         "m1",
-        "names",
+        "stats",
         "--replicas 0 --network on",
-        &["sh", "-c", server],
+        &["sleep", "1000"],
     )?;
     lab.ok(
         "m1",
         &format!("run -d --name client --network on {NAME} sleep 1000"),
     )?;
-    let pid = lab.ok("m1", "inspect -f {{.State.Pid}} client")?;
-    let address = lab.get("m1", "/services/names")?["Endpoint"]["VirtualIPs"][0]["Addr"].clone();
+    let socket_in = |container: &str| {
+        let pid = lab.ok("m1", &format!("inspect -f {{{{.State.Pid}}}} {container}"))?;
+        let namespace = Namespace::open(format!("/proc/{pid}/ns/net").as_ref())?;
+        anyhow::Ok(namespace.enter(|| UdpSocket::bind("0.0.0.0:8125"))??)
+    };
+    let service = lab.get("m1", "/services/stats")?;
+    let address = service["Endpoint"]["VirtualIPs"][0]["Addr"].as_str();
     let address = address
-        .as_str()
         .and_then(|text| text.split('/').next())
         .unwrap_or_default();
-    let namespace = Namespace::open(format!("/proc/{pid}/ns/net").as_ref())?;
-    let socket = namespace.enter(|| UdpSocket::bind("0.0.0.0:0"))??;
-    socket.set_read_timeout(Some(Duration::from_millis(200)))?;
-    let query = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x02db\0\0\x01\0\x01";
-    socket.send_to(query, (address, 53))?;
+    let client = socket_in("client")?;
+    client.send_to(b"early", (address, 8125))?;
 
-    lab.ok("m1", "service scale -d names=1")?;
-    until(20, "the same socket gets an answer", || {
-        socket.send_to(query, (address, 53))?;
-        Ok(socket.recv(&mut [0; 512]).map(drop)?)
+    lab.ok("m1", "service scale -d stats=1")?;
+    converged(&lab, "m1", "stats", "1/1")?;
+    let server = socket_in(&lab.ok("m1", "ps -q -f name=stats")?)?;
+    server.set_read_timeout(Some(Duration::from_millis(200)))?;
+    until(20, "datagrams of the same socket arrive", || {
+        client.send_to(b"late", (address, 8125))?;
+        Ok(server.recv(&mut [0; 8]).map(drop)?)
     })?;
     lab.down()
 }

@@ -248,7 +248,7 @@ fn images_for_vpns_and_other_old_habits_work() -> anyhow::Result<()> {
     let capabilities = |flag| daemon.line(&format!("exec {flag} db grep CapEff /proc/self/status"));
     ensure!(capabilities("--privileged")? != capabilities("")?);
     daemon.ok(&["commit", "--change", "VOLUME data", "db", "relative"])?;
-    daemon.line("run --rm relative busybox mountpoint /data")?;
+    daemon.line("run --rm relative grep /data /proc/mounts")?;
 
     // The client asks for the exit status of a command when the container may have ended already.
     let socket = host.path("a.sock");
