@@ -117,8 +117,11 @@ fn own_profile() -> String {
 /// Returns the rules of the default profile. They allow everything except mounts and access to settings
 /// of the host, in addition to the container's other limits.
 fn rules(daemon: &str) -> String {
+    // In later versions of the language, the rule `network` no longer covers Unix sockets.
+    let has_version = std::path::Path::new("/etc/apparmor.d/abi/3.0").exists();
+    let version = if has_version { "abi <abi/3.0>,\n" } else { "" };
     let mut rules = format!(
-        "#include <tunables/global>\n\
+        "{version}#include <tunables/global>\n\
          profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{\n\
          #include <abstractions/base>\n\
          network,\ncapability,\nfile,\numount,\n\

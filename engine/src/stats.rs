@@ -362,6 +362,13 @@ async fn take(inner: &Arc<Inner>, container: &Arc<Container>) -> Stats {
         sample(&Cgroups::of_host(), &cgroup, own_network, &read_host())
     });
     let mut stats = sampled.await.unwrap_or_default();
+    if let Some(links) = &mut stats.networks {
+        // The traffic of the container's own tunnels and bridges would count twice.
+        let endpoints = inner
+            .networks
+            .endpoints(&network::owner(inner, container).id);
+        links.retain(|name, _| endpoints.iter().any(|endpoint| endpoint.interface == *name));
+    }
     stats.name = format!("/{name}");
     stats.id = container.id.clone();
     stats.read = at.to_string();

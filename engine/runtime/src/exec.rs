@@ -24,7 +24,7 @@ use crate::cancellation::Cancellation;
 use crate::cgroup::Cgroup;
 use crate::confine;
 use crate::creator::{Message, Messages, pipe};
-use crate::launch::{Launch, read_report};
+use crate::launch::{Launch, enter_and_become, read_report};
 use crate::runtime::{ChildStreams, Created, Runtime, wrong_state};
 use crate::shim::config::{ExecConfig, ShimConfig, ShimState};
 use crate::shim::protocol::{FailureKind, RuntimeFailure};
@@ -210,13 +210,9 @@ fn become_program(
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(mask));
     }
 
-    // Enter the working directory as root, because the path may lead through a directory that only
-    // root may enter. The path must not lead through a magic link such as /proc/self/fd
-    // (CVE-2024-21626).
+    // The path must not lead through a magic link such as /proc/self/fd (CVE-2024-21626).
     let cwd = oci.cwd();
-    let entered = root
-        .open_dir(cwd)
-        .and_then(|directory| Ok(rustix::process::fchdir(&directory)?));
+    let entered = enter_and_become(user, || Ok(rustix::process::fchdir(root.open_dir(cwd)?)?))?;
     entered.map_err(|error| {
         // dockerd chooses the exit code by the text of the error, whichever file is missing.
         let kind = match error.kind() {
@@ -229,9 +225,6 @@ fn become_program(
         )
     })?;
 
-    let groups = user.additional_gids().clone().unwrap_or_default();
-    process::become_user(user.uid(), user.gid(), &groups)
-        .map_err(|error| cannot("change to the user of the process", &error))?;
     prepared.launch.run()
 }
 

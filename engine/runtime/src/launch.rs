@@ -390,3 +390,23 @@ pub(crate) fn read_report(
     let text = String::from_utf8_lossy(&bytes);
     Err(serde_json::from_slice(&bytes).unwrap_or_else(|_| RuntimeFailure::other(text)))
 }
+
+/// Enters the working directory with `enter`, and changes to the user. Returns the result of `enter`.
+///
+/// Root enters first, because the path may lead through a directory that is closed to the user. On NFS with
+/// `root_squash` it is the other way round, so the user tries if root is refused.
+pub(crate) fn enter_and_become(
+    user: &oci_spec::runtime::User,
+    enter: impl Fn() -> io::Result<()>,
+) -> Result<io::Result<()>, RuntimeFailure> {
+    let as_root = enter();
+    let groups = user.additional_gids().clone().unwrap_or_default();
+    process::become_user(user.uid(), user.gid(), &groups).map_err(|error| {
+        let text = format!("cannot change to the user of the process: {error}");
+        RuntimeFailure::new(FailureKind::CannotApply, text)
+    })?;
+    Ok(match as_root {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => enter(),
+        result => result,
+    })
+}

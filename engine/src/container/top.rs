@@ -197,7 +197,7 @@ fn columns(ps_args: &str) -> Result<Vec<(String, Column)>, Failure> {
                 rest
             };
             chosen.extend(named(names)?);
-        } else if letters.contains('u') && !word.starts_with('-') {
+        } else if letters.contains('u') && (!word.starts_with('-') || word.starts_with("-aux")) {
             format = BSD;
         } else if word.starts_with('-') && letters.contains(['f', 'F']) {
             format = FULL;
@@ -419,7 +419,7 @@ fn parse(pid: u32, stat: &str, status: &str, cmdline: &[u8]) -> Option<Process> 
         nice,
         threads: number(20),
         vsz_kib: number(23) / 1024,
-        rss_kib: number(24) * 4,
+        rss_kib: number(24) * (rustix::param::page_size() as u64 / 1024),
         args: if line.is_empty() {
             format!("[{comm}]")
         } else {

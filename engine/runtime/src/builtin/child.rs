@@ -26,7 +26,7 @@ use crate::confine::{
 };
 use crate::creator::Message;
 use crate::hooks;
-use crate::launch::Launch;
+use crate::launch::{Launch, enter_and_become};
 use crate::runtime::ChildStreams;
 use crate::shim::config::ShimConfig;
 use crate::shim::protocol::{FailureKind, RuntimeFailure};
@@ -504,17 +504,12 @@ fn become_user(root: &Directory, oci: &Process) -> Result<(), RuntimeFailure> {
 
     // As in runc, a missing working directory is created. The path must not lead through a magic
     // link such as /proc/self/fd (CVE-2024-21626).
-    let cwd = root.make_place(oci.cwd(), 0o755);
-    let cwd = cwd.map_err(|error| {
+    let enter = || Ok(rustix::process::fchdir(root.make_place(oci.cwd(), 0o755)?)?);
+    let entered = enter_and_become(user, enter)?;
+    entered.map_err(|error| {
         cannot(
             &format!("change to the working directory {:?}", oci.cwd()),
             &error,
         )
-    })?;
-    rustix::process::fchdir(&cwd)
-        .map_err(|error| cannot("change to the working directory", &error.into()))?;
-
-    let groups = user.additional_gids().clone().unwrap_or_default();
-    process::become_user(user.uid(), user.gid(), &groups)
-        .map_err(|error| cannot("change to the user of the process", &error))
+    })
 }

@@ -2,6 +2,7 @@
 //! mount namespace.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -38,6 +39,8 @@ pub(super) struct Root {
     /// For a container in a user namespace: the mounts and devices that were made with the rights
     /// of the host's root.
     stage: Option<Stage>,
+    /// Sources of the bind mounts that propagate, by their position in the list of mounts.
+    propagating: RefCell<BTreeMap<usize, OwnedFd>>,
 }
 
 /// Returns the root file system of the container as a detached mount. `path` is the root in the
@@ -91,8 +94,10 @@ impl Root {
     ) -> Result<Self, RuntimeFailure> {
         let path = root_path(spec)?;
         let mount = || -> io::Result<Self> {
+            let propagating = propagating_sources(config, spec, linux);
             isolate(path, linux.rootfs_propagation().as_deref())?;
             let root = Self::new(detached_root(config, path, None)?, None)?;
+            root.propagating.replace(propagating);
             attach_at_path(&root.mount, path)?;
             Ok(root)
         };
@@ -108,6 +113,7 @@ impl Root {
             directory,
             kernel_mounts: RefCell::default(),
             stage,
+            propagating: RefCell::default(),
         })
     }
 
@@ -148,13 +154,12 @@ impl Root {
         let root = spec.root().as_ref();
         if root.and_then(oci_spec::runtime::Root::readonly) == Some(true) {
             // A missing working directory cannot be created later.
-            if let Some(process) = spec.process() {
-                self.directory
-                    .make_place(process.cwd(), 0o755)
-                    .map_err(|error| {
-                        let what = format!("create the working directory {:?}", process.cwd());
-                        cannot(&what, &error)
-                    })?;
+            if let Some(process) = spec.process()
+                && let Err(error) = self.directory.make_place(process.cwd(), 0o755)
+                && error.kind() != io::ErrorKind::PermissionDenied
+            {
+                let what = format!("create the working directory {:?}", process.cwd());
+                return Err(cannot(&what, &error));
             }
             set_attributes(&self.mount, options::READ_ONLY)
                 .map_err(|error| cannot("make the root read-only", &error))?;
@@ -175,7 +180,10 @@ impl Root {
         match kind(mount) {
             "bind" => {
                 let tree = match &self.stage {
-                    None => bind_tree(config, mount, &options, None)?,
+                    None => match self.propagating.borrow_mut().remove(&index) {
+                        Some(tree) => tree,
+                        None => bind_tree(config, mount, &options, None)?,
+                    },
                     Some(stage) => stage.take_mount(index)?,
                 };
                 let is_directory = fs::metadata(&tree)?.kind == FileKind::Directory;
@@ -425,6 +433,30 @@ pub(super) fn root_path(spec: &Spec) -> Result<&Path, RuntimeFailure> {
 
 pub(super) fn is_bind(mount: &Mount) -> bool {
     kind(mount) == "bind"
+}
+
+/// Copies the sources of the bind mounts that exchange mounts with the host, if the container has a shared one.
+/// [`isolate`] then makes the mount of the data root private, and on many hosts the sources are on that mount, too.
+/// A source that fails is left out: it is tried again later, where the error names it.
+fn propagating_sources(
+    config: &ShimConfig,
+    spec: &Spec,
+    linux: &Linux,
+) -> BTreeMap<usize, OwnedFd> {
+    let propagation = linux.rootfs_propagation().as_deref();
+    let is_shared = propagation.is_some_and(|kind| kind.ends_with("shared"));
+    let mounts = spec.mounts().iter().flatten().enumerate();
+    let binds = mounts.filter(|(_, mount)| {
+        is_shared && is_bind(mount) && !config.images.contains_key(mount.destination())
+    });
+    let copy = |(index, mount): (usize, &Mount)| {
+        let options = Options::parse(mount.options().as_deref()?).ok()?;
+        options
+            .propagation
+            .filter(|(kind, _)| [options::SHARED, options::SLAVE].contains(kind))?;
+        Some((index, bind_tree(config, mount, &options, None).ok()?))
+    };
+    binds.filter_map(copy).collect()
 }
 
 /// Returns the source of a bind mount as a detached mount, with the attributes and the propagation

@@ -222,10 +222,11 @@ fn cpu_max(limits: &Limits) -> Option<String> {
 }
 
 /// Converts CPU shares of cgroup v1 (2 to 262144) to a weight of cgroup v2 (1 to 10000), as runc
-/// does.
+/// 1.3 does. The curve leads from the default of 1024 shares to the default weight of 100.
 fn cpu_weight(shares: u64) -> String {
-    let weight = 1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142;
-    weight.to_string()
+    let level = f64::from(u32::try_from(shares.clamp(2, 262_144)).unwrap_or(2)).log2();
+    let exponent = (level * level + 125.0 * level - 126.0) / 612.0;
+    format!("{:.0}", 10_f64.powf(exponent).ceil())
 }
 
 /// Returns the limit for swap alone, as cgroup v2 expects it. Docker's limit is the sum of memory
@@ -288,8 +289,13 @@ pub(super) fn apply(cgroup: &Cgroup, limits: &Limits) -> Result<(), UpdateError>
     };
     // If the kernel does not count swap, there is no swap limit to remove. Skip the setting then,
     // because its file does not exist.
-    settings
-        .retain(|one| one.file != SWAP_LIMIT || one.value != "-1" || path(cgroup, one).exists());
+    settings.retain(|one| {
+        let lifts = matches!(
+            (&*one.file, &*one.value),
+            (SWAP_LIMIT, "-1") | ("memory.swap.max", "max")
+        );
+        !lifts || path(cgroup, one).exists()
+    });
     // Some limits restrict each other, such as memory and memory with swap, or quota and period.
     // The right order depends on whether the limits grow or shrink. Settings that the kernel
     // rejects are therefore written again after all others.
@@ -350,6 +356,14 @@ mod tests {
     }
 
     #[test]
+    fn the_default_shares_are_the_default_weight() {
+        assert_eq!(
+            [2, 1024, 2048, 262_144].map(cpu_weight),
+            ["1", "100", "174", "10000"]
+        );
+    }
+
+    #[test]
     fn v1_has_a_file_for_each() {
         assert_eq!(
             lines(&v1(&some())),
@@ -373,7 +387,7 @@ mod tests {
             lines(&v2(&some()).unwrap()),
             [
                 "cpu/cpu.max = 150000 100000",
-                "cpu/cpu.weight = 20",
+                "cpu/cpu.weight = 59",
                 "cpuset/cpuset.cpus = 0-1",
                 "memory/memory.max = 67108864",
                 "memory/memory.swap.max = 67108864",

@@ -231,7 +231,9 @@ fn ranges(
     let unknown = plain(unknown_action(seccomp, default.otherwise));
     let mut starts = BTreeMap::new();
     let mut add = |base: u32, numbers: BTreeMap<u32, Outcome>| {
-        let first_unknown = base + NEWEST_SYSCALL + 1;
+        // The author of an old profile could not know later system calls, such as `clone3`.
+        let newest = numbers.range(..=base + NEWEST_SYSCALL).next_back();
+        let first_unknown = newest.map_or(base + NEWEST_SYSCALL, |(number, _)| *number) + 1;
         starts.insert(base, default.clone());
         starts.insert(first_unknown, unknown.clone());
         for (number, outcome) in numbers {
@@ -263,7 +265,7 @@ fn ranges(
     Ok(merged)
 }
 
-/// Returns the action for system calls that are too new to be known to Shoal. If the default action
+/// Returns the action for system calls that are newer than all that the profile names. If the default action
 /// is an error, the error is `ENOSYS`, as in runc, because C libraries then fall back to an older
 /// system call.
 fn unknown_action(seccomp: &LinuxSeccomp, default: u32) -> u32 {

@@ -135,7 +135,11 @@ fn walk(directory: &Path, inside: &Path, found: &mut Vec<LinuxDevice>) -> std::i
         if SKIPPED.iter().any(|skipped| name == *skipped) {
             continue;
         }
-        let metadata = entry.metadata()?;
+        // udev may remove a device at any time.
+        let metadata = match entry.metadata() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            metadata => metadata?,
+        };
         let inside = inside.join(&name);
         if metadata.is_dir() {
             walk(&entry.path(), &inside, found)?;

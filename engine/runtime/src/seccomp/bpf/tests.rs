@@ -246,15 +246,16 @@ fn sockets_of_the_kernels_crypto_and_of_hypervisors_are_denied() {
 }
 
 #[test]
-fn system_calls_newer_than_the_tables_return_enosys() {
+fn system_calls_newer_than_the_profile_return_enosys() {
     let program = decode(&compile(&resolved(&[])).unwrap());
     let plain = |number| run(&program, X86_64, number, [0; 6]);
     assert_eq!(plain(452), RETURN_ALLOW, "fchmodat2 is in the profile");
     assert_eq!(
-        plain(467),
+        plain(442),
         RETURN_ERRNO | 1,
-        "open_tree_attr is in the table and needs a capability"
+        "mount_setattr is older than that, and needs a capability"
     );
+    assert_eq!(plain(NEWEST_SYSCALL), RETURN_ERRNO | ENOSYS);
     assert_eq!(plain(NEWEST_SYSCALL + 1), RETURN_ERRNO | ENOSYS);
     assert_eq!(
         plain(435),
