@@ -43,7 +43,11 @@ pub(crate) fn respond(
     upgrade: Option<Upgrade>,
     streams: AttachStreams,
 ) -> Response {
-    let content_type = content_type(version, streams.tty);
+    // dockerd names the multiplexed format only in an answer to `Upgrade`.
+    let content_type = match upgrade.as_ref().is_some_and(|upgrade| upgrade.is_requested) {
+        true => content_type(version, streams.tty),
+        false => RAW_STREAM,
+    };
     match upgrade {
         Some(upgrade) => take_over(content_type, upgrade, |io| pump(io, streams)),
         None => {

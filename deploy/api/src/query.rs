@@ -9,6 +9,9 @@ use shoal_proto::time::Timestamp;
 
 use crate::error::ApiError;
 
+/// Seconds from 1970 back to the year 1.
+const GO_ZERO_TIME: &str = "-62135596800";
+
 /// The parameters of a request, in their order. If a parameter is repeated, its first value counts.
 /// Only [`Query::all`] returns all values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +41,12 @@ impl Query {
                 })
                 .collect(),
         )
+    }
+
+    /// Adds the parameters of a form. As in Go, they count before those of the URL.
+    pub(crate) fn prepend(&mut self, form: &[u8]) {
+        self.0
+            .splice(..0, Self::parse(&String::from_utf8_lossy(form)).0);
     }
 
     fn parameter(&self, key: &str) -> Option<&Parameter> {
@@ -125,10 +134,10 @@ impl Query {
     }
 
     /// Returns a point in time, given as `seconds`, `seconds.fraction` or in RFC 3339, or `None` if
-    /// the parameter is absent, empty or 0. Fails on other values.
+    /// the parameter is absent, empty, 0 or Go's zero time. Fails on other values.
     pub(crate) fn instant(&self, key: &str) -> Result<Option<Timestamp>, ApiError> {
         let text = self.text(key).trim();
-        if text.is_empty() || text == "0" {
+        if text.is_empty() || text == "0" || text.split('.').next() == Some(GO_ZERO_TIME) {
             return Ok(None);
         }
         parse_instant(text).map(Some).ok_or_else(|| {
@@ -149,11 +158,9 @@ fn parse_instant(text: &str) -> Option<Timestamp> {
         return None;
     }
     let nanoseconds: i64 = format!("{fraction:0<9}").parse().ok()?;
-    Some(Timestamp(
-        seconds
-            .checked_mul(1_000_000_000)?
-            .checked_add(nanoseconds)?,
-    ))
+    // Clients send the first and the last day of their calendar for "always".
+    let whole = seconds.saturating_mul(1_000_000_000);
+    Some(Timestamp(whole.saturating_add(nanoseconds)))
 }
 
 /// Decodes percent-encoding and, in queries, `+` as a space. Replaces bytes that are not UTF-8.
@@ -250,6 +257,8 @@ mod tests {
         );
         assert_eq!(instant(""), Ok(None));
         assert_eq!(instant("0"), Ok(None));
+        assert_eq!(instant("-62135596800.000000000"), Ok(None));
+        assert_eq!(instant("253402300799"), Ok(Some(Timestamp(i64::MAX))));
         assert!(instant("yesterday").is_err());
         assert!(instant("1.0000000001").is_err());
     }

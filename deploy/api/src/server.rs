@@ -25,6 +25,7 @@ use tracing::{debug, warn};
 
 mod activity;
 mod connection;
+mod handshake;
 mod head;
 mod http2;
 #[cfg(test)]
@@ -45,8 +46,10 @@ use crate::version::split_path;
 
 /// Maximum number of open connections per listener. Further connections wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 4096;
-/// Maximum time that a client may take to send the head of a request, as in dockerd.
+/// Maximum time that a client may take to send the head of its next request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum size of parameters in a body.
+const FORM_LIMIT_BYTES: usize = 1 << 20;
 /// Time between two TCP keep-alive probes of a silent client, as in dockerd.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a shutdown waits for incomplete responses.
@@ -107,14 +110,11 @@ async fn accept_loop<C: Send + Sync + 'static>(
                 connections.spawn(async move {
                     match accepted {
                         Accepted::Ready(stream) => serve_connection(stream, server, shutdown).await,
-                        Accepted::Tls(stream, acceptor) => match acceptor.accept(stream).await {
-                            Ok(stream) => {
-                                serve_connection(Box::new(stream), server, shutdown).await
+                        Accepted::Tls(stream, acceptor) => {
+                            if let Some(stream) = handshake::accept(stream, &acceptor).await {
+                                serve_connection(Box::new(stream), server, shutdown).await;
                             }
-                            Err(error) => {
-                                debug!(%error, "API client did not complete the TLS handshake")
-                            }
-                        },
+                        }
                     }
                     drop(permit);
                 });
@@ -205,6 +205,7 @@ async fn serve_connection<C: Send + Sync + 'static>(
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .half_close(false)
+        .title_case_headers(true)
         .serve_connection(TokioIo::new(io), service);
 
     let ended = tokio::select! {
@@ -320,7 +321,8 @@ impl<C: Send + Sync + 'static> Server<C> {
         watch: BodyWatch,
         upgrade: Option<Upgrade>,
     ) -> Result<Response, ApiError> {
-        let decoded = query::decode(request.uri().path(), false);
+        // Clients pass names of containers on with their slash, or end their base address with one.
+        let decoded = query::decode(request.uri().path(), false).replace("//", "/");
         let (version, path) = split_path(&decoded);
         let version = version.check()?;
         let method = request.method().clone();
@@ -328,10 +330,13 @@ impl<C: Send + Sync + 'static> Server<C> {
         let Some((handler, params)) = self.router.find(&method, path) else {
             return Err(ApiError::not_found("page not found"));
         };
-        let query = Query::parse(request.uri().query().unwrap_or(""));
+        let mut query = Query::parse(request.uri().query().unwrap_or(""));
         let outlives_client = outlives_client(&method, path);
         let (parts, body) = request.into_parts();
-        let body = RequestBody::new(body, watch);
+        let mut body = RequestBody::new(body, watch);
+        if method == http::Method::POST && has_form(path, &query, &parts.headers) {
+            query.prepend(&body.read(FORM_LIMIT_BYTES).await?);
+        }
         let request = Request {
             params,
             query,
@@ -369,6 +374,17 @@ impl<C: Send + Sync + 'static> Server<C> {
 /// Returns [`crate::ApiVersion::MAX`] as text. A test checks that both are equal.
 const fn const_version() -> &'static str {
     "1.51"
+}
+
+/// Returns whether the body of a `POST` request has parameters, as `curl -d signal=HUP` sends them. curl gives
+/// archives and JSON the same content type, so only routes without such a body count.
+fn has_form(path: &str, query: &Query, headers: &http::HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let has_no_body = match path.rsplit('/').next() {
+        Some("kill" | "stop" | "restart" | "rename" | "resize" | "wait" | "tag" | "prune") => true,
+        _ => path == "/images/create" && query.get("fromSrc").is_none(),
+    };
+    has_no_body && kind.is_some_and(|kind| kind.starts_with(b"application/x-www-form-urlencoded"))
 }
 
 /// Returns whether a request is processed to its end even if its client disconnects. Requests that

@@ -67,21 +67,11 @@ impl fmt::Display for ApiVersion {
 
 /// Splits `/v1.41/info` into its version and `/info`.
 pub(crate) fn split_path(path: &str) -> (ApiVersion, &str) {
-    let path = one_slash(path);
     let prefixed = path.strip_prefix("/v").and_then(|rest| {
         let (version, _) = rest.split_once('/')?;
-        Some((
-            ApiVersion::parse(version)?,
-            one_slash(&rest[version.len()..]),
-        ))
+        Some((ApiVersion::parse(version)?, &rest[version.len()..]))
     });
     prefixed.unwrap_or((ApiVersion::MAX, path))
-}
-
-/// Removes the second slash that a base address with a slash at its end leaves before a path.
-fn one_slash(path: &str) -> &str {
-    let rest = path.strip_prefix('/').filter(|rest| rest.starts_with('/'));
-    rest.unwrap_or(path)
 }
 
 #[cfg(test)]
@@ -97,7 +87,6 @@ mod tests {
     #[test]
     fn prefix_is_split_off_only_when_it_is_a_version() {
         assert_eq!(split_path("/v1.41/info"), (ApiVersion::new(1, 41), "/info"));
-        assert_eq!(split_path("//v1.41//info"), split_path("/v1.41/info"));
         assert_eq!(split_path("/info"), (ApiVersion::MAX, "/info"));
         assert_eq!(split_path("/version"), (ApiVersion::MAX, "/version"));
         assert_eq!(

@@ -18,20 +18,23 @@ pub struct Filters(BTreeMap<String, BTreeSet<String>>);
 
 impl<'de> Deserialize<'de> for Filters {
     /// Reads `{"name":["value"]}` and the older form `{"name":{"value":true}}`, in which values
-    /// marked `false` are ignored.
+    /// marked `false` are ignored, except for labels. A filter without values is not set.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let raw =
             Option::<BTreeMap<String, Values>>::deserialize(deserializer)?.unwrap_or_default();
-        Ok(Self(
-            raw.into_iter()
-                .map(|(name, values)| (name, values.0))
-                .collect(),
-        ))
+        let set = raw.into_iter().filter(|(_, values)| !values.0.is_empty());
+        let filters = set.map(|(name, values)| {
+            let values = values.0.into_iter();
+            let on = values.filter(|(_, on)| *on || name.starts_with("label"));
+            let on = on.map(|(value, _)| value).collect();
+            (name, on)
+        });
+        Ok(Self(filters.collect()))
     }
 }
 
 /// The allowed values of one filter.
-struct Values(BTreeSet<String>);
+struct Values(BTreeMap<String, bool>);
 
 impl<'de> Deserialize<'de> for Values {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -49,17 +52,18 @@ impl<'de> Visitor<'de> for ValuesVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Values, A::Error> {
-        BTreeSet::deserialize(SeqAccessDeserializer::new(list)).map(Values)
+        let list = Vec::<String>::deserialize(SeqAccessDeserializer::new(list))?;
+        Ok(Values(
+            list.into_iter().map(|value| (value, true)).collect(),
+        ))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, set: A) -> Result<Values, A::Error> {
-        let set = BTreeMap::<String, bool>::deserialize(MapAccessDeserializer::new(set))?;
-        Ok(Values(
-            set.into_iter()
-                .filter(|(_, on)| *on)
-                .map(|(value, _)| value)
-                .collect(),
-        ))
+        BTreeMap::deserialize(MapAccessDeserializer::new(set)).map(Values)
+    }
+
+    fn visit_unit<E>(self) -> Result<Values, E> {
+        Ok(Values(BTreeMap::new()))
     }
 }
 
@@ -226,6 +230,8 @@ mod tests {
         let map =
             Filters::parse(r#"{"status":{"running":true,"paused":true,"dead":false}}"#).unwrap();
         assert_eq!(list, map);
+        let odd = Filters::parse(r#"{"label":{"a":false},"name":null,"image":[]}"#).unwrap();
+        assert_eq!(odd, Filters::default().with("label", "a"));
         assert!(Filters::parse("").unwrap().is_empty());
         assert!(Filters::parse("nonsense").is_err());
         let neither = Filters::parse(r#"{"status":3}"#).unwrap_err().message;

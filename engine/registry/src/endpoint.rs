@@ -166,7 +166,7 @@ pub(crate) fn client(
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(&options.user_agent)
         .no_proxy();
-    let direct = NoProxy::from_string(&without_proxy(&options.no_proxy, host));
+    let direct = NoProxy::from_string(&without_proxy(&options.no_proxy));
     let invalid = |error: reqwest::Error| Failure::invalid(format!("invalid proxy: {error}"));
     if !options.http_proxy.is_empty() {
         let proxy = Proxy::http(&options.http_proxy).map_err(invalid)?;
@@ -180,15 +180,13 @@ pub(crate) fn client(
 }
 
 /// Translates Go's list of hosts that need no proxy for the HTTP library, which knows neither `*.` nor ports.
-/// An entry with a port counts if it has the port of `host`. Loopback addresses never need a proxy.
-fn without_proxy(list: &str, host: &str) -> String {
-    let port = split_port(host).1.unwrap_or("443");
+/// An entry with a port counts for all ports. Loopback addresses never need a proxy.
+fn without_proxy(list: &str) -> String {
     let entries = list.split(',').map(str::trim).filter_map(|entry| {
         if entry == "*" {
             return Some("*,0.0.0.0/0,::/0");
         }
-        let (name, only) = split_port(entry.trim_start_matches('*'));
-        (!name.is_empty() && only.is_none_or(|only| only == port)).then_some(name)
+        Some(without_port(entry.trim_start_matches('*'))).filter(|name| !name.is_empty())
     });
     let all = ["localhost", "127.0.0.0/8", "::1"]
         .into_iter()
@@ -196,13 +194,11 @@ fn without_proxy(list: &str, host: &str) -> String {
     Vec::from_iter(all).join(",")
 }
 
-/// Splits `name[:port]`, and removes the brackets around an IPv6 address.
-fn split_port(host: &str) -> (&str, Option<&str>) {
-    let split = host
-        .rsplit_once(':')
-        .filter(|(name, _)| name.ends_with(']') || !name.contains(':'));
-    let (name, port) = split.map_or((host, None), |(name, port)| (name, Some(port)));
-    (name.trim_start_matches('[').trim_end_matches(']'), port)
+/// Returns the name in `name[:port]`, without the brackets around an IPv6 address.
+fn without_port(host: &str) -> &str {
+    let name = host.rsplit_once(':').map(|(name, _)| name);
+    let name = name.filter(|name| name.ends_with(']') || !name.contains(':'));
+    name.unwrap_or(host).trim_matches(['[', ']'])
 }
 
 /// Returns whether a registry may lack valid TLS, because its name or one of its addresses is
@@ -216,7 +212,7 @@ async fn is_insecure(options: &RegistryOptions, host: &str) -> bool {
     {
         return true;
     }
-    let (name, _) = split_port(host);
+    let name = without_port(host);
     let contains = |address: &IpAddr| {
         let address = address.to_canonical();
         let mut subnets = options.insecure_subnets.iter();
@@ -269,9 +265,9 @@ mod tests {
 
     #[test]
     fn exceptions_from_the_proxy_are_read_as_go_reads_them() {
-        let list = "*.corp.test, reg.test:5000,other.test:443,10.0.0.0/8,fd00::1,[fd00::2]:5000,";
+        let list = "*.corp.test, reg.test:5000,10.0.0.0/8,fd00::1,[fd00::2]:5000,";
         assert_eq!(
-            without_proxy(list, "reg.test:5000"),
+            without_proxy(list),
             "localhost,127.0.0.0/8,::1,.corp.test,reg.test,10.0.0.0/8,fd00::1,fd00::2"
         );
     }

@@ -80,7 +80,12 @@ fn options(query: &Query) -> Result<BTreeMap<String, String>, ApiError> {
     let mut options = BTreeMap::new();
     for (parameter, option) in COPIED {
         let value = query.text(parameter);
-        if !["", "0", "default"].contains(&value) {
+        let unset = match parameter {
+            "dockerfile" | "target" | "cpusetcpus" | "cpusetmems" => "",
+            "networkmode" | "platform" | "cgroupparent" => "default",
+            _ => "0",
+        };
+        if !value.is_empty() && value != unset {
             options.insert(option.to_owned(), value.to_owned());
         }
     }

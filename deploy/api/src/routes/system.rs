@@ -201,7 +201,12 @@ fn warnings(of_engine: Option<&Value>, facts: &DaemonFacts) -> Value {
 }
 
 pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
-    let since = request.query.instant("since")?;
+    // Unlike for logs, 0 is a time here: it asks for all remembered events.
+    let since = match request.query.text("since") {
+        "0" => Some(shoal_proto::time::Timestamp(1)),
+        "-1" => None,
+        _ => request.query.instant("since")?,
+    };
     let until = request.query.instant("until")?;
     if let (Some(since), Some(until)) = (since, until)
         && since > until

@@ -19,7 +19,8 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
-    let body: Value = request.json().await?;
+    let body: Option<Value> = request.json_or_default().await?;
+    let body = body.unwrap_or_else(|| serde_json::json!({}));
     let is_cluster_spec = |name: &String| name.eq_ignore_ascii_case("ClusterVolumeSpec");
     let mut members = body.as_object().into_iter().flatten();
     if members.any(|(name, spec)| is_cluster_spec(name) && !spec.is_null()) {

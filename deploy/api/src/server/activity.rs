@@ -226,7 +226,12 @@ fn head_text(response: &Response) -> Bytes {
     head.extend_from_slice(reason);
     head.extend_from_slice(b"\r\n");
     for (name, value) in response.headers() {
-        head.extend_from_slice(name.as_str().as_bytes());
+        // Simple clients know only dockerd's spelling, as in `Content-Type`.
+        for word in name.as_str().split_inclusive('-') {
+            let mut letters = word.bytes();
+            head.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+            head.extend(letters);
+        }
         head.extend_from_slice(b": ");
         head.extend_from_slice(value.as_bytes());
         head.extend_from_slice(b"\r\n");

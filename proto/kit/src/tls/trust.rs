@@ -64,11 +64,11 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         };
         match inner.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            // `Other` stands for the refusal of an authority's certificate. The verifier checks the dates
-            // first, and has an error of its own for them.
-            Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.authorities.contains(certificate) =>
-            {
+            // As in Go, a trusted certificate needs no issuer. `Other` stands for the refusal of an
+            // authority's certificate. The verifier checks the dates first, and has an error of its own for them.
+            Err(Error::InvalidCertificate(
+                CertificateError::Other(_) | CertificateError::UnknownIssuer,
+            )) if self.authorities.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
                 Ok(ServerCertVerified::assertion())
             }
@@ -207,6 +207,22 @@ mod tests {
             Err(Error::InvalidCertificate(why)) => Err(refusal(&why, &name.to_str())),
             Err(other) => panic!("{other}"),
         }
+    }
+
+    #[test]
+    fn a_trusted_certificate_needs_no_issuer() {
+        let key = || rcgen::KeyPair::generate().unwrap();
+        let mut authority = rcgen::CertificateParams::default();
+        authority
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "authority");
+        let leaf = rcgen::CertificateParams::new(["reg.test".to_owned()]).unwrap();
+        let leaf = leaf.signed_by(&key(), &rcgen::Issuer::new(authority, key()));
+        let leaf = leaf.unwrap().der().clone();
+        let verifier = verifier(vec![leaf.clone()], &RootCertStore::empty()).unwrap();
+        assert_eq!(check(&verifier, &leaf, "reg.test", 1_800_000_000), Ok(()));
+        assert!(check(&verifier, &leaf, "other.test", 1_800_000_000).is_err());
+        assert!(check(&verifier, &leaf, "reg.test", 200_000_000_000).is_err());
     }
 
     #[test]
