@@ -106,8 +106,8 @@ impl Exit {
             ("", Some(0)) => String::new(),
             ("", Some(code)) => format!("task: non-zero exit ({code})"),
             ("", None) => "task: exit status unknown".to_owned(),
+            (reason, None | Some(0)) => format!("task: {reason}"),
             (reason, Some(code)) => format!("task: non-zero exit ({code}): {reason}"),
-            (reason, None) => format!("task: {reason}"),
         }
     }
 }

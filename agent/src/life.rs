@@ -221,7 +221,9 @@ impl Life {
     }
 
     fn failed(&mut self, operation: Operation, failure: &Failure) -> bool {
-        self.error.clone_from(&failure.message);
+        if !self.is_unhealthy {
+            self.error.clone_from(&failure.message);
+        }
         match operation {
             // The agent repeats these operations. Until they succeed, the status of the task shows
             // the error.

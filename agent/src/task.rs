@@ -7,7 +7,7 @@ use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::object::{Task, TaskStatus, UNHEALTHY};
 use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -53,6 +53,10 @@ pub(crate) async fn run<C: Controller>(
         wanted.borrow().desired,
         task.status.container.clone(),
     );
+    if task.status.error == UNHEALTHY && !life.state.is_terminal() {
+        // An earlier agent has taken the task out of service, and could not finish its stop.
+        life.finish(Operation::Wait, Outcome::Unhealthy);
+    }
     let mut retry = Backoff::new(
         Duration::from_millis(100),
         Duration::from_secs(10),

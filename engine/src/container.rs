@@ -594,6 +594,7 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
         pid: state.pid,
         exit_code: (ended || !state.error.is_empty()).then_some(state.exit_code),
         oom_killed: state.oom_killed,
+        interrupted: state.interrupted,
         error: state.error.clone(),
     })
 }

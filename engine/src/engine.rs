@@ -108,13 +108,6 @@ impl std::fmt::Debug for Inner {
 }
 
 impl Inner {
-    /// Returns whether an exit leads to a restart by policy. An exit before the engine has opened, or
-    /// while it stops all containers, is no failure of the container. Such a container starts together
-    /// with the daemon, and its count of restarts begins again.
-    pub(crate) fn restarts_containers(&self) -> bool {
-        self.boots.is_closed() && !self.ending.is_cancelled()
-    }
-
     pub(crate) fn now(&self) -> Timestamp {
         self.options.clock.now()
     }
@@ -274,13 +267,7 @@ impl Engine {
         // The first container then need not wait for the profile. An error comes again at its start.
         drop(tokio::task::spawn_blocking(crate::apparmor::load_default));
         observers::install(&inner);
-        let warnings = Warnings::open(&inner.options.exec_root)
-            .map_err(|error| failed("cannot set up the exec root", &error))?;
-        let logged = inner
-            .stopping
-            .clone()
-            .run_until_cancelled_owned(warnings.log());
-        inner.tasks.spawn(logged);
+        log_warnings(&inner)?;
         restore::restore(&inner).await?;
         inner.images.reserve_space();
         Ok(Self { inner })
@@ -297,7 +284,7 @@ impl Engine {
     /// engine starts containers again if their restart policy requires it.
     pub async fn stop_containers(&self, at_most: Option<Duration>) {
         self.inner.ending.cancel();
-        stop::stop_all(&self.inner, at_most).await;
+        stop::stop_all(&self.inner, at_most, false).await;
     }
 
     /// Stops all containers, and removes everything that the engine created in the kernel:
@@ -308,7 +295,8 @@ impl Engine {
     /// A namespace, network interface or firewall rule could not be removed. Everything else was
     /// removed.
     pub async fn tear_down(&self, at_most: Option<Duration>) -> Result<(), Failure> {
-        self.stop_containers(at_most).await;
+        self.inner.ending.cancel();
+        stop::stop_all(&self.inner, at_most, true).await;
         self.inner.teardowns.all().await;
         self.inner.networks.purge().await?;
         // Remove the parent cgroup only if it is empty, because another engine may use it as well.
@@ -495,6 +483,17 @@ fn cannot_map(data_root: &std::path::Path, need: MappingNeed, error: &std::io::E
         ),
     };
     failed(&what, error)
+}
+
+/// Copies the warnings of shims to the log until the engine stops.
+fn log_warnings(inner: &Inner) -> Result<(), Failure> {
+    let warnings = Warnings::open(&inner.options.exec_root)
+        .map_err(|error| failed("cannot set up the exec root", &error))?;
+    let stopping = inner.stopping.clone();
+    inner
+        .tasks
+        .spawn(stopping.run_until_cancelled_owned(warnings.log()));
+    Ok(())
 }
 
 /// Creates the engine's folders and locks the data root. Makes the paths of the data root and the

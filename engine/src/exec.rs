@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::time::Instant;
 
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +22,8 @@ use shoal_runtime::shim::config::WindowSize;
 
 /// Number of finished execs that are kept per container.
 const REMEMBERED: usize = 256;
+/// Time for which execs stay known after `--rm` has removed their container.
+const LAST_QUESTIONS: Duration = Duration::from_secs(10);
 
 /// Command that runs in an existing container.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ struct ExecState {
     running: bool,
     pid: u32,
     exit_code: Option<i32>,
-    ended_at: Option<Instant>,
+    ended_at: Option<shoal_proto::time::Timestamp>,
     shim: Option<Shim>,
 }
 
@@ -150,9 +151,22 @@ fn forget_old(inner: &Arc<Inner>, container: &Arc<Container>) {
     }
 }
 
-/// Forgets the execs of a removed container.
-pub(crate) fn container_removed(inner: &Inner, container: &Container) {
-    table(inner).retain(|_, exec| exec.container.id != container.id);
+/// Forgets the execs of a removed container. `--rm` removes it before a client can ask for the exit status
+/// of the command that has ended it, so its execs stay for a moment.
+pub(crate) fn container_removed(inner: &Arc<Inner>, container: &Container) {
+    let id = container.id.clone();
+    let is_own = move |exec: &Arc<Exec>| exec.container.id == id;
+    if !container.record().host_config.auto_remove {
+        table(inner).retain(|_, exec| !is_own(exec));
+    } else if table(inner).values().any(&is_own) {
+        let engine = Arc::downgrade(inner);
+        tokio::spawn(async move {
+            tokio::time::sleep(LAST_QUESTIONS).await;
+            if let Some(inner) = engine.upgrade() {
+                table(&inner).retain(|_, exec| !is_own(exec));
+            }
+        });
+    }
 }
 
 /// Starts an exec. Returns its streams, or `None` if the exec runs detached.
@@ -282,7 +296,7 @@ async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
         state.running = false;
         state.pid = 0;
         state.exit_code = Some(code);
-        state.ended_at = Some(Instant::now());
+        state.ended_at = Some(inner.now());
         state.shim = None;
     }
     exec.noted.cancel();

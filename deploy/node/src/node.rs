@@ -137,7 +137,10 @@ impl Node {
             Some(file) => file,
             None => rebuild_file(&options.data_dir, identity.role(), &interfaces)?,
         };
-        match file.follow(&interfaces, false) {
+        // A manager cannot start without the address on which it listens, so it does not wait for that.
+        let listen = file.listen_addr.ip();
+        let cannot_listen = !listen.is_unspecified() && !options.machine.has_address(listen);
+        match file.follow(&interfaces, cannot_listen) {
             Ok(has_moved) => {
                 if has_moved {
                     tracing::info!(addr = %file.advertise_addr, "this node has another address now");

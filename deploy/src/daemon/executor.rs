@@ -402,6 +402,9 @@ impl TaskController {
         // A job may succeed although the kernel has killed one of its processes.
         let reason = if found.oom_killed && found.exit_code != Some(0) {
             "out of memory".to_owned()
+        } else if found.interrupted {
+            // Without a reason, the task would count as complete, and might never be replaced.
+            "stopped together with its node".to_owned()
         } else {
             found.error.clone()
         };

@@ -288,6 +288,11 @@ impl Snapshots {
         self.inner.driver
     }
 
+    /// Returns whether the files of a container are on the disk, even if their record is damaged.
+    pub fn has_folder(&self, container: &str) -> bool {
+        self.inner.directory(container).is_ok()
+    }
+
     /// Returns the IDs of all containers that have a root file system.
     pub fn list(&self) -> Vec<String> {
         let mut names: Vec<_> = self.inner.known().keys().cloned().collect();

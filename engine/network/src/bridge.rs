@@ -111,7 +111,9 @@ impl Core {
             (None, None, Some(before)) if self.keeps_subnet(before)? => before.subnet,
             // Without a free subnet, for example while a VPN routes all private ranges, the bridge keeps
             // its own.
-            (None, None, Some(before)) => self.free_subnet(Some(&link)).unwrap_or(before.subnet),
+            (None, None, Some(before)) => {
+                self.unrouted_subnet(Some(&link)).unwrap_or(before.subnet)
+            }
             (None, None, None) => self.free_subnet(Some(&link))?,
         };
 

@@ -280,6 +280,7 @@ mod tests {
             endpoints,
             name_ports: None,
             waiting_ports: Vec::new(),
+            keeps_off_mesh: false,
         })
         .unwrap();
         for half in [

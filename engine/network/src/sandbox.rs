@@ -126,6 +126,7 @@ impl Core {
             endpoints: Vec::new(),
             name_ports: None,
             waiting_ports: Vec::new(),
+            keeps_off_mesh: true,
         };
 
         self.disk.save_sandbox(&record)?;

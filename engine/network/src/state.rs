@@ -70,6 +70,10 @@ pub(super) struct SandboxRecord {
     /// Ports to publish as soon as the sandbox has a default route.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_ports: Vec<PortPublish>,
+    /// Whether the container may only answer on the routing mesh. False for sandboxes of older releases: the
+    /// kernel has not tracked their connections, and would take answers for new ones.
+    #[serde(default)]
+    pub keeps_off_mesh: bool,
 }
 
 /// Netlink sockets in the namespace of a sandbox, and the rules that were applied through them.
@@ -451,7 +455,7 @@ impl State {
                 continue;
             };
             if network.record.ingress {
-                rules.ingress = network.record.subnet;
+                rules.ingress = network.record.subnet.filter(|_| record.keeps_off_mesh);
                 continue;
             }
 

@@ -86,7 +86,7 @@ impl StepFiles {
         };
         for request in mounts {
             let workspace = match &request.source {
-                MountSource::Tree(tree) => workspace(inner, tree, &request)?,
+                MountSource::Tree(tree) => workspace(inner, tree, &request, map)?,
                 _ => None,
             };
             files.mounts.push(StepMount {
@@ -258,18 +258,22 @@ impl StepMount {
     }
 }
 
-/// Returns the place in which the step changes a tree. A folder that it only reads needs none.
+/// Returns the place in which the step changes a tree. A folder that it only reads needs none, unless
+/// its owners have to be mapped.
 fn workspace(
     inner: &Inner,
     tree: &Tree,
     request: &ContainerMount,
+    map: Option<&IdMap>,
 ) -> Result<Option<Workspace>, Failure> {
     let folder = match tree {
         Tree::Layers(_) => {
             let layers = tree.layers().unwrap_or_default();
             return Workspace::new(&inner.images, &layers).map(Some);
         }
-        Tree::Folder(_) if request.is_read_only && request.target != ROOT => return Ok(None),
+        Tree::Folder(_) if request.is_read_only && request.target != ROOT && map.is_none() => {
+            return Ok(None);
+        }
         Tree::Folder(folder) => folder,
     };
     if request.target != ROOT

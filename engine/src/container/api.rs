@@ -262,6 +262,8 @@ pub struct TaskContainer {
     pub exit_code: Option<i32>,
     /// Whether the kernel killed the container because it ran out of memory.
     pub oom_killed: bool,
+    /// Whether the daemon stopped the container because the daemon or the machine stopped.
+    pub interrupted: bool,
     /// Reason why the container could not start; empty if there was no such failure.
     pub error: String,
 }

@@ -266,11 +266,12 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
         mounted: Vec::new(),
     };
 
+    let map = inner.id_map(&container.record().host_config);
     for record in visible_mounts(container) {
         let handle = match record.kind {
             MountKind::Volume => Some(volumes.open(&record, &container.id)?),
             MountKind::Image => None,
-            _ => Some(open_source(&launch::bind_source(&record)?).map_err(&failed)?),
+            _ => Some(open_source(&launch::bind_source(&record, map)?).map_err(&failed)?),
         };
         let tree = match handle {
             Some(handle) => {

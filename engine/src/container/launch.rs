@@ -19,6 +19,7 @@ use super::{files, log_source, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
+use shoal_model::remap::IdMap;
 use shoal_model::rootfs::RootfsMount;
 use shoal_model::{ExecCreate, HostConfig};
 use shoal_network::Sandbox;
@@ -147,7 +148,7 @@ pub(crate) fn prepare_disk(
     for mount in &record.mounts {
         let source = match mount.kind {
             MountKind::Volume => volume_source(inner, &record.id, mount)?,
-            MountKind::Bind => bind_source(mount)?,
+            MountKind::Bind => bind_source(mount, inner.id_map(&record.host_config))?,
             MountKind::Tmpfs => PathBuf::new(),
             MountKind::Image => {
                 let mounted = inner.snapshots.describe(&mount.snapshot)?;
@@ -261,7 +262,8 @@ fn subpaths(disk: &Disk, runtime: &RuntimeKind) -> Result<BTreeMap<PathBuf, Path
     Ok(found)
 }
 
-pub(super) fn bind_source(mount: &MountRecord) -> Result<PathBuf, Failure> {
+/// Returns the source of a bind mount. A missing one is created for the container's root user.
+pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<PathBuf, Failure> {
     let source = PathBuf::from(&mount.source);
     if source.exists() {
         return Ok(source);
@@ -273,7 +275,11 @@ pub(super) fn bind_source(mount: &MountRecord) -> Result<PathBuf, Failure> {
         )));
     }
 
-    std::fs::create_dir_all(&source).map_err(|error| {
+    let created = std::fs::create_dir_all(&source).and_then(|()| match map.map(IdMap::root) {
+        Some((user, group)) => std::os::unix::fs::lchown(&source, Some(user), Some(group)),
+        None => Ok(()),
+    });
+    created.map_err(|error| {
         Failure::new(
             ErrorKind::Internal,
             format!(

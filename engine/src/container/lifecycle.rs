@@ -91,6 +91,8 @@ pub struct State {
     pub finished_at: Timestamp,
     /// Whether a user has asked the container to stop since its last start.
     pub stopped_by_user: bool,
+    /// Whether the last run ended because the daemon stopped all containers.
+    pub interrupted: bool,
     /// Number of restarts by the restart policy since a user last started the container.
     pub restart_count: u64,
     /// Last delay before a restart, in milliseconds; 0 before the first restart.
@@ -326,6 +328,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     next.exit_code = 0;
     next.oom_killed = false;
     next.stopped_by_user = false;
+    next.interrupted = false;
     next.error.clear();
     next.restart_at = Timestamp::ZERO;
 

@@ -154,7 +154,9 @@ fn read_records(inner: &Arc<Inner>) -> Result<Vec<Record>, Failure> {
 fn repair_snapshots(inner: &Arc<Inner>) {
     for container in inner.containers.all() {
         let record = container.record().clone();
-        if record.state.phase != Phase::Removing
+        // A container whose files are gone must not start as if it had never written any.
+        if !matches!(record.state.phase, Phase::Removing | Phase::Dead)
+            && inner.snapshots.has_folder(&record.id)
             && let Err(failure) = create::prepare_snapshots(inner, &record)
         {
             tracing::warn!(

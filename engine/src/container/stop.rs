@@ -93,14 +93,15 @@ async fn cancel_start(container: &Arc<Container>, over: &CancellationToken) -> b
 }
 
 /// Stops all containers because the daemon exits. As in dockerd, this does not count as a stop by a
-/// user, so the restart policies still apply when the daemon starts again.
-pub(crate) async fn stop_all(inner: &Arc<Inner>, at_most: Option<Duration>) {
+/// user, so the restart policies still apply when the daemon starts again. `at_most` limits a container's own
+/// stop timeout only if `is_final` is true.
+pub(crate) async fn stop_all(inner: &Arc<Inner>, at_most: Option<Duration>, is_final: bool) {
     let all = inner.containers.all();
     let running = all
         .iter()
         .filter(|container| container.phase().has_process());
     futures::future::join_all(running.map(|container| async move {
-        if let Err(failure) = stop_for_now(inner, container, at_most).await {
+        if let Err(failure) = stop_for_now(inner, container, at_most, is_final).await {
             tracing::warn!(container = %container.id, error = failure.message, "cannot stop the container");
         }
     }))
@@ -111,6 +112,7 @@ async fn stop_for_now(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     at_most: Option<Duration>,
+    is_final: bool,
 ) -> Result<(), Failure> {
     let Some(shim) = container.shim() else {
         return Ok(());
@@ -119,8 +121,16 @@ async fn stop_for_now(
     deliver(inner, container, &shim, stop_signal(&config.stop_signal)?).await;
 
     let limit = match config.stop_timeout {
-        Some(seconds) => grace(seconds),
-        None => grace(GRACE_S).into_iter().chain(at_most).min(),
+        Some(seconds) if !is_final => {
+            if !(0..=GRACE_S).contains(&seconds) {
+                tracing::info!(container = %container.id, seconds, "waiting for the container to stop");
+            }
+            grace(seconds)
+        }
+        own => grace(own.unwrap_or(GRACE_S))
+            .into_iter()
+            .chain(at_most)
+            .min(),
     };
     if within(limit, container.ended()).await {
         Ok(())

@@ -21,7 +21,7 @@ pub(crate) async fn apply(
     container: &Arc<Container>,
     input: Input,
 ) -> Result<Phase, Refusal> {
-    let (phase, commands) = container.step(input, || inner.restarts_containers())?;
+    let (phase, commands) = container.step(input, || Period::of(inner))?;
     let mut saved = true;
     for command in commands {
         match command {
@@ -54,24 +54,52 @@ pub(crate) async fn apply(
     Ok(phase)
 }
 
+/// Period in the life of the engine. An exit before or after [`Period::Serving`] does not count against the
+/// restart policy. The container starts together with the daemon instead, and its count begins again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Period {
+    Opening,
+    Serving,
+    /// The engine stops all containers.
+    Ending,
+}
+
+impl Period {
+    fn of(inner: &Inner) -> Self {
+        if inner.ending.is_cancelled() {
+            Self::Ending
+        } else if inner.boots.is_closed() {
+            Self::Serving
+        } else {
+            Self::Opening
+        }
+    }
+}
+
 impl Container {
     /// Changes the state in memory. Only [`apply`] may call this method, because only `apply`
-    /// carries out the commands. `restarts` tells whether restart policies apply at present.
+    /// carries out the commands.
     fn step(
         &self,
         input: Input,
-        restarts: impl FnOnce() -> bool,
+        period: impl FnOnce() -> Period,
     ) -> Result<(Phase, Commands), Refusal> {
         let mut record = self.record();
         let never = RestartPolicy::default();
         let mut wishes = record.wishes();
         // Asked under the lock of the record, so that `restore::resume` cannot miss this exit.
-        if !restarts() {
+        let period = matches!(input, Input::Ended { .. }).then(period);
+        let is_excused = period.is_some_and(|period| period != Period::Serving);
+        if is_excused {
             wishes.restart = &never;
         }
         wishes.auto_remove &= !self.is_kept();
         let (state, commands) = lifecycle::step(&record.state, wishes, input)?;
         record.state = state;
+        if is_excused {
+            record.state.restart_count = 0;
+            record.state.interrupted = period == Some(Period::Ending);
+        }
         Ok((record.state.phase, commands))
     }
 }
@@ -102,20 +130,25 @@ mod tests {
                 oom_killed: false,
                 at,
             };
-            let (_, commands) = container.step(ended, || true).unwrap();
+            let (_, commands) = container.step(ended, || Period::Serving).unwrap();
             commands
                 .into_iter()
                 .any(|command| command == Command::Remove)
         };
 
-        let (phase, _) = container.step(launched.clone(), || true).unwrap();
+        let (phase, _) = container
+            .step(launched.clone(), || Period::Serving)
+            .unwrap();
         assert_eq!(phase, Phase::Running);
         let kept = container.keep();
         assert!(!removes_itself());
         assert!(container.record().host_config.auto_remove);
 
         drop(kept);
-        container.step(launched, || true).map(drop).unwrap();
+        container
+            .step(launched, || Period::Serving)
+            .map(drop)
+            .unwrap();
         assert!(removes_itself());
     }
 }

@@ -668,7 +668,7 @@ pub(crate) async fn what_climbs_injects_or_overflows_does_not_start(host: Host) 
         linked(json!({"Tmpfs": {"/attr": ""}})),
         linked(json!({"Tmpfs": {"/sys-link/kernel": ""}})),
         (json!({}), json!({"WorkingDir": "/proc/self/fd/7"})),
-        (json!({}), json!({"WorkingDir": "/proc/self/fd/7/../../.."})),
+        (json!({}), json!({"WorkingDir": "/proc/self/fd/7/etc"})),
     ];
     for (host_config, config) in cases {
         let shown = format!("{host_config} {config}");

@@ -188,6 +188,10 @@ pub(crate) async fn files_on_disk_have_mapped_owners(host: Host) -> Host {
         return host;
     }
 
+    let new = host.folder.path().join("new/data");
+    let bind = binds(&[format!("{}:/data", new.display())]);
+    assert_eq!(host.run(&["touch", "/data/file"], bind).await.0, 0);
+
     let data = host.options.data_root.clone();
     for folder in [
         data.clone(),

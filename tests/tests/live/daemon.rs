@@ -779,11 +779,16 @@ fn tls_accepts_only_clients_of_the_certificate_authority() -> anyhow::Result<()>
         "the daemon accepted a certificate of another authority"
     );
     let bare = host.run(&["docker", "-H", "tcp://127.0.0.1:2376", "version"])?;
-    ensure!(
-        bare.code != 0,
-        "the daemon accepted a client without TLS: {}",
-        bare.out
-    );
+    let said = bare.refused()?;
+    ensure!(said.contains("HTTP request to an HTTPS server"), "{said}");
+    until(10, "the log names the refusal", || {
+        ensure!(
+            daemon.log().contains("HTTP without TLS"),
+            "{}",
+            daemon.log()
+        );
+        Ok(())
+    })?;
     ensure!(
         daemon
             .ok(&["info", "--format", "{{json .Warnings}}"])?

@@ -60,6 +60,13 @@ fn tasks_run_in_user_namespaces() -> anyhow::Result<()> {
     let remapped = format!("--userns-remap={USER}:nogroup");
     let lab = Lab::up_with("remap", 1, 1, &["--daemon-argument", &remapped])?;
     lab.load_image(&HOSTS)?;
+    let context = format!("{}/context", lab.dir());
+    let make = format!(
+        "mkdir {context}; cd {context}; umask 077; echo key > private; \
+        printf 'FROM {NAME}\\nRUN --mount=type=bind,target=/c cat /c/private' > Dockerfile"
+    );
+    lab.on("m1", &["sh", "-ec", &make])?.ok()?;
+    lab.ok("m1", &format!("build -q {context}"))?;
     lab.ok("m1", "network create -d overlay app")?;
     for kind in ["secret", "config"] {
         let create = lab.docker_command("m1", &[kind, "create", "word", "-"]);

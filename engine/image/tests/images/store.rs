@@ -173,7 +173,7 @@ async fn bad_imports_leave_nothing() {
         "RUN is not a valid change command"
     );
     assert_eq!(
-        import("app", "", &root[..600]).await.kind,
+        import("app", "", &root[..300]).await.kind,
         ErrorKind::InvalidArgument
     );
     assert_eq!(

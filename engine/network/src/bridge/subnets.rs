@@ -76,19 +76,31 @@ impl Core {
         Ok(!used.iter().any(|other| overlap(other, &bridge.subnet)))
     }
 
-    /// Returns the first subnet of the pools that is free. `except_link` is explained at
+    /// Returns the first subnet of the pools that no network and no route uses. `except_link` is explained at
     /// [`Self::used_subnets`].
     ///
-    /// If there is none, the bridges of daemons that were killed are removed. If routes through gateways cover
-    /// the rest, as those of a company's VPN do, they are ignored, as in dockerd.
-    pub(super) fn free_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
-        let pick = |distant| {
-            let used = self.used_subnets(except_link, distant)?;
-            Ok(pick_subnet(&self.pools(), &used)?)
+    /// If there is none, the bridges of daemons that were killed are removed.
+    pub(super) fn unrouted_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
+        let pick = || {
+            Ok(pick_subnet(
+                &self.pools(),
+                &self.used_subnets(except_link, true)?,
+            )?)
         };
-        pick(true).or_else(|_: NetworkError| {
-            self.remove_abandoned_bridges()?;
-            pick(true).or_else(|_| pick(false))
+        match pick() {
+            Err(_) if self.remove_abandoned_bridges()? > 0 => pick(),
+            result => result,
+        }
+    }
+
+    /// Returns a subnet for a new network. If routes through gateways cover all pools, as those of a company's
+    /// VPN do, they are ignored, as in dockerd.
+    pub(super) fn free_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
+        self.unrouted_subnet(except_link).or_else(|_| {
+            Ok(pick_subnet(
+                &self.pools(),
+                &self.used_subnets(except_link, false)?,
+            )?)
         })
     }
 

@@ -49,6 +49,7 @@ pub(super) fn add_plain_endpoint(
         endpoints: Vec::new(),
         name_ports: None,
         waiting_ports: Vec::new(),
+        keeps_off_mesh: false,
     };
 
     let record = state.records.entry(id.to_owned()).or_insert_with(fresh);

@@ -87,13 +87,16 @@ pub(super) fn update(
     validate::service_update(service, spec, store)?;
     let (spec, warnings) = storable(store, spec);
     let mut updated = Service::clone(service);
+    // The form in which the API shows the spec is no change.
+    updated.spec.lone_amount = spec.lone_amount;
+    let is_repeated = updated.spec == spec;
     if changes_tasks(&service.spec, &spec) {
         updated.spec_version = next_spec_version(service);
     }
 
     // After an update that changes nothing, a rollback still leads to the spec before.
     // Tools such as shepherd expect a previous spec after every update.
-    if service.spec != spec || service.previous_spec.is_none() {
+    if !is_repeated || service.previous_spec.is_none() {
         updated.previous_spec = Some(Arc::new(service.spec.clone()));
         updated.previous_spec_version = service.spec_version;
         updated.spec = spec;
@@ -101,7 +104,6 @@ pub(super) fn update(
 
     // A running update goes on if it is only requested again. Clearing the status also ends a paused
     // update. The updater starts again if tasks have to change.
-    let is_repeated = updated.spec == service.spec;
     updated
         .update_status
         .take_if(|status| !is_repeated || status.state != UpdateState::Updating);

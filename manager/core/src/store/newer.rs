@@ -102,12 +102,13 @@ fn restrict_object(object: &mut Object) {
     match object {
         Object::Cluster(cluster) => Arc::make_mut(cluster).recovery = None,
         Object::Node(node) => restrict_description(Arc::make_mut(node).description.as_mut()),
-        Object::Service(service) => restrict_status(Arc::make_mut(service).update_status.as_mut()),
-        Object::Task(_)
-        | Object::Network(_)
-        | Object::Secret(_)
-        | Object::Config(_)
-        | Object::Attachment(_) => {}
+        Object::Service(service) => {
+            let service = Arc::make_mut(service);
+            restrict_status(service.update_status.as_mut());
+            service.spec.lone_amount = false;
+        }
+        Object::Network(network) => Arc::make_mut(network).spec.mtu_is_of_path = false,
+        Object::Task(_) | Object::Secret(_) | Object::Config(_) | Object::Attachment(_) => {}
     }
 }
 

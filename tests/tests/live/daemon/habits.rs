@@ -267,3 +267,82 @@ fn images_for_vpns_and_other_old_habits_work() -> anyhow::Result<()> {
     ensure!(curl(&format!("{exec}/json"), &[]).is_err());
     Ok(())
 }
+
+#[test]
+fn requests_of_simple_clients_are_understood() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("simple")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.script(
+        "-d --name web",
+        "trap 'echo reloaded' HUP; echo up; while :; do sleep 0.1; done",
+    )?;
+    let socket = host.path("a.sock");
+    let curl = |path: &str, more: &[&str]| {
+        let url = format!("http://a{path}");
+        let curl = [
+            "curl",
+            "-sSi",
+            "--path-as-is",
+            "--unix-socket",
+            &socket,
+            &url,
+        ];
+        anyhow::Ok(host.run(&[&curl, more].concat())?.out)
+    };
+    let logged = |line: &str| {
+        until(10, "the line is in the log", || {
+            let log = curl(
+                "//v1.45//containers//web/logs?stdout=1&since=-62135596800.000000000",
+                &[],
+            )?;
+            ensure!(
+                log.contains("\nApi-Version: ") && log.contains(line),
+                "{log}"
+            );
+            Ok(())
+        })
+    };
+    logged("up\n")?;
+    curl("/containers/web/kill", &["-d", "signal=HUP"])?;
+    logged("reloaded")?;
+    let events = curl("/events?since=0", &["--max-time", "1"])?;
+    ensure!(events.contains(r#""Action":"start""#), "{events}");
+    let volume = curl("/volumes/create", &["-X", "POST"])?;
+    ensure!(volume.starts_with("HTTP/1.1 201"), "{volume}");
+    daemon.line("rm -f web").map(drop)
+}
+
+#[test]
+fn shared_mounts_reach_the_host_from_the_disk_of_the_data_root() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("shared")?;
+    std::fs::create_dir_all(host.path("disk/fuse/remote"))?;
+    let disk = host.path("disk");
+    host.run(&["mount", "--bind", "--make-shared", &disk, &disk])?
+        .ok()?;
+    let tried = || {
+        let daemon = host.start("disk", &[])?;
+        daemon.load_image()?;
+        let flags = format!(
+            "--rm --cap-add SYS_ADMIN --security-opt apparmor=unconfined -v {disk}/fuse:/m:rshared"
+        );
+        daemon.script(
+            &flags,
+            "mount -t tmpfs remote /m/remote && touch /m/remote/file",
+        )?;
+        let mounts = std::fs::read_to_string("/proc/self/mounts")?;
+        ensure!(mounts.contains("disk/fuse/remote tmpfs"), "{mounts}");
+        ensure!(!mounts.contains("disk/data/image"), "{mounts}");
+        daemon.stop()
+    };
+    let result = tried();
+    host.run(&["umount", "--recursive", "--lazy", &disk])?
+        .ok()?;
+    result
+}

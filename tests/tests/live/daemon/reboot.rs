@@ -4,6 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use anyhow::ensure;
+use shoal_tests::image::NAME;
 
 use super::host::{Daemon, Host};
 use super::{live, until};
@@ -105,4 +106,43 @@ fn a_shutdown_of_the_machine_stops_containers_as_they_wish() -> anyhow::Result<(
     daemon.line("exec db true")?;
     logged(&daemon, "up\nflushed\nup")?;
     daemon.line("rm -f db").map(drop)
+}
+
+#[test]
+fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("clean")?;
+    let options = ["--live-restore=false"];
+    let daemon = host.start("a", &options)?;
+    daemon.load_image()?;
+    daemon.line("swarm init --advertise-addr lo")?;
+    let create = "service create -d --no-resolve-image --name db --restart-condition on-failure \
+        --restart-delay 0s";
+    let program = [
+        NAME,
+        "sh",
+        "-c",
+        "trap 'exit 0' TERM; echo up; sleep 1000 & wait",
+    ];
+    daemon.ok(&Vec::from_iter(create.split_whitespace().chain(program)))?;
+    let runs = |daemon: &Daemon<'_>| {
+        until(30, "the task runs", || {
+            let container = daemon.line("ps -q")?;
+            ensure!(daemon.line(&format!("logs {container}"))? == "up");
+            Ok(())
+        })
+    };
+    runs(&daemon)?;
+    daemon.stop()?;
+
+    let daemon = host.start("a", &options)?;
+    runs(&daemon)?;
+    let errors = daemon.line("service ps --no-trunc --format {{.Error}} db")?;
+    ensure!(
+        errors.contains("stopped together with its node"),
+        "{errors}"
+    );
+    daemon.stop()
 }
