@@ -39,8 +39,7 @@ impl TlsFiles {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
         };
-        let mut config = builder
-            .with_single_cert(certificates(&self.certificate)?, key)
+        let identity = shoal_kit::tls::identity(certificates(&self.certificate)?, key)
             .with_context(|| {
                 format!(
                     "{} is not the private key of {}",
@@ -48,6 +47,7 @@ impl TlsFiles {
                     self.certificate.display()
                 )
             })?;
+        let mut config = builder.with_cert_resolver(identity);
         // Offer only HTTP/1.1, which Docker's clients use. HTTP/2 does not allow a client to take
         // over the connection for a container's streams.
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -104,6 +104,21 @@ mod tests {
             .distinguished_name
             .push(rcgen::DnType::CommonName, "old authority");
         (Issuer::new(params, key), pem.to_owned())
+    }
+
+    #[test]
+    fn the_daemon_may_have_a_certificate_of_version_1() {
+        let path = |name| {
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("src/daemon/tls")
+                .join(name)
+        };
+        let files = TlsFiles {
+            authority: None,
+            certificate: path("old-authority.pem"),
+            key: path("old-authority.key"),
+        };
+        files.server_config().expect("configuration");
     }
 
     /// Issues a certificate and returns it with its private key, both in PEM.

@@ -166,7 +166,8 @@ impl Auth {
                     scopes: scopes.to_vec(),
                     account: self.account.clone(),
                 };
-                let token = match self.tokens.get(&key) {
+                // A login has no scope. It has to find out whether the password is still valid.
+                let token = match self.tokens.get(&key).filter(|_| !scopes.is_empty()) {
                     Some(token) => token,
                     None => self.fetch(endpoint, key).await?,
                 };

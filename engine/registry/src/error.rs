@@ -65,7 +65,11 @@ impl RegistryError {
         let is_new = error.is_connect() || error.is_builder();
         let host = host.to_owned();
         // The URL may contain a signature.
-        let cause = chain(&error.without_url());
+        let mut cause = chain(&error.without_url());
+        // The HTTP library has no public type for errors of a proxy.
+        if let Some((_, reason)) = cause.split_once("tunnel error: ") {
+            cause = format!("the daemon's HTTPS proxy is away or refuses the connection: {reason}");
+        }
         if is_new {
             Self::Unreachable { host, cause }
         } else {

@@ -2,11 +2,10 @@
 //! the administrator has placed in the registry's folder.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use shoal_kit::tls::{provider, trust};
 use shoal_proto::error::{Failure, chain};
@@ -61,15 +60,10 @@ pub(crate) fn settings(
     let Some((certificates, key)) = identity else {
         return Ok(builder.with_no_client_auth());
     };
-    let invalid =
-        |error| Failure::invalid(format!("invalid client certificate for {host}: {error}"));
-    let key = provider().key_provider.load_private_key(key);
-    let certified = CertifiedKey::new(certificates, key.map_err(invalid)?);
-    // The comparison cannot read certificates of version 1, which the registry may accept.
-    if let Err(error @ rustls::Error::InconsistentKeys(_)) = certified.keys_match() {
-        return Err(invalid(error));
-    }
-    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
+    let identity = shoal_kit::tls::identity(certificates, key).map_err(|error| {
+        Failure::invalid(format!("invalid client certificate for {host}: {error}"))
+    })?;
+    Ok(builder.with_client_cert_resolver(identity))
 }
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);

@@ -504,7 +504,7 @@ async fn a_refused_take_over_ends_the_connection_if_the_client_asked_for_that() 
         within(stream.read_to_end(&mut answer)).await.expect("read");
         let answer = String::from_utf8_lossy(&answer);
         assert!(
-            answer.starts_with("HTTP/1.1 400") && answer.contains("connection: close"),
+            answer.starts_with("HTTP/1.1 400") && answer.contains("Connection: close"),
             "{answer}"
         );
     }

@@ -249,7 +249,11 @@ async fn answer(
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let user = shared.access.user(request.headers()).await;
-    let realm = realm(&request, scheme);
+    let mut realm = realm(&request, scheme);
+    if user.is_ok() && request.headers().contains_key(AUTHORIZATION) {
+        // The token is valid. Without this, dockerd would repeat a refused request for a minute.
+        realm.push_str(",error=\"insufficient_scope\"");
+    }
     let name = user.as_ref().map_or("-", String::as_str).to_owned();
     let result = match user {
         Ok(user) => dispatch(shared, request, user).await,

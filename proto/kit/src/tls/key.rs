@@ -2,9 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls_pki_types::PrivateKeyDer;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Error of [`private_key`].
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +59,23 @@ fn is_encrypted(pem: &[u8]) -> bool {
         line.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----")
             || line.starts_with("Proc-Type: 4,ENCRYPTED")
     })
+}
+
+/// Pairs a chain of certificates with its key, for a server or a client. Unlike rustls, takes certificates of
+/// version 1, which the other side may accept.
+///
+/// # Errors
+/// Fails if the key is invalid, or is known to belong to another certificate.
+pub fn identity(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, rustls::Error> {
+    let key = super::provider().key_provider.load_private_key(key)?;
+    let certified = CertifiedKey::new(chain, key);
+    match certified.keys_match() {
+        Err(error @ rustls::Error::InconsistentKeys(_)) => Err(error),
+        _ => Ok(Arc::new(certified.into())),
+    }
 }
 
 #[cfg(test)]

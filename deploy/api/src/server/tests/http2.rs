@@ -76,7 +76,7 @@ async fn an_upgraded_connection_carries_only_grpc() {
             answer.starts_with("HTTP/1.1 101 Switching Protocols\r\n"),
             "{answer}"
         );
-        assert!(answer.contains("\r\nupgrade: h2c\r\n"), "{answer}");
+        assert!(answer.contains("\r\nUpgrade: h2c\r\n"), "{answer}");
 
         let mut sender = connect(stream).await;
         let called = ask(&mut sender, "/a.Service/Call", "application/grpc").await;
