@@ -122,7 +122,7 @@ impl AgentHandle {
             .cancel();
     }
 
-    /// Announces that the node leaves the cluster, so that the manager does not wait for further
+    /// Announces that the node leaves the cluster or shuts down, so that the manager does not wait for further
     /// heartbeats.
     pub fn announce_leave(&self) {
         self.leave.cancel();

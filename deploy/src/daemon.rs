@@ -255,12 +255,11 @@ async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
     let ends_containers = !settings.engine.live_restore || systemd::is_shutting_down().await;
     if ends_containers {
         tracing::info!("stopping the daemon and all containers");
+        node.stop_with_containers().await;
+        systemd::asking_for_time(engine.stop_containers(settings.shutdown_timeout)).await;
     } else {
         tracing::info!("stopping; containers keep running");
-    }
-    node.stop().await;
-    if ends_containers {
-        systemd::asking_for_time(engine.stop_containers(settings.shutdown_timeout)).await;
+        node.stop().await;
     }
     engine.shutdown().await;
 }

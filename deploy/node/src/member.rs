@@ -281,6 +281,11 @@ impl Member {
         answer.map_err(|status| Failure::unavailable(status.message()))
     }
 
+    /// Makes the end of the agent count as the loss of the node, not as a restart.
+    pub(crate) fn announce_absence(&self) {
+        self.agent.announce_leave();
+    }
+
     /// Stops the agent, the manager and the background tasks. Containers keep running.
     pub(crate) async fn stop(&self) {
         self.core.stop.cancel();

@@ -47,6 +47,9 @@ use super::member::{Departure, Member};
 use super::node_file::{AddressOptions, NodeFile};
 use folder::{LEFT, beside, has_any_raft_data, lost_identity, rebuild_file, rename_folder};
 
+/// Time in which the other nodes stop sending requests to the tasks of this one.
+const NOTICE: std::time::Duration = std::time::Duration::from_millis(200);
+
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// Folder of the certificates, the raft data and `node.json`.
@@ -161,6 +164,16 @@ impl Node {
         let member = Member::restart(self.shared.options.clone(), Arc::new(identity), file).await?;
         self.set(Membership::Member(Arc::new(member)));
         Ok(())
+    }
+
+    /// Stops like [`Self::stop`], because the containers of this node are going to end. The cluster takes
+    /// their tasks out of service and replaces them at once. Returns when the other nodes know of this.
+    pub async fn stop_with_containers(&self) {
+        if let Some(member) = self.member() {
+            member.announce_absence();
+            member.stop().await;
+            tokio::time::sleep(NOTICE).await;
+        }
     }
 
     /// Stops the agent and the manager of this process. The node remains a member of its cluster.

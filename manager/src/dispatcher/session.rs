@@ -271,7 +271,7 @@ impl Session {
         let session_manager = self.inner.raft.id();
         let report = match end {
             End::Goodbye => {
-                let message = "the node left".to_owned();
+                let message = "the node left or was shut down".to_owned();
                 Report::NodeGone {
                     id,
                     state: NodeState::Down,
@@ -294,7 +294,7 @@ impl Session {
         let message = match &end {
             End::Closed(status) => status.message().to_owned(),
             End::Gone(message) | End::Silent(message) => message.clone(),
-            End::Goodbye => "the node left".to_owned(),
+            End::Goodbye => "the node left or was shut down".to_owned(),
             End::Restarting => "the daemon was stopped and did not start again".to_owned(),
         };
         let ended = Ended {

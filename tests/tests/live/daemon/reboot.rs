@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use shoal_tests::image::NAME;
+use shoal_tests::lab::Lab;
 
 use super::host::{Daemon, Host};
 use super::{live, until};
@@ -139,10 +140,23 @@ fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
 
     let daemon = host.start("a", &options)?;
     runs(&daemon)?;
-    let errors = daemon.line("service ps --no-trunc --format {{.Error}} db")?;
-    ensure!(
-        errors.contains("stopped together with its node"),
-        "{errors}"
-    );
     daemon.stop()
+}
+
+#[test]
+fn a_node_that_stops_its_containers_is_down_before_they_end() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("absent", 1, 1, &["--daemon-argument=--live-restore=false"])?;
+    lab.shoal(&["kill", "w1"])?.ok()?;
+    let message = lab.ok(
+        "m1",
+        "node inspect -f {{.Status.State}}:{{.Status.Message}} w1",
+    )?;
+    ensure!(
+        message == "down:the node left or was shut down",
+        "{message}"
+    );
+    lab.down()
 }
