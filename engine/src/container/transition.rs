@@ -7,7 +7,7 @@ use shoal_model::RestartPolicy;
 
 use super::instance::Container;
 use super::lifecycle::{self, Command, Commands, Input, Phase, Refusal};
-use super::{end, links, remove, start};
+use super::{end, links, network, remove, start};
 use crate::engine::Inner;
 
 /// Applies an input to the container's state machine and carries out the resulting commands in
@@ -21,7 +21,14 @@ pub(crate) async fn apply(
     container: &Arc<Container>,
     input: Input,
 ) -> Result<Phase, Refusal> {
-    let (phase, commands) = container.step(input, || Period::of(inner))?;
+    // A container that has to wait for its cluster shows that it is restarting, and keeps its addresses.
+    let waits =
+        !inner.boots.is_closed() && network::joins_cluster(inner, &container.record().clone());
+    let period = || match Period::of(inner) {
+        Period::Opening if waits => Period::WaitingForCluster,
+        period => period,
+    };
+    let (phase, commands) = container.step(input, period)?;
     let mut saved = true;
     for command in commands {
         match command {
@@ -59,6 +66,8 @@ pub(crate) async fn apply(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Period {
     Opening,
+    /// As [`Period::Opening`], for a container on a network of the cluster.
+    WaitingForCluster,
     Serving,
     /// The engine stops all containers.
     Ending,
@@ -85,12 +94,15 @@ impl Container {
         period: impl FnOnce() -> Period,
     ) -> Result<(Phase, Commands), Refusal> {
         let mut record = self.record();
-        let never = RestartPolicy::default();
-        let mut wishes = record.wishes();
         // Asked under the lock of the record, so that `restore::resume` cannot miss this exit.
         let period = matches!(input, Input::Ended { .. }).then(period);
         let is_excused = period.is_some_and(|period| period != Period::Serving);
         if is_excused {
+            record.state.restart_count = 0;
+        }
+        let never = RestartPolicy::default();
+        let mut wishes = record.wishes();
+        if matches!(period, Some(Period::Opening | Period::Ending)) {
             wishes.restart = &never;
         }
         wishes.auto_remove &= !self.is_kept();

@@ -11,9 +11,10 @@ use tokio_rustls::server::TlsStream;
 
 /// Time after which a silent client loses its place among the connections.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// dockerd's answer to a request without TLS.
+/// Answer to a request without TLS. Its first sentence is dockerd's.
 const NOT_TLS: &[u8] =
-    b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+    b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server. \
+    With docker or shoal, use --tlsverify.\n";
 
 /// Completes the handshake. Logs why a client was refused, unless it has only disconnected, as probes do.
 pub(super) async fn accept(
