@@ -377,7 +377,8 @@ impl RaftNode {
         let raft = self
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;
-        match tokio::time::timeout(timeout, raft.client_write(Batch::new(body))).await {
+        let written = tokio::time::timeout(timeout, raft.client_write(Batch::new(body)));
+        match unless_stopped(&raft, written).await? {
             Err(_) => Err(ProposeError::Unknown(format!(
                 "no majority of the managers confirmed the entry within {} s",
                 timeout.as_secs_f32()
@@ -397,7 +398,8 @@ impl RaftNode {
         let raft = self
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;
-        match tokio::time::timeout(timeout, raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
+        let read = tokio::time::timeout(timeout, raft.get_read_log_id(ReadPolicy::ReadIndex));
+        match unless_stopped(&raft, read).await? {
             Err(_) => Err(ProposeError::Unknown(
                 "no majority of the managers responds".to_owned(),
             )),
@@ -597,6 +599,13 @@ impl RaftNode {
             }
         }
     }
+}
+
+/// Makes a call to the raft core. If the core has stopped, for example on a full disk, and another caller was
+/// cancelled while it waited for the reason, the library panics instead of returning that reason.
+async fn unless_stopped<T>(raft: &Raft, call: impl Future<Output = T>) -> Result<T, ProposeError> {
+    let result = futures::FutureExt::catch_unwind(std::panic::AssertUnwindSafe(call)).await;
+    result.map_err(|_| ProposeError::Unknown(stop_reason(raft)))
 }
 
 fn stop_reason(raft: &Raft) -> String {
