@@ -210,8 +210,10 @@ impl Life {
     }
 
     fn exited(&mut self, exit: Exit) -> bool {
-        let success = exit.is_success();
-        self.error = exit.error();
+        let success = exit.is_success() && !self.is_unhealthy;
+        if !self.is_unhealthy {
+            self.error = exit.error();
+        }
         self.container = Some(exit.container);
         if success {
             self.enter(TaskState::Complete, "finished")

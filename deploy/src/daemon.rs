@@ -255,8 +255,15 @@ async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
     let ends_containers = !settings.engine.live_restore || systemd::is_shutting_down().await;
     if ends_containers {
         tracing::info!("stopping the daemon and all containers");
-        node.stop_with_containers().await;
-        systemd::asking_for_time(engine.stop_containers(settings.shutdown_timeout)).await;
+        // The agent reports each exit, so a task leaves the load balancers and is replaced exactly then.
+        let stop_all = || engine.stop_containers(settings.shutdown_timeout);
+        systemd::asking_for_time(async {
+            stop_all().await;
+            node.stop_for_long().await;
+            // The start of a task may have been under way.
+            stop_all().await;
+        })
+        .await;
     } else {
         tracing::info!("stopping; containers keep running");
         node.stop().await;

@@ -287,6 +287,11 @@ impl Engine {
         stop::stop_all(&self.inner, at_most, false).await;
     }
 
+    /// Returns whether [`Self::stop_containers`] was called.
+    pub fn is_ending(&self) -> bool {
+        self.inner.ending.is_cancelled()
+    }
+
     /// Stops all containers, and removes everything that the engine created in the kernel:
     /// namespaces, network interfaces, firewall rules and cgroups. The data on disk remains. The
     /// next engine uses it to create the namespaces, interfaces, rules and cgroups again.

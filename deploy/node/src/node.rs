@@ -33,6 +33,7 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::RegistryAccessResponse;
 use tokio::sync::Mutex;
@@ -46,9 +47,6 @@ use super::machine::Machine;
 use super::member::{Departure, Member};
 use super::node_file::{AddressOptions, NodeFile};
 use folder::{LEFT, beside, has_any_raft_data, lost_identity, rebuild_file, rename_folder};
-
-/// Time in which the other nodes stop sending requests to the tasks of this one.
-const NOTICE: std::time::Duration = std::time::Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -142,7 +140,9 @@ impl Node {
         };
         // A manager cannot start without the address on which it listens, so it does not wait for that.
         let listen = file.listen_addr.ip();
-        let cannot_listen = !listen.is_unspecified() && !options.machine.has_address(listen);
+        let cannot_listen = identity.role() == NodeRole::Manager
+            && !listen.is_unspecified()
+            && !options.machine.has_address(listen);
         match file.follow(&interfaces, cannot_listen) {
             Ok(has_moved) => {
                 if has_moved {
@@ -166,13 +166,12 @@ impl Node {
         Ok(())
     }
 
-    /// Stops like [`Self::stop`], because the containers of this node are going to end. The cluster takes
-    /// their tasks out of service and replaces them at once. Returns when the other nodes know of this.
-    pub async fn stop_with_containers(&self) {
+    /// Stops like [`Self::stop`] after the containers of this node have ended. Tells the cluster not to wait
+    /// for the node's return.
+    pub async fn stop_for_long(&self) {
         if let Some(member) = self.member() {
             member.announce_absence();
             member.stop().await;
-            tokio::time::sleep(NOTICE).await;
         }
     }
 

@@ -528,6 +528,10 @@ impl Controller for TaskController {
     }
 
     async fn start(&mut self) -> Result<ContainerStatus, Failure> {
+        if self.shared.engine.is_ending() {
+            // The node is about to be down, and another one gets the task.
+            std::future::pending::<()>().await;
+        }
         let containers = self.shared.engine.containers();
         let id = self.id.clone();
         match to_the_end(async move { containers.start(&id).await }).await {

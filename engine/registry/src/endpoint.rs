@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exceptions_from_the_proxy_are_read_as_go_reads_them() {
+    fn exceptions_from_the_proxy_may_have_stars_and_ports() {
         let list = "*.corp.test, reg.test:5000,10.0.0.0/8,fd00::1,[fd00::2]:5000,";
         assert_eq!(
             without_proxy(list),

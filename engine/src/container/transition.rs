@@ -39,6 +39,8 @@ pub(crate) async fn apply(
                 super::tell(inner, container, "start", &[]);
             }
             Command::AnnounceExit => end::announce(inner, container),
+            // `restore::resume` schedules the restart when all containers are restored.
+            Command::RestartAfter(_) if !inner.boots.is_closed() => {}
             Command::RestartAfter(delay) => start::restart_after(inner, container, delay),
             Command::CancelRestart => {
                 container.set_restart_timer(None);

@@ -105,7 +105,7 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
         TaskState::Failed | TaskState::Rejected => early,
         // The stop of an unhealthy task may take longer than the monitoring.
         TaskState::Running if !task.status.can_serve() => {
-            task.status.timestamp.since(task.running_since) <= monitor
+            task.meta.updated_at.since(task.running_since) <= monitor
         }
         TaskState::Complete => {
             // Tasks with the restart condition "any" are not supposed to exit. All others may

@@ -108,7 +108,7 @@ pub(crate) fn keeps_old_task(
 }
 
 fn is_serving(task: &Task) -> bool {
-    task.desired_state == TaskState::Running && task.status.can_serve()
+    task.desired_state == TaskState::Running && task.status.state == TaskState::Running
 }
 
 /// Creates a task with the new spec in a slot. All other tasks stop, except the newest running one if

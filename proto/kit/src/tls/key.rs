@@ -65,7 +65,7 @@ fn is_encrypted(pem: &[u8]) -> bool {
 /// version 1, which the other side may accept.
 ///
 /// # Errors
-/// Fails if the key is invalid, or is known to belong to another certificate.
+/// Fails if the certificate or the key is invalid, or if they are known not to match.
 pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -73,8 +73,11 @@ pub fn identity(
     let key = super::provider().key_provider.load_private_key(key)?;
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
-        Err(error @ rustls::Error::InconsistentKeys(_)) => Err(error),
-        _ => Ok(Arc::new(certified.into())),
+        // `Other` stands for the version.
+        Ok(()) | Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_))) => {
+            Ok(Arc::new(certified.into()))
+        }
+        Err(error) => Err(error),
     }
 }
 

@@ -144,7 +144,7 @@ fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_node_that_stops_its_containers_is_down_before_they_end() -> anyhow::Result<()> {
+fn a_node_that_stops_its_containers_is_down_at_once() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
