@@ -270,10 +270,11 @@ pub(crate) async fn exec_attached_and_detached(host: Host) -> Host {
         )
         .await
         .unwrap();
-    assert!(
-        containers.exec_inspect(&detached).await.is_err(),
-        "an exec must be removed when its container stops"
-    );
+    host.until("the exec has ended with its container", async || {
+        let ended = containers.exec_inspect(&detached).await.unwrap();
+        !ended.running && ended.exit_code.is_some()
+    })
+    .await;
 
     host
 }
