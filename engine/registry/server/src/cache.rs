@@ -51,8 +51,8 @@ pub struct CacheOptions {
 pub(crate) struct Cache {
     registries: Vec<String>,
     upstreams: Upstreams,
-    /// Repositories and tags whose digests were checked, and the time of each check.
-    checked: Mutex<HashMap<(String, String), Instant>>,
+    /// Repositories and tags whose digests were checked, and the second of each check.
+    checked: Mutex<HashMap<(String, String), u64>>,
     /// Repositories of other registries that have not answered, with the time and the reason.
     silent: Mutex<HashMap<String, (Instant, Failure)>>,
     /// Blobs that are being loaded.
@@ -141,16 +141,17 @@ impl Cache {
         answer
     }
 
-    fn is_fresh(&self, repository: &str, tag: &str) -> bool {
+    /// Returns whether the digest of a tag was checked recently.
+    fn is_fresh(&self, repository: &str, tag: &str, now: u64) -> bool {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
-        checked.retain(|_, at| at.elapsed() < TAG_LIFE);
+        checked.retain(|_, at| at.abs_diff(now) < TAG_LIFE.as_secs());
         checked.contains_key(&(repository.to_owned(), tag.to_owned()))
     }
 
-    fn note(&self, repository: &str, tag: &str) {
+    fn note(&self, repository: &str, tag: &str, now: u64) {
         let key = (repository.to_owned(), tag.to_owned());
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
-        checked.insert(key, Instant::now());
+        checked.insert(key, now);
     }
 }
 
@@ -228,11 +229,13 @@ async fn manifest(
         .await
     };
     let known = known.ok().flatten();
+    let now = call.shared.now();
+    let is_fresh = matches!(&name, Name::Tag(tag) if cache.is_fresh(&call.repository, tag, now));
     let is_current = match (&name, known) {
         (_, None) => false,
         (Name::Digest(_), Some(_)) => true,
         (Name::Tag(tag), Some(known)) => {
-            cache.is_fresh(&call.repository, tag) || {
+            is_fresh || {
                 let digest = cache.ask(origin, cache.upstreams.digest(origin, tag)).await;
                 if let Err(failure) = &digest {
                     let reason = &failure.message;
@@ -258,6 +261,12 @@ async fn manifest(
             }
         }
     };
+    let loaded = manifest
+        .as_ref()
+        .map(|manifest| Digest::of(&manifest.bytes));
+    if let Some(digest) = loaded.or(known) {
+        call.shared.uses.note(&call.repository, digest, now);
+    }
     if let Some(manifest) = manifest {
         let (shared, repository, name) = (
             Arc::clone(&call.shared),
@@ -277,8 +286,8 @@ async fn manifest(
         })
         .await?;
     }
-    if let Name::Tag(tag) = &name {
-        cache.note(&call.repository, tag);
+    if let (Name::Tag(tag), false) = (&name, is_fresh) {
+        cache.note(&call.repository, tag, now);
     }
     manifests::get(call, name).await
 }

@@ -74,6 +74,13 @@ pub(crate) fn cover(shared: &Shared, space: &mut Reservation, size: u64) -> Resu
         }
         *last = Some(Instant::now());
     }
+    while shared.cache.is_on()
+        && shared.options.quota.is_some_and(|quota| size <= quota)
+        && space.cover(size).is_err()
+        && shared.uses.evict(&shared.index, shared.now())?
+    {
+        collect(shared, |_, _| false)?;
+    }
     space.cover(size)
 }
 

@@ -1,9 +1,13 @@
 //! The database of repositories: their tags, their manifests, and the content that belongs to them.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
+    TransactionError, WriteTransaction,
+};
 use serde::{Deserialize, Serialize};
 use shoal_image::Digest;
 
@@ -54,7 +58,11 @@ pub(crate) struct Page {
 }
 
 #[derive(Debug)]
-pub(crate) struct Index(Database);
+pub(crate) struct Index {
+    path: PathBuf,
+    /// `None` after a failure, until the database can be opened again.
+    database: Mutex<Option<Arc<Database>>>,
+}
 
 type Result<T> = std::result::Result<T, redb::Error>;
 
@@ -75,25 +83,60 @@ fn digest(text: &str) -> Result<Digest> {
 
 impl Index {
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let database = Database::builder().set_cache_size(CACHE).create(path)?;
-        let write = database.begin_write()?;
+        let index = Self {
+            path: path.to_owned(),
+            database: Mutex::default(),
+        };
+        let write = index.begin_write()?;
         write.open_table(TAGS)?;
         write.open_table(MANIFESTS)?;
         write.open_table(BLOBS)?;
         write.open_table(REFERRERS)?;
         write.commit()?;
-        Ok(Self(database))
+        Ok(index)
+    }
+
+    fn database(&self) -> Result<Arc<Database>> {
+        let mut slot = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = match slot.take() {
+            Some(database) => database,
+            None => Arc::new(
+                Database::builder()
+                    .set_cache_size(CACHE)
+                    .create(&self.path)?,
+            ),
+        };
+        Ok(Arc::clone(slot.insert(database)))
+    }
+
+    fn begin_write(&self) -> Result<WriteTransaction> {
+        let database = self.database()?;
+        match database.begin_write() {
+            // After one failure, for example on a full disk, the library refuses everything.
+            Err(TransactionError::Storage(StorageError::PreviousIo)) => {
+                let mut slot = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+                slot.take_if(|open| Arc::ptr_eq(open, &database));
+                drop((database, slot));
+                Ok(self.database()?.begin_write()?)
+            }
+            begun => Ok(begun?),
+        }
+    }
+
+    /// Opens the database again if a write has failed, so that reads work. Blocks the calling thread.
+    pub(crate) fn recover(&self) {
+        drop(self.begin_write());
     }
 
     pub(crate) fn has_blob(&self, repository: &str, blob: &Digest) -> Result<bool> {
-        let blobs = self.0.begin_read()?.open_table(BLOBS)?;
+        let blobs = self.database()?.begin_read()?.open_table(BLOBS)?;
         Ok(blobs
             .get((repository, blob.to_string().as_str()))?
             .is_some())
     }
 
     pub(crate) fn add_blob(&self, repository: &str, blob: &Digest, now: u64) -> Result<()> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         write
             .open_table(BLOBS)?
             .insert((repository, blob.to_string().as_str()), now)?;
@@ -110,14 +153,14 @@ impl Index {
         now: u64,
     ) -> Result<()> {
         let since = {
-            let blobs = self.0.begin_read()?.open_table(BLOBS)?;
+            let blobs = self.database()?.begin_read()?.open_table(BLOBS)?;
             let found = blobs.get((repository, blob.to_string().as_str()))?;
             found.map(|since| since.value())
         };
         if since.is_none_or(|since| since >= begin && since + RENEWAL >= now) {
             return Ok(());
         }
-        let mut write = self.0.begin_write()?;
+        let mut write = self.begin_write()?;
         // The next push or deletion brings the change to the disk. Until then, it protects the blob from
         // collections of this process.
         write.set_durability(Durability::None)?;
@@ -130,7 +173,7 @@ impl Index {
 
     /// Removes a blob from a repository. Returns whether the repository had it.
     pub(crate) fn remove_blob(&self, repository: &str, blob: &Digest) -> Result<bool> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         let existed = write
             .open_table(BLOBS)?
             .remove((repository, blob.to_string().as_str()))?
@@ -140,13 +183,13 @@ impl Index {
     }
 
     pub(crate) fn tag(&self, repository: &str, tag: &str) -> Result<Option<Digest>> {
-        let tags = self.0.begin_read()?.open_table(TAGS)?;
+        let tags = self.database()?.begin_read()?.open_table(TAGS)?;
         let found = tags.get((repository, tag))?;
         found.map(|found| digest(found.value())).transpose()
     }
 
     pub(crate) fn manifest(&self, repository: &str, manifest: &Digest) -> Result<Option<Record>> {
-        let manifests = self.0.begin_read()?.open_table(MANIFESTS)?;
+        let manifests = self.database()?.begin_read()?.open_table(MANIFESTS)?;
         let found = manifests.get((repository, manifest.to_string().as_str()))?;
         found.map(|found| decode(found.value())).transpose()
     }
@@ -161,7 +204,7 @@ impl Index {
     ) -> Result<()> {
         let name = manifest.to_string();
         let encoded = encode(record)?;
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         write
             .open_table(MANIFESTS)?
             .insert((repository, name.as_str()), encoded.as_slice())?;
@@ -193,7 +236,7 @@ impl Index {
 
     /// Removes a tag. Returns whether it existed.
     pub(crate) fn remove_tag(&self, repository: &str, tag: &str) -> Result<bool> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         let existed = write.open_table(TAGS)?.remove((repository, tag))?.is_some();
         write.commit()?;
         Ok(existed)
@@ -206,7 +249,7 @@ impl Index {
         repository: &str,
         manifests: &BTreeSet<Digest>,
     ) -> Result<usize> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         let mut removed = 0;
         {
             let mut records = write.open_table(MANIFESTS)?;
@@ -245,7 +288,7 @@ impl Index {
 
     /// Returns up to `limit` tags after the tag `last`.
     pub(crate) fn tags(&self, repository: &str, last: &str, limit: usize) -> Result<Page> {
-        let tags = self.0.begin_read()?.open_table(TAGS)?;
+        let tags = self.database()?.begin_read()?.open_table(TAGS)?;
         let mut page = Page::default();
         for entry in tags.range((repository, last)..)? {
             let (key, _) = entry?;
@@ -272,7 +315,7 @@ impl Index {
     /// Returns the first repository with a manifest that comes after `last`, or is `last` itself if
     /// `inclusive` is true.
     fn next_repository(&self, last: &str, inclusive: bool) -> Result<Option<String>> {
-        let manifests = self.0.begin_read()?.open_table(MANIFESTS)?;
+        let manifests = self.database()?.begin_read()?.open_table(MANIFESTS)?;
         // No name contains this character, so the key comes after all manifests of `last`.
         let after = format!("{last}\0");
         let start = if inclusive { last } else { after.as_str() };
@@ -308,7 +351,7 @@ impl Index {
         repository: &str,
         subject: &Digest,
     ) -> Result<Vec<(Digest, Record)>> {
-        let read = self.0.begin_read()?;
+        let read = self.database()?.begin_read()?;
         let referrers = read.open_table(REFERRERS)?;
         let manifests = read.open_table(MANIFESTS)?;
         let subject = subject.to_string();
@@ -328,7 +371,7 @@ impl Index {
 
     /// Returns all manifests of a repository.
     pub(crate) fn manifests(&self, repository: &str) -> Result<BTreeMap<Digest, Record>> {
-        let manifests = self.0.begin_read()?.open_table(MANIFESTS)?;
+        let manifests = self.database()?.begin_read()?.open_table(MANIFESTS)?;
         let mut found = BTreeMap::new();
         for entry in manifests.range((repository, "")..)? {
             let (key, record) = entry?;
@@ -343,7 +386,7 @@ impl Index {
 
     /// Returns the digests of all manifests with tags.
     pub(crate) fn tagged(&self, repository: &str) -> Result<BTreeSet<Digest>> {
-        let tags = self.0.begin_read()?.open_table(TAGS)?;
+        let tags = self.database()?.begin_read()?.open_table(TAGS)?;
         let mut found = BTreeSet::new();
         for entry in tags.range((repository, "")..)? {
             let (key, target) = entry?;
@@ -364,7 +407,7 @@ impl Index {
         now: u64,
         before: u64,
     ) -> Result<()> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         let mut old = BTreeSet::new();
         {
             let mut records = write.open_table(MANIFESTS)?;
@@ -401,7 +444,7 @@ impl Index {
 
     /// Returns all content that repositories have.
     pub(crate) fn content(&self) -> Result<BTreeSet<Digest>> {
-        let read = self.0.begin_read()?;
+        let read = self.database()?.begin_read()?;
         let mut found = BTreeSet::new();
         for entry in read.open_table(BLOBS)?.iter()? {
             found.insert(digest(entry?.0.value().1)?);
@@ -419,7 +462,7 @@ impl Index {
         &self,
         is_pushed: impl Fn(&str, u64) -> bool,
     ) -> Result<BTreeSet<Digest>> {
-        let write = self.0.begin_write()?;
+        let write = self.begin_write()?;
         let mut kept = BTreeSet::new();
         {
             let mut needed = HashSet::new();

@@ -8,6 +8,7 @@
 //! - `body.rs` reads what a refused client still sends, so that the client sees the answer.
 //! - `cache.rs` serves copies of images of other registries.
 //! - `index.rs` is the database of repositories, and `collect.rs` deletes what none of them needs.
+//!   `evict.rs` chooses the copies that make room for others.
 //!
 //! ## Design notes
 //! - Content is stored once for all repositories, in the same content store as the images of a node.
@@ -22,6 +23,7 @@ mod blobs;
 mod body;
 mod cache;
 mod collect;
+mod evict;
 mod index;
 mod lists;
 mod manifests;

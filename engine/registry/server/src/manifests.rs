@@ -71,7 +71,7 @@ struct Extra {
     artifact_type: Option<String>,
     subject: Option<Descriptor>,
     annotations: Option<BTreeMap<String, String>>,
-    layers: Vec<Layer>,
+    layers: Option<Vec<Layer>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -79,7 +79,7 @@ struct Extra {
 struct Layer {
     digest: Option<Digest>,
     /// Servers that have the layer, which then need not be in the registry.
-    urls: Vec<String>,
+    urls: Option<Vec<String>>,
 }
 
 /// Reads a manifest. `announced` is its media type in the request; empty if there is none.
@@ -116,7 +116,9 @@ pub(crate) fn read(bytes: &[u8], announced: &str) -> Result<Record, Refusal> {
             if record.artifact_type.is_empty() {
                 record.artifact_type.clone_from(&config.media_type);
             }
-            let elsewhere = extra.layers.iter().filter(|layer| !layer.urls.is_empty());
+            let has_urls =
+                |layer: &&Layer| layer.urls.as_ref().is_some_and(|urls| !urls.is_empty());
+            let elsewhere = extra.layers.iter().flatten().filter(has_urls);
             record.elsewhere = elsewhere.filter_map(|layer| layer.digest).collect();
             let blobs = layers.iter().chain([&config]).map(|blob| blob.digest);
             record.blobs = blobs.collect();

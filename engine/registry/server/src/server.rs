@@ -23,6 +23,7 @@ use crate::access::{Access, AccessError, AccessFiles, TOKEN_LIFE};
 use crate::body::RequestBody;
 use crate::cache::{Cache, CacheOptions};
 use crate::collect::Garbage;
+use crate::evict::Uses;
 use crate::index::Index;
 use crate::quota::Quota;
 use crate::reply::{Refusal, Reply, full, json, set};
@@ -89,6 +90,7 @@ pub(crate) struct Shared {
     pub(crate) quota: Arc<Quota>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) garbage: Garbage,
+    pub(crate) uses: Uses,
     /// Permits for transfers that occupy a thread each.
     pub(crate) transfers: Arc<Semaphore>,
     /// Read lock while a repository gets content, write lock while unneeded content is deleted.
@@ -167,6 +169,7 @@ impl Server {
             quota: Arc::new(quota),
             cache: Arc::new(cache),
             garbage: Garbage::default(),
+            uses: Uses::default(),
             transfers: Arc::new(Semaphore::new(TRANSFERS)),
             links: RwLock::default(),
             options,
@@ -256,11 +259,14 @@ async fn answer(
     }
     let name = user.as_ref().map_or("-", String::as_str).to_owned();
     let result = match user {
-        Ok(user) => dispatch(shared, request, user).await,
+        Ok(user) => dispatch(Arc::clone(&shared), request, user).await,
         Err(refusal) => Err(refusal),
     };
     let reason = result.as_ref().err().map(|refusal| refusal.message.clone());
     let mut reply = result.unwrap_or_else(|refusal| refusal.reply());
+    if reply.status() == StatusCode::INTERNAL_SERVER_ERROR {
+        drop(tokio::task::spawn_blocking(move || shared.index.recover()).await);
+    }
     if reply.status() == StatusCode::UNAUTHORIZED {
         set(&mut reply, WWW_AUTHENTICATE, &realm);
     }

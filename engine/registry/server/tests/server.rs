@@ -19,12 +19,12 @@ use shoal_image::layer::stream::Limits;
 use shoal_image::oci::{INDEX, MANIFEST};
 use shoal_kit::clock::Clock;
 use shoal_proto::time::Timestamp;
-use shoal_registry::RegistryOptions;
 use shoal_registry_server::{AccessFiles, CacheOptions, Server, ServerOptions};
 use tokio_util::sync::CancellationToken;
 
 mod server {
     mod bodies;
+    mod copies;
     mod quota;
 }
 
@@ -481,75 +481,6 @@ async fn users_get_what_their_rights_allow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_are_served_while_the_original_is_down() {
-    let original = Registry::open(|_| {});
-    let layer = vec![7; 3_000_000];
-    let digest = original.image("team/app", "1", &layer).await;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let server = original.server.clone();
-    let serving = tokio::spawn(async move {
-        let mut connections = tokio::task::JoinSet::new();
-        while let Ok((stream, client)) = listener.accept().await {
-            let server = server.clone();
-            connections.spawn(async move {
-                {
-                    let stop = CancellationToken::new();
-                    server.serve(stream, client, "http", stop).await
-                }
-            });
-        }
-    });
-    let copies = Registry::open(|options| {
-        options.cache = CacheOptions {
-            registries: vec![address.clone()],
-            client: RegistryOptions {
-                insecure_subnets: vec!["127.0.0.0/8".parse().unwrap()],
-                max_attempts: 1,
-                ..RegistryOptions::default()
-            },
-        };
-    });
-
-    let blob = format!("/v2/team/app/blobs/{}", Digest::of(&layer));
-    let manifest = copies.get("/v2/team/app/manifests/1").await;
-    assert_eq!(
-        manifest.header("docker-content-digest"),
-        digest,
-        "{manifest:?}"
-    );
-    let (first, second) = tokio::join!(
-        copies.get(&blob),
-        copies.ask("GET", &blob, &[("range", "bytes=2999990-")], b"")
-    );
-    assert_eq!((first.body.len(), second.body.len()), (layer.len(), 10));
-    let missing = copies.get("/v2/team/other/manifests/1").await;
-    assert_eq!(missing.status, StatusCode::NOT_FOUND);
-    let named = format!("/v2/team/app/manifests/1?ns={address}");
-    assert_eq!(copies.get(&named).await.status, StatusCode::OK);
-    let other = copies.get("/v2/team/app/manifests/1?ns=other.test").await;
-    assert_eq!(other.code(), "NAME_UNKNOWN");
-    let push = copies
-        .ask("POST", "/v2/team/app/blobs/uploads/", &[], b"")
-        .await;
-    assert_eq!(push.status, StatusCode::METHOD_NOT_ALLOWED);
-
-    serving.abort();
-    drop(serving.await);
-    copies.server.collect().await;
-    assert_eq!(
-        copies.get("/v2/team/app/manifests/1").await.status,
-        StatusCode::OK
-    );
-    assert_eq!(copies.get(&blob).await.body.len(), layer.len());
-    let lost = copies.get("/v2/team/other/manifests/1").await;
-    assert_eq!(lost.status, StatusCode::FAILED_DEPENDENCY);
-    let error = lost.json()["errors"][0]["message"].to_string();
-    let reason = format!("{address} does not send one: cannot reach the registry {address}");
-    assert!(error.contains(&reason), "{error}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn content_that_the_node_also_has_occupies_the_disk_once() {
     let registry = Registry::open(|_| {});
     registry.image("app", "1", b"common").await;
@@ -572,4 +503,13 @@ async fn content_that_the_node_also_has_occupies_the_disk_once() {
     drop(pins);
     let path = format!("/v2/app/blobs/{}", Digest::of(b"common"));
     assert_eq!(registry.get(&path).await.body, &b"common"[..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_may_have_null_as_its_layers() {
+    let registry = Registry::open(|_| {});
+    let config = registry.blob("app", b"{}").await;
+    let manifest = json!({ "schemaVersion": 2, "config": config, "layers": null });
+    let answer = registry.put("app", "1", MANIFEST, &manifest).await;
+    assert_eq!(answer.status, StatusCode::CREATED, "{answer:?}");
 }
