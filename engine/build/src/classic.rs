@@ -65,6 +65,10 @@ pub async fn build(
         let address = format!("http://{}/{}", crate::session::UPLOAD_HOST, request.id);
         request.options.insert("context".to_owned(), address);
     }
+    if !request.wants_trace {
+        let option = shoal_dockerfile::CLASSIC.to_owned();
+        request.options.insert(option, "1".to_owned());
+    }
     let given = keep(services, &request.id, std::mem::take(&mut request.given));
     let session = Some(request.session).filter(|session| !session.is_empty());
     let running = start(

@@ -105,6 +105,17 @@ pub(crate) async fn a_dockerfile_becomes_files(host: Host) -> Host {
     let texts = build(&host.engine, FILE, &["text", "linked/greeting", "tmp/user"]).await;
     assert_eq!(texts.unwrap(), ["hello me\nkept\n", "hello", "77\n"]);
 
+    let lenient = "FROM bb\nCOPY --chmod=$NONE greeting optional* /\nRUN << END\necho run > /a\nEND\n\
+        USER later\nWORKDIR /new\n";
+    let texts = build(&host.engine, lenient, &["greeting", "a"]).await;
+    assert_eq!(texts.unwrap(), ["hello", "run\n"]);
+    let forgotten = build(&host.engine, "FROM bb\nCOPY target/*.jar /\n", &[]).await;
+    let message = forgotten.unwrap_err().failure.message;
+    assert!(
+        message.contains("\"/target/*.jar\": not found"),
+        "{message}"
+    );
+
     let wrong = "FROM bb\nRUN true\nRUN exit 7\n";
     let error = build(&host.engine, wrong, &[]).await.unwrap_err();
     assert_eq!(error.exit_code, Some(7));

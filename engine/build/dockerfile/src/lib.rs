@@ -14,6 +14,7 @@ mod llb;
 mod load;
 
 pub use convert::convert;
+pub use convert::options::CLASSIC;
 pub use load::load;
 pub use shoal_syntax::Error;
 pub(crate) use shoal_syntax::{ast, expand, ignore, range};

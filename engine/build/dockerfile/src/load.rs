@@ -4,13 +4,16 @@ use futures::future::join;
 use shoal_buildkit::pb;
 
 use crate::convert::context::{CONTEXT, session};
-use crate::convert::options::boolean;
+use crate::convert::options::{CLASSIC, boolean};
 use crate::convert::remote;
-use crate::llb::{Graph, source};
+use crate::ignore::Ignore;
+use crate::llb::{Graph, file, source};
 use crate::{Error, Host, Request};
 
 /// Largest Dockerfile or ignore file in bytes.
 const LONGEST_FILE: u64 = 16 << 20;
+
+const IGNORE_FILE: &str = ".dockerignore";
 
 /// Name of a context that is a single download.
 const DOWNLOAD: &str = "context";
@@ -43,12 +46,13 @@ pub async fn load(mut request: Request, host: &dyn Host) -> Result<Request, Erro
     let option = |name: &str| request.options.get(name).cloned();
     let mut name = option("filename").unwrap_or_else(|| "Dockerfile".to_owned());
     let own_folder = option("dockerfilekey");
+    let is_classic = option(CLASSIC).is_some();
 
     let key = option("contextkey").unwrap_or_else(|| CONTEXT.to_owned());
     let keeps_git =
         option("build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR").and_then(|text| boolean(&text));
     if let Some(url) = option(&key)
-        && let Some(context) = open_remote(&url, keeps_git, host).await?
+        && let Some(context) = open_remote(&url, keeps_git, is_classic, host).await?
     {
         if context.is_file {
             DOWNLOAD.clone_into(&mut name);
@@ -65,6 +69,10 @@ pub async fn load(mut request: Request, host: &dyn Host) -> Result<Request, Erro
         && let Some(context) = request.inputs.get_mut(CONTEXT)
     {
         *context = subfolder(context.clone(), &folder)?;
+    }
+
+    if is_classic && let Some(context) = request.inputs.get_mut(CONTEXT) {
+        *context = without_ignored(context.clone(), &name, host).await?;
     }
 
     let paths = names(&name);
@@ -118,18 +126,17 @@ async fn ignore_file(
     request: &Request,
     host: &dyn Host,
 ) -> Result<Option<(String, Vec<u8>)>, Error> {
-    const NAME: &str = ".dockerignore";
-    let paths = [NAME.to_owned()];
+    let paths = [IGNORE_FILE.to_owned()];
     let definition = source::files(
         CONTEXT,
         session(request, CONTEXT),
-        &format!("{CONTEXT}-{NAME}"),
+        &format!("{CONTEXT}-{IGNORE_FILE}"),
         &paths,
-        format!("[internal] load {NAME}"),
+        format!("[internal] load {IGNORE_FILE}"),
     );
     let files = read(host, definition.definition(), &paths).await?;
     let text = files.into_iter().next().flatten();
-    Ok(text.map(|text| (NAME.to_owned(), text)))
+    Ok(text.map(|text| (IGNORE_FILE.to_owned(), text)))
 }
 
 /// A build context that the builder gets itself.
@@ -143,6 +150,7 @@ struct Remote {
 async fn open_remote(
     url: &str,
     keeps_git: Option<bool>,
+    is_classic: bool,
     host: &dyn Host,
 ) -> Result<Option<Remote>, Error> {
     // Only contexts accept this short form; `ADD` takes it for a path.
@@ -178,7 +186,9 @@ async fn open_remote(
     Ok(Some(Remote {
         definition: match is_file {
             true => download,
-            false => change(download, |files| remote::subfolder(files, "/context", true))?,
+            false => change(download, |files| {
+                remote::unpack(files, "/context", is_classic)
+            })?,
         },
         is_file,
     }))
@@ -186,7 +196,34 @@ async fn open_remote(
 
 fn subfolder(context: pb::Definition, folder: &str) -> Result<pb::Definition, Error> {
     let folder = format!("/{}", folder.trim_matches('/'));
-    change(context, |files| remote::subfolder(files, &folder, false))
+    change(context, |files| remote::subfolder(files, &folder))
+}
+
+/// Removes the Dockerfile and the ignore file from a context if the latter lists them. Clients of the classic
+/// builder have to send both in any case.
+async fn without_ignored(
+    context: pb::Definition,
+    dockerfile: &str,
+    host: &dyn Host,
+) -> Result<pb::Definition, Error> {
+    let mut texts = read(host, context.clone(), &[IGNORE_FILE.to_owned()]).await?;
+    let ignore = Ignore::parse(IGNORE_FILE, &texts.pop().flatten().unwrap_or_default())?;
+    let mut hidden = vec![IGNORE_FILE, dockerfile];
+    hidden.retain(|name| ignore.hides(name));
+    if hidden.is_empty() {
+        return Ok(context);
+    }
+    change(context, |files| {
+        let mut step = file::FileStep::new(files, "[internal] remove ignored files");
+        for name in hidden {
+            step.make(pb::file_action::Action::Rm(pb::FileActionRm {
+                path: format!("/{name}"),
+                allow_not_found: true,
+                allow_wildcard: false,
+            }));
+        }
+        step.finish()
+    })
 }
 
 /// Adds a step to a graph.

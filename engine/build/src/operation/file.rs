@@ -366,7 +366,12 @@ impl Run<'_> {
                     let view = view.ok_or_else(|| BuildError::invalid("an input is missing"))?;
                     Ok(view.directory())
                 };
-                Some(owner::resolve(owner, files)?)
+                let found = owner::resolve(owner, files);
+                match action.action {
+                    // `WORKDIR` may follow a `USER` that only exists at run time.
+                    Some(Action::Mkdir(_)) => found.ok(),
+                    _ => Some(found?),
+                }
             }
         };
         let source = match &action.action {

@@ -144,7 +144,9 @@ impl Converter<'_> {
                 if source.is_none() {
                     self.check_ignored(request, text)?;
                 }
-                let action = local_action(request, text);
+                let mut action = local_action(request, text);
+                // The classic builder demands at least one file.
+                action.allow_empty_wildcard = !self.options.is_classic || sources.len() > 1;
                 let used = match action.include_patterns.first() {
                     Some(pattern) => path::clean(&format!("{}/{pattern}", action.src)),
                     None => action.src.clone(),
@@ -271,7 +273,7 @@ fn action(stage: &Stage, copy: &Copy) -> Result<pb::FileActionCopy, Error> {
     let base = if stage.files.is_some() { 0 } else { NONE };
     let owner = copy.owner.as_deref();
     action.owner = owner.map(|owner| file::owner(owner, base));
-    if let Some(mode) = &copy.mode {
+    if let Some(mode) = copy.mode.as_ref().filter(|mode| !mode.is_empty()) {
         let invalid = |reason: &str| Error::new(format!("invalid --chmod={mode}: {reason}"));
         if mode.starts_with(|letter: char| letter.is_ascii_digit()) {
             let bits = i32::from_str_radix(mode, 8).ok();

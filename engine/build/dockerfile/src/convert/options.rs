@@ -9,6 +9,9 @@ use shoal_proto::time::Timestamp;
 use super::platform;
 use crate::Error;
 
+/// Option for clients that expect the rules of Docker's classic builder for the files of the context.
+pub const CLASSIC: &str = "shoal.classic";
+
 /// What a client asks for beside the Dockerfile.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Options {
@@ -20,6 +23,8 @@ pub(crate) struct Options {
     pub(crate) platforms: Vec<pb::Platform>,
     /// Whether the result is a list of images, and the names of steps begin with the platform.
     pub(crate) is_multi_platform: bool,
+    /// See [`CLASSIC`].
+    pub(crate) is_classic: bool,
     /// Stages that run without the cache. An empty list means all of them.
     pub(crate) no_cache: Option<Vec<String>>,
     pub(crate) hosts: Vec<pb::HostIp>,
@@ -67,6 +72,7 @@ impl Options {
                 platforms.len(),
             )?,
             platforms,
+            is_classic: options.contains_key(CLASSIC),
             arguments: with_prefix("build-arg:"),
             labels: with_prefix("label:"),
             target: text("target").to_owned(),

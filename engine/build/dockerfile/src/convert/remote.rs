@@ -4,7 +4,7 @@ use shoal_buildkit::pb;
 
 use super::options::boolean;
 use crate::Error;
-use crate::llb::{Step, source};
+use crate::llb::{Files, NONE, Step, file, source};
 
 /// A repository, as `ADD` and build contexts name it.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -186,18 +186,29 @@ pub(crate) fn file_name(url: &str) -> &str {
     name.map_or("__unnamed__", |(_, name)| name)
 }
 
-/// Unpacks a download into an empty folder, or moves a folder of a context to the top.
-pub(crate) fn subfolder(files: crate::llb::Files, path: &str, is_archive: bool) -> Step {
-    let title = "[internal] prepare remote build context";
-    let mut step = crate::llb::file::FileStep::new(None, title);
-    step.copy(
-        files,
-        pb::FileActionCopy {
-            attempt_unpack_docker_compatibility: is_archive,
-            dir_copy_contents: !is_archive,
-            ..crate::llb::file::copy(path, "/")
-        },
-    );
+/// Unpacks a download into an empty folder. With `as_root`, the files do not keep their owners.
+pub(crate) fn unpack(files: Files, path: &str, as_root: bool) -> Step {
+    let action = pb::FileActionCopy {
+        attempt_unpack_docker_compatibility: true,
+        dir_copy_contents: false,
+        owner: as_root.then(|| file::owner("0:0", NONE)),
+        ..file::copy(path, "/")
+    };
+    prepare(files, action)
+}
+
+/// Moves a folder of a context to the top.
+pub(crate) fn subfolder(files: Files, path: &str) -> Step {
+    let action = pb::FileActionCopy {
+        dir_copy_contents: true,
+        ..file::copy(path, "/")
+    };
+    prepare(files, action)
+}
+
+fn prepare(files: Files, action: pb::FileActionCopy) -> Step {
+    let mut step = file::FileStep::new(None, "[internal] prepare remote build context");
+    step.copy(files, action);
     step.finish()
 }
 

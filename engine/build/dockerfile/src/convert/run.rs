@@ -485,6 +485,7 @@ fn is_only_heredoc(text: &str) -> bool {
         .trim()
         .trim_start_matches(|letter: char| letter.is_ascii_digit());
     let mark = text.strip_prefix("<<").unwrap_or_default();
+    let mark = mark.strip_prefix('-').unwrap_or(mark).trim_start();
     let is_word = |letter: char| !letter.is_whitespace() && !"<>|&;".contains(letter);
     !mark.is_empty() && mark.chars().all(is_word)
 }

@@ -114,7 +114,7 @@ pub(crate) fn owner(text: &str, base: i64) -> pb::ChownOpt {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     pb::ChownOpt {
         user: Some(option(user)),
-        group: (!group.is_empty()).then(|| option(group)),
+        group: text.contains(':').then(|| option(group)),
     }
 }
 

@@ -65,8 +65,15 @@ impl Editor<'_> {
             select::find(source, &relative(path), true)?;
         }
         let paths = select::expand(source, &action.src, action.allow_wildcard)?;
-        if paths.is_empty() && !action.allow_empty_wildcard {
-            return Err(select::not_found(&relative(&action.src)));
+        if paths.is_empty() {
+            let wanted = relative(&action.src);
+            if !action.allow_empty_wildcard {
+                return Err(select::not_found(&wanted));
+            }
+            // `target/*.jar` without `target` is a mistake, such as a forgotten compilation.
+            let is_plain = |part: &&OsStr| !has_wildcard(&part.to_string_lossy());
+            let folder: PathBuf = wanted.iter().take_while(is_plain).collect();
+            select::find(source, &folder, true).map_err(|_| select::not_found(&wanted))?;
         }
         written.has_several |= paths.len() > 1;
         let settings = Settings {

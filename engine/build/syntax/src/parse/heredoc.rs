@@ -11,12 +11,33 @@ pub(super) fn read(lines: &mut Lines, text: &str) -> Result<Vec<Heredoc>, String
     }
 
     let mut heredocs = Vec::new();
-    for word in expand::shell_words(text).unwrap_or_default() {
+    for word in join_marks(expand::shell_words(text).unwrap_or_default()) {
         if let Some(head) = head(&word) {
             heredocs.push(body(lines, head)?);
         }
     }
     Ok(heredocs)
+}
+
+/// Joins `<<` and the name after it, as in `cat << EOF`. In `$((1 << 2))`, the mark is an operator.
+pub(super) fn join_marks(words: Vec<String>) -> Vec<String> {
+    let mut joined: Vec<String> = Vec::new();
+    let mut is_arithmetic = false;
+    for word in words {
+        let is_mark = |last: &&mut String| {
+            let mark = last.trim_start_matches(|letter: char| letter.is_ascii_digit());
+            !is_arithmetic && matches!(mark, "<<" | "<<-")
+        };
+        if let Some(mark) = joined.last_mut().filter(is_mark) {
+            mark.push_str(&word);
+            continue;
+        }
+        if word.contains("((") || word.contains("))") {
+            is_arithmetic = word.rfind("((") > word.rfind("))");
+        }
+        joined.push(word);
+    }
+    joined
 }
 
 /// Explains an error in the lines below an instruction whose `<<` begins no here-document.

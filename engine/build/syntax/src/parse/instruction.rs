@@ -260,6 +260,9 @@ fn copy(
     heredocs: Vec<Heredoc>,
 ) -> Result<Kind, String> {
     let mut words = words::paths(arguments)?;
+    if !heredocs.is_empty() {
+        words = heredoc::join_marks(words);
+    }
     let target = words.pop().filter(|_| !words.is_empty()).ok_or_else(|| {
         format!(
             "{name} requires at least two arguments, but only one was provided. Destination could not be \

@@ -566,3 +566,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_blank_may_follow_the_mark_of_a_heredoc() {
+    for text in [
+        "RUN cat << A > /a\n1\nA",
+        "RUN echo $((1 << 2)); cat <<- A\n\t1\nA",
+    ] {
+        let Kind::Run(run) = kind(text) else {
+            panic!("{text}");
+        };
+        assert_eq!(run.heredocs, [heredoc("A", "1\n")]);
+    }
+    let Kind::Copy(copy) = kind("COPY << A /a\n1\nA") else {
+        panic!("no COPY");
+    };
+    assert_eq!((copy.sources.len(), copy.heredocs.len()), (0, 1));
+}
