@@ -175,20 +175,9 @@ impl BuildArgs {
         context: &Context,
         worker: Worker,
     ) -> anyhow::Result<BTreeMap<String, String>> {
-        let host = context.client.endpoint().to_string();
-        let proxies = context.logins.proxies(&host)?.into_iter();
-        // Some programs read only one of the two forms.
-        let variables_of = |(name, value): (String, String)| {
-            let known = settings::PROXIES.iter();
-            let variables = known.filter(move |(known, _)| *known == name);
-            variables.flat_map(move |(_, variable)| {
-                let names = [(*variable).to_owned(), variable.to_lowercase()];
-                names.map(|name| (name, value.clone()))
-            })
-        };
         let surroundings = Surroundings {
             variable: &variable,
-            proxies: proxies.flat_map(variables_of).collect(),
+            proxies: context.proxies()?.into_iter().collect(),
             gateway: worker.gateway,
             platform: worker.platform,
         };

@@ -161,6 +161,16 @@ impl Logins {
         Ok(ConfigFile::read(&self.path)?.proxies(host))
     }
 
+    /// Returns the filters of a prune command: its flags, and `pruneFilters` of the configuration file.
+    pub(crate) fn prune_filters(&self, flags: &[String]) -> anyhow::Result<Vec<String>> {
+        let has_until = flags.iter().any(|flag| flag.starts_with("until="));
+        let mut filters = ConfigFile::read(&self.path)?.prune_filters();
+        filters
+            .retain(|filter| filter.contains('=') && !(has_until && filter.starts_with("until=")));
+        filters.extend_from_slice(flags);
+        Ok(filters)
+    }
+
     /// Warns before a login or logout that the environment contains other logins.
     pub(crate) fn warn_of_variable() {
         if variable().is_some() {

@@ -35,6 +35,12 @@ pub(crate) struct Cli {
     /// DOCKER_CONFIG] [default: ~/.docker]
     #[arg(long, value_name = "FOLDER")]
     config: Option<std::path::PathBuf>,
+    /// Accepted for scripts that were written for docker
+    #[arg(short = 'D', long = "debug", hide = true)]
+    _debug: bool,
+    /// Accepted for scripts that were written for docker
+    #[arg(short = 'l', long = "log-level", hide = true, value_name = "LEVEL")]
+    _log_level: Option<String>,
     #[command(subcommand)]
     command: TopCommand,
 }
@@ -263,7 +269,7 @@ Options:
                      unix:///path, tcp://host:port or ssh://user@host
                      [default: unix:///run/shoal/shoal.sock]
   -c, --context <NAME>
-                     Context to use [env: SHOAL_CONTEXT]
+                     Context to use [env: SHOAL_CONTEXT, DOCKER_CONTEXT]
       --config <FOLDER>
                      Folder with the client's configuration: logins for registries, contexts and
                      certificates [env: DOCKER_CONFIG] [default: ~/.docker]

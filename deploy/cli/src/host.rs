@@ -22,7 +22,7 @@ pub(crate) struct HostFlags {
     /// [env: SHOAL_HOST, DOCKER_HOST]
     #[arg(short = 'H', long)]
     host: Option<String>,
-    /// Context to use; see 'shoal context' [env: SHOAL_CONTEXT]
+    /// Context to use; see 'shoal context' [env: SHOAL_CONTEXT, DOCKER_CONTEXT]
     #[arg(short, long, value_name = "NAME")]
     context: Option<String>,
     /// Use TLS; implied by --tlsverify [env: DOCKER_TLS]
@@ -58,6 +58,12 @@ pub(crate) fn host_variable() -> Option<&'static str> {
 /// The environment variables of this process. An empty variable counts as unset.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Returns the platform that a flag names, or else the variable `DOCKER_DEFAULT_PLATFORM`.
+pub(crate) fn platform(flag: Option<&str>) -> Option<String> {
+    flag.map(str::to_owned)
+        .or_else(|| variable("DOCKER_DEFAULT_PLATFORM"))
 }
 
 /// Returns the folder with the client's configuration: `flag`, then the variable `DOCKER_CONFIG`,
@@ -134,7 +140,7 @@ impl HostFlags {
     }
 
     /// Selects a context in docker's order: the flags, then an address in the environment, then
-    /// `SHOAL_CONTEXT`, then the context that `context use` has stored.
+    /// `SHOAL_CONTEXT` or `DOCKER_CONTEXT`, then the context that `context use` has stored.
     fn choose_context(
         &self,
         variable: impl Fn(&str) -> Option<String>,
@@ -155,7 +161,9 @@ impl HostFlags {
             (Some(name), None) => Some(name.clone()),
             (None, Some(_)) => None,
             (None, None) if has_variable() => None,
-            (None, None) => variable("SHOAL_CONTEXT").or_else(stored),
+            (None, None) => variable("SHOAL_CONTEXT")
+                .or_else(|| variable("DOCKER_CONTEXT"))
+                .or_else(stored),
         };
         Ok(name.unwrap_or_else(|| contexts::DEFAULT.to_owned()))
     }

@@ -174,7 +174,14 @@ impl RmArgs {
             for platform in &platforms {
                 request = request.query("platforms", platform);
             }
-            let Some(answer) = failures.keep(request.json().await) else {
+            let answer = match request.json().await {
+                Err(error) if self.force && crate::client::is_not_found(&error) => {
+                    output::note(format!("{error}"));
+                    continue;
+                }
+                answer => answer,
+            };
+            let Some(answer) = failures.keep(answer) else {
                 continue;
             };
             for item in answer.items("") {

@@ -45,6 +45,7 @@ mod node;
 pub mod output;
 mod parse;
 mod payload;
+mod proxies;
 mod refused;
 mod service;
 mod swarm;

@@ -234,7 +234,7 @@ impl InspectArgs {
         for name in &self.nodes {
             nodes.extend(failures.keep(node(context, name).await));
         }
-        if self.pretty {
+        if self.pretty || self.format.as_deref() == Some("pretty") {
             for node in &nodes {
                 output::text(pretty(node))?;
             }

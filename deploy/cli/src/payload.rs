@@ -220,7 +220,7 @@ impl InspectArgs {
         for name in &self.names {
             objects.extend(failures.keep(context.object(kind.path(), name).await));
         }
-        if self.pretty {
+        if self.pretty || self.format.as_deref() == Some("pretty") {
             for object in &objects {
                 output::text(pretty(object))?;
             }

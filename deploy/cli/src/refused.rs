@@ -75,19 +75,14 @@ impl RunFlags {
             .isolation
             .as_deref()
             .is_some_and(|kind| !matches!(kind, "" | "default"));
-        // This flag is accepted without an effect, because no image is verified.
-        let _ = self.disable_content_trust;
+        // These flags are accepted without an effect: no image is verified, and kernels lack the limit.
+        let _ = (self.disable_content_trust, &self.kernel_memory);
         check(&[
             ("--cpu-count", self.cpu_count.is_some(), windows),
             ("--cpu-percent", self.cpu_percent.is_some(), windows),
             ("--io-maxbandwidth", self.io_maxbandwidth.is_some(), windows),
             ("--io-maxiops", self.io_maxiops.is_some(), windows),
             ("--isolation", isolation, windows),
-            (
-                "--kernel-memory",
-                self.kernel_memory.is_some(),
-                "the kernel no longer has this limit",
-            ),
             (
                 "--use-api-socket",
                 self.use_api_socket,

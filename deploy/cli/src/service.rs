@@ -174,7 +174,7 @@ impl InspectArgs {
                 .query("insertDefaults", "true");
             services.extend(failures.keep(request.json().await));
         }
-        if self.pretty {
+        if self.pretty || self.format.as_deref() == Some("pretty") {
             for service in &services {
                 let mut networks = Vec::new();
                 for id in pretty::networks(service) {

@@ -184,6 +184,7 @@ impl EventsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let instant = |text: &Option<String>| {
             text.as_deref()
+                .filter(|text| !text.is_empty())
                 .map(|text| time::instant(text, context.now()))
                 .transpose()
                 .map_err(anyhow::Error::msg)

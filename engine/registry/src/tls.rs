@@ -51,7 +51,7 @@ pub(crate) fn settings(
     } else if trusted.is_empty() {
         builder.with_root_certificates(RootCertStore::empty())
     } else {
-        let verifier = trust::verifier(trusted, &RootCertStore::empty())
+        let verifier = trust::verifier(trusted)
             .map_err(|error| Failure::invalid(format!("no valid certificate: {error}")))?;
         builder
             .dangerous()

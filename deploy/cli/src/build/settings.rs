@@ -20,15 +20,6 @@ pub(super) struct Surroundings<'a> {
     pub(super) platform: String,
 }
 
-/// Names of the proxies in docker's configuration file, with their variables.
-pub(super) const PROXIES: [(&str, &str); 5] = [
-    ("httpProxy", "HTTP_PROXY"),
-    ("httpsProxy", "HTTPS_PROXY"),
-    ("ftpProxy", "FTP_PROXY"),
-    ("noProxy", "NO_PROXY"),
-    ("allProxy", "ALL_PROXY"),
-];
-
 pub(super) type Options = BTreeMap<String, String>;
 
 /// Returns the options for everything but the build context.
@@ -194,7 +185,8 @@ fn platforms(flags: &BuildArgs, around: &Surroundings<'_>) -> Option<String> {
             platform => platform,
         })
         .collect();
-    (!platforms.is_empty()).then(|| platforms.join(","))
+    let named = (!platforms.is_empty()).then(|| platforms.join(","));
+    named.or_else(|| (around.variable)("DOCKER_DEFAULT_PLATFORM").filter(|text| !text.is_empty()))
 }
 
 /// Returns the privileges that the user grants to the steps.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::devices;
 use super::options::ContainerOptions;
 use crate::look::{Look as _, set, set_list, set_some};
-use crate::parse::{csv, pair, port, size, volume};
+use crate::parse::{csv, limit, pair, port, size, volume};
 use crate::service::spec::healthcheck;
 
 /// Standard streams of a container that the command line attaches to.
@@ -44,7 +44,7 @@ impl ContainerOptions {
         };
 
         Attached {
-            stdin: named("stdin"),
+            stdin: self.interactive || named("stdin"),
             stdout: named("stdout"),
             stderr: named("stderr"),
         }
@@ -149,6 +149,7 @@ impl ContainerOptions {
         for flag in &self.volume {
             match volume::volume(flag).map_err(anyhow::Error::msg)? {
                 volume::Volume::Anonymous(path) => drop(anonymous.insert(path, json!({}))),
+                volume::Volume::Bind(bind) if binds.contains(&bind) => {}
                 volume::Volume::Bind(bind) => binds.push(bind),
             }
         }
@@ -315,7 +316,11 @@ impl ContainerOptions {
             options.cgroup_parent.clone().map(Value::from),
         );
         put("CgroupnsMode", options.cgroupns.clone().map(Value::from));
-        set_list(body, "HostConfig.Ulimits", options.ulimit.clone());
+        set_list(
+            body,
+            "HostConfig.Ulimits",
+            limit::last_ulimits(&options.ulimit),
+        );
     }
 
     /// Sets the weights and rate limits of block devices.
@@ -436,7 +441,7 @@ pub(crate) fn restart_policy(text: &str) -> anyhow::Result<Value> {
         format!("invalid restart policy format '{text}': maximum retry count must be an integer")
     })?;
     match name {
-        "" | "no" | "always" | "unless-stopped" if count.is_none() => {
+        "" | "no" | "always" | "unless-stopped" if count.unwrap_or_default() == 0 => {
             Ok(json!({"Name": if name.is_empty() { "no" } else { name }, "MaximumRetryCount": 0}))
         }
         "on-failure" => Ok(json!({"Name": name, "MaximumRetryCount": count.unwrap_or_default()})),
@@ -474,7 +479,8 @@ pub(crate) fn endpoint(flag: &str) -> anyhow::Result<(String, Value)> {
                 let (key, value) = value
                     .split_once('=')
                     .context("driver-opt must be key=value")?;
-                set(&mut endpoint, "DriverOpts", json!({key: value}));
+                crate::look::object_at(&mut endpoint, "DriverOpts")
+                    .insert(key.to_owned(), value.into());
             }
             _ => bail!(
                 "invalid field key {key} in --network (name, alias, ip, ip6, mac-address, \

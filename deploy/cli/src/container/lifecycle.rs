@@ -2,6 +2,7 @@
 //! update and prune.
 
 use clap::Args;
+use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::{Value, json};
 
 use crate::client::{Filters, escape, is_not_found};
@@ -17,9 +18,16 @@ pub(crate) async fn each<F: Future<Output = anyhow::Result<()>>>(
     names: &[String],
     action: impl Fn(String) -> F,
 ) -> anyhow::Result<()> {
+    each_found(names, |name| action(name).map_ok(|()| true)).await
+}
+
+/// Like [`each`], but prints only the names for which the action returns true.
+async fn each_found<F: Future<Output = anyhow::Result<bool>>>(
+    names: &[String],
+    action: impl Fn(String) -> F,
+) -> anyhow::Result<()> {
     // As in docker, up to 50 actions run at the same time, and results are printed in the order of
     // the names.
-    use futures::StreamExt as _;
     let mut results = futures::stream::iter(names.iter().map(|name| {
         let run = action(name.clone());
         async move { (name, run.await) }
@@ -27,7 +35,7 @@ pub(crate) async fn each<F: Future<Output = anyhow::Result<()>>>(
     .buffered(50);
     let mut failures = Failures::default();
     while let Some((name, result)) = results.next().await {
-        if failures.keep(result).is_some() {
+        if failures.keep(result) == Some(true) {
             output::line(name)?;
         }
     }
@@ -188,7 +196,7 @@ impl RmArgs {
         let force = self.force;
         let volumes = self.volumes;
         let link = self.link;
-        each(&self.containers, |name| async move {
+        each_found(&self.containers, |name| async move {
             let request = context
                 .client
                 .delete(format!("/containers/{}", escape(name.trim_matches('/'))));
@@ -201,9 +209,9 @@ impl RmArgs {
             {
                 Err(error) if force && is_not_found(&error) => {
                     output::note(format!("{error}"));
-                    Ok(())
+                    Ok(false)
                 }
-                result => result,
+                result => result.map(|()| true),
             }
         })
         .await
@@ -344,7 +352,7 @@ impl PruneArgs {
         deleted: &str,
         more: Option<(&str, &str)>,
     ) -> anyhow::Result<()> {
-        let mut filters = Filters::parse(&self.filter)?;
+        let mut filters = Filters::parse(&context.logins.prune_filters(&self.filter)?)?;
         if let Some((name, value)) = more {
             filters.add(name, value);
         }

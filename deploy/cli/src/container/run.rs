@@ -114,6 +114,15 @@ async fn create(
         .map_or(("", &[][..]), |(image, rest)| (image.as_str(), rest));
     options.refused.check()?;
     let mut body = options.body(image, command, attached)?;
+    let mut environment = body.items("Env").to_vec();
+    for (name, value) in context.proxies()? {
+        let is_own =
+            |entry: &Value| entry.as_str().unwrap_or_default().split('=').next() == Some(&name);
+        if !environment.iter().any(is_own) {
+            environment.push(format!("{name}={value}").into());
+        }
+    }
+    set(&mut body, "Env", environment);
     if let Some((rows, columns)) = terminal::size().filter(|_| options.tty) {
         set(&mut body, "HostConfig.ConsoleSize", vec![rows, columns]);
     }
@@ -123,18 +132,17 @@ async fn create(
         drop(create_id_file(path)?);
         std::fs::remove_file(path)?;
     }
+    let platform = crate::host::platform(options.platform.as_deref());
     let request = || {
         context
             .client
             .post("/containers/create")
             .query_some("name", options.name.as_deref())
-            .query_some("platform", options.platform.as_deref())
+            .query_some("platform", platform.as_deref())
             .body(body.clone())
     };
     let pull = async {
-        let pull = options
-            .pull
-            .run(context, image, options.platform.as_deref());
+        let pull = options.pull.run(context, image, platform.as_deref());
         match proxy {
             Some(proxy) => proxy.interrupt(pull).await,
             None => pull.await,

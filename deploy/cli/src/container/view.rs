@@ -78,6 +78,7 @@ impl LogsArgs {
         let container = super::inspect(context, &self.container).await?;
         let instant = |text: &Option<String>| {
             text.as_deref()
+                .filter(|text| !text.is_empty())
                 .map(|text| time::instant(text, context.now()))
                 .transpose()
                 .map_err(anyhow::Error::msg)

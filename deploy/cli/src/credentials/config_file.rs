@@ -64,6 +64,10 @@ impl ConfigFile {
         entries.into_iter().find_map(|(_, value)| read(value))
     }
 
+    pub(super) fn prune_filters(&self) -> Vec<String> {
+        self.0.texts("pruneFilters")
+    }
+
     /// Returns the proxies for the daemon at `host`, or the default ones.
     pub(super) fn proxies(&self, host: &str) -> Vec<(String, String)> {
         // An address contains dots, so a path cannot name it.

@@ -37,7 +37,8 @@ impl PullArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let to = if self.quiet { To::Nowhere } else { To::Stdout };
         let name = chosen(&self.image, self.all_tags, to)?;
-        pull(context, name, self.platform.as_deref(), to).await?;
+        let platform = crate::host::platform(self.platform.as_deref());
+        pull(context, name, platform.as_deref(), to).await?;
         output::line(name.full())
     }
 }

@@ -116,7 +116,7 @@ impl ImportArgs {
             .query("tag", tag);
         request = request
             .query_some("message", self.message)
-            .query_some("platform", self.platform);
+            .query_some("platform", crate::host::platform(self.platform.as_deref()));
         for change in &self.change {
             request = request.query("changes", change);
         }

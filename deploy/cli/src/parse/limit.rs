@@ -59,6 +59,16 @@ pub(crate) fn capability(text: &str) -> String {
     }
 }
 
+/// Returns the last of the ulimits with each name.
+pub(crate) fn last_ulimits(flags: &[Value]) -> Vec<Value> {
+    let mut limits: Vec<Value> = Vec::new();
+    for flag in flags {
+        limits.retain(|earlier| earlier["Name"] != flag["Name"]);
+        limits.push(flag.clone());
+    }
+    limits
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -56,8 +56,8 @@ fn set_true(mount: &mut Value, path: &str, on: bool) {
 
 fn truth(key: &str, value: Option<&str>) -> Result<bool, String> {
     match value {
-        None | Some("true" | "1") => Ok(true),
-        Some("false" | "0") => Ok(false),
+        None | Some("true" | "True" | "TRUE" | "1") => Ok(true),
+        Some("false" | "False" | "FALSE" | "0") => Ok(false),
         Some(other) => Err(format!("invalid value for {key}: {other} (true or false)")),
     }
 }
@@ -93,7 +93,7 @@ fn field(mount: &mut Value, key: &str, value: &str) -> Result<(), String> {
 /// Resolves a relative source, such as `./data`, against the working directory. Returns other
 /// sources unchanged.
 fn absolute(source: &str) -> String {
-    if source == "." || source.starts_with("./") || source.starts_with("../") || source == ".." {
+    if source.starts_with('.') {
         let folder = std::env::current_dir().unwrap_or_default();
         return normal(&folder.join(source)).to_string_lossy().into_owned();
     }

@@ -53,7 +53,7 @@ fn short(text: &str) -> Result<Vec<Mapping>, String> {
     };
 
     let (address, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
-    let protocol = protocol.to_ascii_lowercase();
+    let protocol = if protocol.is_empty() { "tcp" } else { protocol }.to_ascii_lowercase();
     if !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
         return Err(invalid("unknown protocol"));
     }
@@ -105,6 +105,7 @@ fn split_host(text: &str) -> Option<(String, String)> {
     }
 
     match text.rsplit_once(':') {
+        Some(("", port)) => Some((String::new(), port.to_owned())),
         Some((address, port)) => {
             address.parse::<std::net::IpAddr>().ok()?;
             Some((address.to_owned(), port.to_owned()))
@@ -150,18 +151,16 @@ pub(crate) fn service_ports(text: &str) -> Result<Vec<Value>, String> {
                 "invalid port '{text}': hostip is not supported; a service publishes on every node"
             ));
         }
-        let published: u16 = match mapping.host_port.as_str() {
-            "" => 0,
-            port => port.parse().map_err(|_| {
-                format!("invalid port '{text}': a service publishes one port, not a range")
-            })?,
+        let (first, last) = range(&mapping.host_port).unwrap_or((0, 0));
+        let port = |published| {
+            config(
+                &mapping.protocol,
+                mapping.container_port,
+                published,
+                "ingress",
+            )
         };
-        ports.push(config(
-            &mapping.protocol,
-            mapping.container_port,
-            published,
-            "ingress",
-        ));
+        ports.extend((first..=last).map(port));
     }
 
     Ok(ports)

@@ -223,7 +223,7 @@ impl CreateArgs {
         );
         list("Secrets", resolved.secrets.clone());
         list("Configs", resolved.configs.clone());
-        list("Ulimits", self.ulimit.clone());
+        list("Ulimits", limit::last_ulimits(&self.ulimit));
         list("DNSConfig.Nameservers", texts(&self.dns));
         list("DNSConfig.Search", texts(&self.dns_search));
         list("DNSConfig.Options", texts(&self.dns_option));
@@ -279,13 +279,21 @@ pub(super) fn with_tag(image: &str) -> String {
     }
 }
 
+/// Returns whether a value of `--cap-add` or `--cap-drop` empties the list.
+pub(super) fn is_reset(flag: &str) -> bool {
+    flag.trim().eq_ignore_ascii_case("RESET")
+}
+
 /// Normalizes the flags `--cap-add` and `--cap-drop` as docker does. Full names are sorted and
 /// unique, `ALL` replaces all other names, and a capability that is both added and dropped is
 /// added.
 pub(super) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
     let names = |flags: &[String]| {
-        let names: std::collections::BTreeSet<String> =
-            flags.iter().map(|flag| limit::capability(flag)).collect();
+        let names: std::collections::BTreeSet<String> = flags
+            .iter()
+            .filter(|flag| !is_reset(flag))
+            .map(|flag| limit::capability(flag))
+            .collect();
         if names.contains("ALL") {
             std::collections::BTreeSet::from(["ALL".to_owned()])
         } else {

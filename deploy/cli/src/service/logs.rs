@@ -79,6 +79,7 @@ impl LogsArgs {
         let since = self
             .since
             .as_deref()
+            .filter(|since| !since.is_empty())
             .map(|since| time::instant(since, context.now()))
             .transpose()
             .map_err(anyhow::Error::msg)?;

@@ -195,14 +195,24 @@ pub(super) async fn networks(context: &Context, flags: &[String]) -> anyhow::Res
 
 /// Returns the given names together with the ids of these networks, because a spec may refer to a
 /// network by its name or by its id.
-pub(super) async fn ids_of_networks(context: &Context, names: &[String]) -> Vec<String> {
+///
+/// # Errors
+/// Fails for a name that neither the daemon nor `spec` knows.
+pub(super) async fn ids_of_networks(
+    context: &Context,
+    names: &[String],
+    spec: &Value,
+) -> anyhow::Result<Vec<String>> {
+    let attached = [spec.items("TaskTemplate.Networks"), spec.items("Networks")].concat();
     let mut ids = names.to_vec();
     for name in names {
-        if let Ok(found) = context.object("networks", name).await {
-            ids.push(found.text("Id").to_owned());
+        match context.object("networks", name).await {
+            Ok(found) => ids.push(found.text("Id").to_owned()),
+            Err(_) if attached.iter().any(|one| one.text("Target") == name) => {}
+            Err(error) => return Err(error),
         }
     }
-    ids
+    Ok(ids)
 }
 
 /// Parses a `--network` flag into the API's `NetworkAttachmentConfig`. `Target` holds the network's

@@ -22,7 +22,7 @@ pub(super) fn apply(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
         "TaskTemplate.Placement.MaxReplicas",
         flags.replicas_max_per_node,
     );
-    if let Some(driver) = &flags.log_driver {
+    if let Some(driver) = flags.log_driver.as_ref().filter(|name| !name.is_empty()) {
         set(
             spec,
             "TaskTemplate.LogDriver",
@@ -38,7 +38,10 @@ pub(super) fn apply(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
 }
 
 fn apply_container(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
-    if flags.isolation.is_some() || flags.credential_spec.is_some() {
+    let isolation = flags.isolation.as_deref();
+    if isolation.is_some_and(|kind| !matches!(kind, "" | "default"))
+        || flags.credential_spec.is_some()
+    {
         bail!(
             "--isolation and --credential-spec are for Windows nodes, which a Shoal cluster does \
              not have"

@@ -231,3 +231,64 @@ fn networks_beside_the_template_come_and_go_too() {
         "the networks of the template replace the others"
     );
 }
+
+#[test]
+fn an_update_removes_no_more_than_it_should() {
+    let flags = "--cap-add NET_ADMIN -p 8100:70 -p mode=host,published=9000,target=70 web";
+    let mut before = created(&words(flags)).unwrap();
+    let after = updated(&before, "--cap-add reset --cap-add KILL --publish-rm 70");
+    assert_eq!(
+        after["TaskTemplate"]["ContainerSpec"]["CapabilityAdd"],
+        json!(["CAP_KILL"])
+    );
+    assert_eq!(
+        after["EndpointSpec"]["Ports"],
+        json!([before["EndpointSpec"]["Ports"][1]])
+    );
+    assert_eq!(
+        updated(&after, "--publish-rm 70")["EndpointSpec"]["Ports"],
+        json!([])
+    );
+
+    let networks = json!([{"Target": "n", "Aliases": ["api"]}]);
+    before["TaskTemplate"]["Networks"] = networks.clone();
+    let resolved = Resolved {
+        networks: vec![json!({"Target": "n"})],
+        ..Resolved::default()
+    };
+    let update = parse::<Update>(&words("--network-add n web"));
+    update.args.apply(&mut before, &resolved).unwrap();
+    assert_eq!(before["TaskTemplate"]["Networks"], networks);
+}
+
+#[test]
+fn flags_work_on_specs_of_other_clients() {
+    let container = json!({
+        "Env": ["A=1", "B=2", "A=3"], "CapabilityDrop": ["NET_RAW"], "Hosts": ["10.0.0.1 db db2"]
+    });
+    let before =
+        json!({"TaskTemplate": {"ContainerSpec": container, "LogDriver": {"Name": "local"}}});
+    let after = updated(
+        &before,
+        "--env-add A=9 --cap-add NET_RAW --host-rm db --log-driver ''",
+    );
+    let container = json!({
+        "Env": ["A=9", "B=2"], "CapabilityAdd": [], "CapabilityDrop": [], "Hosts": ["10.0.0.1 db2"]
+    });
+    assert_eq!(
+        after["TaskTemplate"],
+        json!({"ContainerSpec": container, "LogDriver": {"Name": "local"}})
+    );
+    assert_eq!(updated(&before, "--rollback -dq"), before);
+}
+
+#[test]
+fn ports_and_ulimits_have_the_forms_of_docker() {
+    let flags = "-p :81:80/ -p 9000-9002:90 --ulimit nofile=1 --ulimit nofile=2 web";
+    let body = created(&words(flags)).unwrap();
+    let ports = body["EndpointSpec"]["Ports"].as_array().unwrap().iter();
+    let published: Value = ports.map(|port| port["PublishedPort"].clone()).collect();
+    assert_eq!(published, json!([81, 9000, 9001, 9002]));
+    let limits = json!([{"Name": "nofile", "Soft": 2, "Hard": 2}]);
+    assert_eq!(body["TaskTemplate"]["ContainerSpec"]["Ulimits"], limits);
+}

@@ -4,7 +4,7 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::create::{Resolved, capabilities, with_tag};
+use super::create::{Resolved, capabilities, is_reset, with_tag};
 use super::flags::SpecFlags;
 use super::references::{self, Kind};
 use super::spec::{self, CONTAINER};
@@ -158,17 +158,18 @@ impl UpdateArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let service = context.object("services", &self.service).await?;
         let mut body = service.at("Spec").clone();
-        if !self.rollback {
-            let resolved = Resolved {
-                networks: references::networks(context, &self.network_add).await?,
-                secrets: references::files(context, Kind::Secret, &self.secret_add).await?,
-                configs: references::files(context, Kind::Config, &self.config_add).await?,
-                removed_networks: references::ids_of_networks(context, &self.network_rm).await,
-            };
-            self.apply(&mut body, &resolved)?;
-            if self.image.is_some() {
-                super::pin_image(context, &self.spec, &mut body).await;
-            }
+        let resolved = Resolved {
+            networks: references::networks(context, &self.network_add).await?,
+            secrets: references::files(context, Kind::Secret, &self.secret_add).await?,
+            configs: references::files(context, Kind::Config, &self.config_add).await?,
+            removed_networks: references::ids_of_networks(context, &self.network_rm, &body).await?,
+        };
+        self.apply(&mut body, &resolved)?;
+        if self.rollback && body != *service.at("Spec") {
+            bail!("other flags may not be combined with --rollback");
+        }
+        if self.image.is_some() {
+            super::pin_image(context, &self.spec, &mut body).await;
         }
 
         let login = super::registry_auth(context, &self.spec, &body).await;
@@ -210,6 +211,11 @@ impl UpdateArgs {
             set(body, "TaskTemplate.ForceUpdate", before + 1);
         }
 
+        let targets = self.mount_add.iter().map(|mount| mount.text("Target"));
+        if targets.collect::<std::collections::BTreeSet<_>>().len() < self.mount_add.len() {
+            bail!("duplicate mount target");
+        }
+
         self.texts(body)?;
         self.maps(body);
         self.objects(body, resolved);
@@ -228,13 +234,7 @@ impl UpdateArgs {
         };
 
         let whole = |entry: &Value| entry.as_str().unwrap_or_default().to_owned();
-        let is_removed = |entry: &String| {
-            let (address, name) = entry.split_once(' ').unwrap_or_default();
-            let mut removed = self.host_rm.iter();
-            removed.any(|one| one.0 == name && (one.1.is_empty() || one.1 == address))
-        };
-        let present = body.items(&format!("{CONTAINER}.Hosts")).iter().map(whole);
-        let removed_hosts = Vec::from_iter(present.filter(is_removed));
+        self.remove_hosts(body);
         let key = |entry: &Value| pair::split(entry.as_str().unwrap_or_default()).0;
         let mut edit =
             |path: &str, add: &[String], remove: &[String], key: &dyn Fn(&Value) -> String| {
@@ -260,8 +260,29 @@ impl UpdateArgs {
             &self.dns_search_rm,
             &whole,
         );
-        edit("Hosts", &hosts(&self.host_add), &removed_hosts, &whole);
+        edit("Hosts", &hosts(&self.host_add), &[], &whole);
         Ok(())
+    }
+
+    /// Applies `--host-rm`. A line of `Hosts` is an address with one or more names.
+    fn remove_hosts(&self, body: &mut Value) {
+        if self.host_rm.is_empty() {
+            return;
+        }
+        let path = format!("{CONTAINER}.Hosts");
+        let mut lines = Vec::new();
+        for line in body.texts(&path) {
+            let (address, names) = line.split_once(' ').unwrap_or((&line, ""));
+            let stays = |name: &&str| {
+                let mut removed = self.host_rm.iter();
+                !removed.any(|one| one.0 == *name && (one.1.is_empty() || one.1 == address))
+            };
+            let names = Vec::from_iter(names.split_whitespace().filter(stays));
+            if !names.is_empty() {
+                lines.push(format!("{address} {}", names.join(" ")));
+            }
+        }
+        set(body, &path, lines);
     }
 
     fn maps(&self, body: &mut Value) {
@@ -307,13 +328,19 @@ impl UpdateArgs {
             move_networks(body);
         }
 
-        merge(
-            body,
-            "TaskTemplate.Networks",
-            resolved.networks.clone(),
-            &resolved.removed_networks,
-            &field("Target"),
-        );
+        let (path, target) = ("TaskTemplate.Networks", field("Target"));
+        merge(body, path, Vec::new(), &resolved.removed_networks, &target);
+        // The name alone does not take away the aliases and options of an attached network.
+        let mut added = resolved.networks.clone();
+        added.retain(|new| {
+            let is_bare = new.items("Aliases").is_empty() && new.at("DriverOpts").is_null();
+            !is_bare
+                || body
+                    .items(path)
+                    .iter()
+                    .all(|old| target(old) != target(new))
+        });
+        merge(body, path, added, &[], &target);
         let files = [
             (Kind::Secret, "Secrets", &resolved.secrets, &self.secret_rm),
             (Kind::Config, "Configs", &resolved.configs, &self.config_rm),
@@ -379,23 +406,19 @@ impl UpdateArgs {
             add.extend(port::service_ports(flag).map_err(anyhow::Error::msg)?);
         }
 
-        let mut remove = Vec::new();
         for flag in &self.publish_rm {
-            remove.extend(
-                port::service_ports(flag)
-                    .map_err(anyhow::Error::msg)?
-                    .iter()
-                    .map(target_port),
-            );
+            for port in port::service_ports(flag).map_err(anyhow::Error::msg)? {
+                // A mode that the flag does not name only matters if it tells two ports apart.
+                let mut present = body.items("EndpointSpec.Ports").iter().map(port_in_mode);
+                let key =
+                    match flag.contains("mode=") || present.any(|one| one == port_in_mode(&port)) {
+                        true => port_in_mode,
+                        false => target_port,
+                    };
+                merge(body, "EndpointSpec.Ports", Vec::new(), &[key(&port)], &key);
+            }
         }
 
-        merge(
-            body,
-            "EndpointSpec.Ports",
-            Vec::new(),
-            &remove,
-            &target_port,
-        );
         merge(body, "EndpointSpec.Ports", add, &[], &published_port);
         let clash = |ports: &[Value]| {
             ports.iter().enumerate().any(|(index, port)| {
@@ -420,9 +443,17 @@ impl UpdateArgs {
         }
 
         let (add, drop) = capabilities(&self.cap_add, &self.cap_drop);
-        let current = |field: &str| body.texts(&format!("{CONTAINER}.{field}"));
-        let added = current("CapabilityAdd");
-        let dropped = current("CapabilityDrop");
+        let current = |field: &str, flags: &[String]| match flags.iter().any(|flag| is_reset(flag))
+        {
+            true => Vec::new(),
+            false => body
+                .texts(&format!("{CONTAINER}.{field}"))
+                .iter()
+                .map(|name| limit::capability(name))
+                .collect(),
+        };
+        let added = current("CapabilityAdd", &self.cap_add);
+        let dropped = current("CapabilityDrop", &self.cap_drop);
 
         // As in docker, `--cap-add` of a dropped capability only removes it from `CapabilityDrop`,
         // and `--cap-drop` of an added capability only removes it from `CapabilityAdd`.
@@ -472,10 +503,9 @@ fn merge(
     let mut entries = body.items(path).to_vec();
     entries.retain(|entry| !remove.contains(&key(entry)));
     for entry in add {
-        match entries.iter_mut().find(|old| key(old) == key(&entry)) {
-            Some(old) => *old = entry,
-            None => entries.push(entry),
-        }
+        let place = entries.iter().position(|old| key(old) == key(&entry));
+        entries.retain(|old| key(old) != key(&entry));
+        entries.insert(place.unwrap_or(entries.len()), entry);
     }
     set(body, path, entries);
 }
@@ -491,6 +521,14 @@ fn removed_host(text: &str) -> Result<(String, String), String> {
 
 fn target_port(port: &Value) -> String {
     format!("{}/{}", port.number("TargetPort"), port.text("Protocol"))
+}
+
+fn port_in_mode(port: &Value) -> String {
+    format!(
+        "{} {}",
+        target_port(port),
+        port.text("PublishMode") == "host"
+    )
 }
 
 /// Returns the key that identifies a `PortConfig`: its `PublishedPort` if this port is fixed,

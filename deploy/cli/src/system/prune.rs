@@ -31,7 +31,7 @@ pub(super) struct PruneArgs {
 
 impl PruneArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let filters = Filters::parse(&self.filter)?;
+        let filters = Filters::parse(&context.logins.prune_filters(&self.filter)?)?;
         if self.volumes && filters.has("until") {
             return Err(fail(
                 1,

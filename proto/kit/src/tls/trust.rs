@@ -14,17 +14,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::provider;
 
-/// Returns a verifier that accepts the servers of `authorities` and of `more`. A server may also use the
-/// certificate of one of `authorities` as its own, as Docker's documentation recommends for private
-/// registries.
+/// Returns a verifier that accepts the servers of `authorities`. A server may also use the certificate of
+/// one of them as its own, as Docker's documentation recommends for private registries.
 ///
 /// # Errors
 /// Fails if no authority is valid.
 pub fn verifier(
     authorities: Vec<CertificateDer<'static>>,
-    more: &RootCertStore,
 ) -> Result<Arc<dyn ServerCertVerifier>, VerifierBuilderError> {
-    let mut roots = more.clone();
+    let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities.iter().cloned());
     let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
     Ok(Arc::new(Verifier {
@@ -219,7 +217,7 @@ mod tests {
         let leaf = rcgen::CertificateParams::new(["reg.test".to_owned()]).unwrap();
         let leaf = leaf.signed_by(&key(), &rcgen::Issuer::new(authority, key()));
         let leaf = leaf.unwrap().der().clone();
-        let verifier = verifier(vec![leaf.clone()], &RootCertStore::empty()).unwrap();
+        let verifier = verifier(vec![leaf.clone()]).unwrap();
         assert_eq!(check(&verifier, &leaf, "reg.test", 1_800_000_000), Ok(()));
         assert!(check(&verifier, &leaf, "other.test", 1_800_000_000).is_err());
         assert!(check(&verifier, &leaf, "reg.test", 200_000_000_000).is_err());
@@ -229,7 +227,7 @@ mod tests {
     fn the_certificate_of_a_trusted_authority_is_valid_for_its_name() {
         let now = 1_800_000_000;
         let own = certificate("reg.test", true);
-        let verifier = verifier(vec![own.clone()], &RootCertStore::empty()).unwrap();
+        let verifier = verifier(vec![own.clone()]).unwrap();
         assert_eq!(check(&verifier, &own, "reg.test", now), Ok(()));
         let other = |text: &str| Err(Refusal::Other(text.to_owned()));
         assert_eq!(

@@ -128,3 +128,98 @@ fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
     ensure!(daemon.ok(&["ps", "-aq"])?.is_empty(), "a container is left");
     daemon.stop()
 }
+
+/// Each line prints what it prints with docker. `$s` is the program, `$i` the image, and the folder is empty.
+const HABITS: [(&str, &str); 10] = [
+    ("echo hi | timeout 60 $s run --rm -i -a stdout $i cat", "hi"),
+    (
+        "$s -D -l error run --rm -v $PWD:/x -v $PWD:/x $i echo once",
+        "once",
+    ),
+    ("$s rm -f missing && $s rmi -f missing", ""),
+    (
+        "export DOCKER_CONFIG=$PWD; echo '{\"pruneFilters\":[\"until=1h\"]}' >config.json; \
+         $s create --name young $i true >id && $s container prune -f >id && $s rm young",
+        "young",
+    ),
+    (
+        "$s run -d --name cc $i sleep 1000 >id && $s logs --since '' cc",
+        "",
+    ),
+    (
+        "mkdir d && touch d/a && ln d/a d/b && mkfifo d/pipe && ln $socket d/socket && $s cp -q d cc:/e && \
+         $s exec cc sh -c 'cd /e; busybox stat -c %n:%h *' && $s rm -f cc",
+        "a:2\nb:2\npipe:1\ncc",
+    ),
+    (
+        "DOCKER_DEFAULT_PLATFORM=linux/s390x $s create --pull never $i true 2>&1 | grep -c s390x",
+        "1",
+    ),
+    (
+        "export DOCKER_CONFIG=$PWD; echo '{\"proxies\":{\"default\":{\"noProxy\":\"a\"}}}' >config.json; \
+         $s run --rm -e no_proxy=own $i sh -c 'echo $NO_PROXY $no_proxy'",
+        "a own",
+    ),
+    (
+        "export DOCKER_CONFIG=$PWD; $s context create far --docker host=unix:///far >id; \
+         unset DOCKER_HOST; DOCKER_CONTEXT=far $s context show",
+        "far",
+    ),
+    (
+        "$s create --name opts --network name=bridge,driver-opt=a=1,driver-opt=b=2 $i true >id && \
+         $s inspect -f '{{json .NetworkSettings.Networks.bridge.DriverOpts}}' opts",
+        r#"{"a":"1","b":"2"}"#,
+    ),
+];
+
+#[test]
+fn scripts_for_docker_work_with_the_command_line() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("scripts")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let (folder, socket) = (host.path("work"), host.path("a.sock"));
+    std::fs::create_dir(&folder)?;
+    let shoal = binary();
+    for (line, expected) in HABITS {
+        let script = format!(
+            "cd {folder}; s={shoal} i={NAME} socket={socket}; export DOCKER_HOST=unix://$socket; {line}"
+        );
+        let printed = host.run(&["sh", "-c", &script])?.ok()?;
+        ensure!(printed == expected, "{line}: {printed}");
+    }
+    daemon.stop()
+}
+
+#[test]
+fn archives_of_sdks_build_as_with_the_classic_builder() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("classic")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let (folder, socket) = (host.path("work"), host.path("a.sock"));
+    std::fs::create_dir(&folder)?;
+    std::fs::write(format!("{folder}/.dockerignore"), "Dockerfile\n.docker*\n")?;
+    std::fs::write(format!("{folder}/app"), "")?;
+    let build = |source: &str| {
+        std::fs::write(
+            format!("{folder}/Dockerfile"),
+            format!("FROM {NAME}\nCOPY {source} /o/\n"),
+        )?;
+        let script = format!(
+            "tar -C {folder} --owner 1000 -c . | curl -sS --unix-socket {socket} --data-binary @- \
+             -H 'Content-Type: application/x-tar' 'http://x/build?t=built'"
+        );
+        host.run(&["sh", "-c", &script])?.ok()
+    };
+    build(".")?;
+    ensure!(daemon.line("run --rm built ls -A /o")? == "app");
+    ensure!(daemon.line("run --rm built busybox stat -c %u /o/app")? == "0");
+    let refused = build("*.jar")?;
+    ensure!(refused.contains("not found"), "{refused}");
+    daemon.stop()
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
 use shoal_kit::tls::{private_key, provider};
 use tokio::net::TcpStream;
@@ -50,8 +50,7 @@ impl Settings {
             true => {
                 let trusted =
                     authorities.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs);
-                trust::verifier(trusted, &RootCertStore::empty())
-                    .context("no certificate of an authority is valid")?
+                trust::verifier(trusted).context("no certificate of an authority is valid")?
             }
             false => trust::accept_all(),
         };

@@ -1,6 +1,8 @@
 //! Packs a local file or directory into a tar archive and streams the archive to the daemon.
 
+use std::collections::HashMap;
 use std::io::{self, Write};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,8 +32,11 @@ pub(super) fn pack(path: PathBuf, name: String) -> (Chunks, Arc<AtomicU64>) {
             count,
         });
         archive.follow_symlinks(false);
-        let packed = add(&mut archive, &path, Path::new(&name)).and_then(|()| archive.into_inner());
-        match packed {
+        let added = add(&mut archive, &path, Path::new(&name), &mut HashMap::new());
+        if let Err(error) = &added {
+            archive.get_ref().fail(error);
+        }
+        match added.and_then(|()| archive.into_inner()) {
             Ok(mut output) => drop(output.flush()),
             Err(error) => tracing::debug!(%error, "cannot pack the files to copy"),
         }
@@ -42,29 +47,62 @@ pub(super) fn pack(path: PathBuf, name: String) -> (Chunks, Arc<AtomicU64>) {
     (Box::pin(stream), bytes)
 }
 
-fn add(archive: &mut tar::Builder<Sender>, path: &Path, name: &Path) -> io::Result<()> {
-    let metadata = std::fs::symlink_metadata(path)?;
+/// Adds a file, or a folder with its contents. `linked` has the first name of each file with several, by
+/// device and inode.
+fn add(
+    archive: &mut tar::Builder<Sender>,
+    path: &Path,
+    name: &Path,
+    linked: &mut HashMap<(u64, u64), PathBuf>,
+) -> io::Result<()> {
     let with_path =
         |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    let result = if metadata.is_dir() {
-        archive.append_dir_all(name, path)
-    } else if is_socket(&metadata) {
-        Ok(())
-    } else {
-        archive.append_path_with_name(path, name)
-    };
-
-    match result.map_err(with_path) {
-        Err(error) => {
-            archive.get_ref().fail(&error);
-            Err(error)
-        }
-        Ok(()) => Ok(()),
+    let metadata = std::fs::symlink_metadata(path).map_err(with_path)?;
+    if metadata.file_type().is_socket() {
+        return Ok(());
     }
+    let is_linked = metadata.is_file() && metadata.nlink() > 1;
+    if is_linked {
+        let first = linked.entry((metadata.dev(), metadata.ino()));
+        let first = first.or_insert_with(|| name.to_owned());
+        if first != name {
+            let mut header = header(&metadata, tar::EntryType::Link);
+            return archive
+                .append_link(&mut header, name, first)
+                .map_err(with_path);
+        }
+    }
+    if metadata.file_type().is_fifo() {
+        // The library would store it under its local path.
+        let mut header = header(&metadata, tar::EntryType::Fifo);
+        return archive
+            .append_data(&mut header, name, io::empty())
+            .map_err(with_path);
+    }
+    archive
+        .append_path_with_name(path, name)
+        .map_err(with_path)?;
+    if metadata.is_dir() {
+        let entries = std::fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        for entry in entries.map_err(with_path)? {
+            add(
+                archive,
+                &entry.path(),
+                &name.join(entry.file_name()),
+                linked,
+            )?;
+        }
+    }
+    Ok(())
 }
 
-fn is_socket(metadata: &std::fs::Metadata) -> bool {
-    std::os::unix::fs::FileTypeExt::is_socket(&metadata.file_type())
+/// Returns the header of an entry without content.
+fn header(metadata: &std::fs::Metadata, kind: tar::EntryType) -> tar::Header {
+    let mut header = tar::Header::new_gnu();
+    header.set_metadata(metadata);
+    header.set_entry_type(kind);
+    header.set_size(0);
+    header
 }
 
 struct Sender {

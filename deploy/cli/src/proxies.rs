@@ -1,0 +1,27 @@
+//! The proxies of the client's configuration file, which containers and builds get as variables.
+
+use crate::context::Context;
+
+/// Names in the configuration file, and their variables.
+const PROXIES: [(&str, &str); 5] = [
+    ("httpProxy", "HTTP_PROXY"),
+    ("httpsProxy", "HTTPS_PROXY"),
+    ("ftpProxy", "FTP_PROXY"),
+    ("noProxy", "NO_PROXY"),
+    ("allProxy", "ALL_PROXY"),
+];
+
+impl Context {
+    /// Returns the variables with their values, in upper and lower case: some programs read only one form.
+    pub(crate) fn proxies(&self) -> anyhow::Result<Vec<(String, String)>> {
+        let host = self.client.endpoint().to_string();
+        let mut variables = Vec::new();
+        for (name, value) in self.logins.proxies(&host)? {
+            if let Some((_, variable)) = PROXIES.iter().find(|(known, _)| *known == name) {
+                variables.push(((*variable).to_owned(), value.clone()));
+                variables.push((variable.to_lowercase(), value));
+            }
+        }
+        Ok(variables)
+    }
+}
