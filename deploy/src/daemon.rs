@@ -22,6 +22,7 @@ mod sockets;
 mod systemd;
 mod tags;
 mod tls;
+mod whole_lines;
 
 pub(crate) use options::{AS_DOCKERD, DaemonOptions, size};
 pub(crate) use tls::TlsFiles;

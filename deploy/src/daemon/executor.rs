@@ -274,19 +274,18 @@ impl Executor for EngineExecutor {
             .containers()
             .logs(&found.id, options)
             .await?;
-        Ok(lines
-            .map(|frame| {
-                frame.map(|frame| match frame.is_end_mark() {
-                    true => LogItem::CaughtUp,
-                    false => LogItem::Line(LogLine {
-                        stderr: frame.output == OutputKind::Stderr,
-                        timestamp: frame.time,
-                        line: frame.data.to_vec(),
-                        attributes: frame.attributes,
-                    }),
-                })
+        let items = lines.map(|frame| {
+            frame.map(|frame| match frame.is_end_mark() {
+                true => LogItem::CaughtUp,
+                false => LogItem::Line(LogLine {
+                    stderr: frame.output == OutputKind::Stderr,
+                    timestamp: frame.time,
+                    line: frame.data.to_vec(),
+                    attributes: frame.attributes,
+                }),
             })
-            .boxed())
+        });
+        Ok(super::whole_lines::join(items.boxed()))
     }
 }
 

@@ -141,7 +141,15 @@ impl LogCursor {
     pub fn open(path: &Path, format: LogFormat, options: &LogOptions) -> io::Result<Self> {
         match options.tail {
             Some(records) => Self::from_tail(path, format, records),
-            None => Self::from_start(path, format),
+            None => {
+                let mut cursor = Self::from_start(path, format)?;
+                let is_old =
+                    |file: &Generation| options.since.is_some_and(|since| file.ends_before(since));
+                while cursor.files.len() > 1 && cursor.files.front().is_some_and(is_old) {
+                    cursor.files.pop_front();
+                }
+                Ok(cursor)
+            }
         }
     }
 
@@ -168,6 +176,10 @@ impl LogCursor {
                 .truncate(start + read.as_ref().map_or(0, |bytes| *bytes));
             let read = read?;
             current.offset += read as u64;
+            if current.is_damaged && read > 0 {
+                self.buffer.clear();
+                continue;
+            }
             if read > 0 {
                 let mut frames = match self.format {
                     LogFormat::JsonLines => self.take_lines(),
@@ -211,7 +223,7 @@ impl LogCursor {
         };
         let length = current.records()?.metadata()?.len();
         if length < current.offset {
-            current.offset = 0;
+            (current.offset, current.is_damaged) = (0, false);
             self.buffer.clear();
             return Ok(true);
         }
@@ -245,7 +257,7 @@ impl LogCursor {
                 Err(local::Damaged) => {
                     from = self.buffer.len();
                     if let Some(current) = self.files.front_mut() {
-                        current.offset = u64::MAX >> 1;
+                        current.is_damaged = true;
                     }
                     break;
                 }

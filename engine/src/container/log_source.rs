@@ -1,8 +1,9 @@
 //! Maps a container's log options to the shim's log destination, and to the file from which `docker
 //! logs` reads.
 
-use std::net::ToSocketAddrs;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use regex::Regex;
 use serde_json::{Value, json};
@@ -25,6 +26,8 @@ const CACHE_FILE: &str = "cached.log";
 /// Paths of the socket on which a local syslog service listens.
 const SYSLOG_SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 const SYSLOG_PORT: u16 = 514;
+/// Time limit for each address of a log service that has several.
+const PROBE: Duration = Duration::from_secs(2);
 
 /// Returns the path of the json-file driver's log file.
 pub(crate) fn json_file(folder: &Path, id: &str) -> PathBuf {
@@ -127,7 +130,7 @@ fn failed(reason: impl std::fmt::Display) -> Failure {
 
 fn target(address: &Address) -> Result<Target, Failure> {
     let look_up = |host: &str| {
-        let mut found = match host
+        let found = match host
             .rsplit_once(':')
             .filter(|(name, _)| !name.contains(':') || name.ends_with(']'))
         {
@@ -135,9 +138,13 @@ fn target(address: &Address) -> Result<Target, Failure> {
             None => (host.trim_matches(['[', ']']), SYSLOG_PORT).to_socket_addrs(),
         }
         .map_err(|error| failed(format_args!("cannot find {host}: {}", chain(&error))))?;
-        found
-            .next()
-            .ok_or_else(|| failed(format_args!("{host} has no address")))
+        let found: Vec<_> = found.collect();
+        let first = found.first().copied();
+        let first = first.ok_or_else(|| failed(format_args!("{host} has no address")))?;
+        // A service often listens on only one address of its name, such as the IPv4 one of `localhost`.
+        let has_choice = found.len() > 1 && matches!(address, Address::Tcp(_));
+        let answers = |one: &_| has_choice && TcpStream::connect_timeout(one, PROBE).is_ok();
+        Ok::<_, Failure>(found.into_iter().find(answers).unwrap_or(first))
     };
 
     Ok(match address {

@@ -85,3 +85,49 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
     ensure!(named.count() == 1, "{}", partial.err);
     lab.down()
 }
+
+#[test]
+fn a_follower_gets_the_lines_of_later_tasks() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("later", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    let options = "--mode global -e ROUND=1 --stop-grace-period 0s";
+    lab.service(
+        "m1",
+        "l",
+        options,
+        &["sh", "-c", "echo round $ROUND; exec sleep 1000"],
+    )?;
+    converged(&lab, "m1", "l", "2/2")?;
+    let output = tempfile::NamedTempFile::new()?;
+    let mut follower = lab.docker_command("m1", &["service", "logs", "-f", "--raw", "l"]);
+    let mut follower = follower.stdout(output.reopen()?).spawn()?;
+    let shows = |expected: &str| {
+        until(60, "the follower has the lines", || {
+            let lines = std::fs::read_to_string(output.path())?;
+            ensure!(lines == expected, "{lines}");
+            Ok(())
+        })
+    };
+    let followed = shows("round 1\nround 1\n")
+        .and_then(|_| {
+            lab.ok(
+                "m1",
+                "service update -d --no-resolve-image --env-add ROUND=2 l",
+            )
+        })
+        .and_then(|_| shows("round 1\nround 1\nround 2\nround 2\n"));
+    follower.kill()?;
+    follower.wait()?;
+    followed?;
+
+    // A nightly prune takes the logs of old tasks, which is no failure.
+    lab.ok("w1", "container prune -f")?;
+    let pruned = lab.docker("m1", &["service", "logs", "l"])?;
+    let named = pruned.err.matches("its container was removed").count();
+    ensure!(named == 1, "{}", pruned.err);
+    ensure!(pruned.ok()?.lines().count() == 3);
+    lab.down()
+}

@@ -121,7 +121,12 @@ impl RotatedFile {
         let unwritten = std::mem::take(&mut self.unwritten);
         let pending = std::mem::take(&mut self.pending);
 
-        self.write(&unwritten)?;
+        if let Err(error) = self.write(&unwritten) {
+            if self.unwritten.is_empty() {
+                self.unwritten = unwritten;
+            }
+            return Err(error);
+        }
         self.write(&pending)
     }
 
@@ -269,8 +274,11 @@ fn compress(path: &Path, number: u32) -> io::Result<bool> {
     let mut encoder = flate2::GzBuilder::new()
         .comment(identity)
         .write(target, flate2::Compression::default());
-    io::copy(&mut source, &mut encoder)?;
-    encoder.finish()?;
+    if let Err(error) = io::copy(&mut source, &mut encoder).and_then(|_| encoder.finish()) {
+        // On a full disk, the log needs the space.
+        let _ = std::fs::remove_file(temporary);
+        return Err(error);
+    }
 
     if lock_for_deletion(&source) {
         std::fs::rename(&temporary, packed)?;
@@ -482,5 +490,19 @@ mod tests {
         let names = ["log", "log.1.gz", "log.2.gz", "log.3.gz"];
         let number = |name| sequence(&File::open(folder.path().join(name)).unwrap());
         assert_eq!(names.map(number), [Some(3), Some(2), Some(1), Some(0)]);
+    }
+
+    #[test]
+    fn the_rest_of_a_record_waits_while_the_disk_is_full() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = log(folder.path(), 1, false);
+        log.unwritten = b"rest".to_vec();
+        let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let file = std::mem::replace(&mut log.file, full);
+        log.begin_record().unwrap().extend_from_slice(b"lost");
+        assert!(log.flush().is_err());
+        log.file = file;
+        fill(&mut log);
+        assert_eq!(std::fs::read(log.path()).unwrap(), b"rest0123456789");
     }
 }

@@ -11,7 +11,7 @@ pub struct Message<'a> {
     /// Whether the line ends with this message. If not, the log file stores the message without a
     /// newline.
     pub ends_line: bool,
-    /// Whether the line began in an earlier message. All messages of a line have the same time.
+    /// Whether the line began in an earlier message. The parts of a long line have the same time.
     pub continues: bool,
 }
 
@@ -46,9 +46,10 @@ impl LineCutter {
         }
     }
 
-    /// Returns whether the last line is unfinished and was not passed on.
-    pub fn holds_line(&self) -> bool {
-        !self.held.is_empty()
+    /// Returns whether the last line is unfinished, was not passed on, and does not end within a character.
+    pub fn holds_text(&self) -> bool {
+        let last = self.held.utf8_chunks().last();
+        last.is_some_and(|chunk| chunk.invalid().is_empty())
     }
 
     /// Returns whether a part of the last line was already passed on.

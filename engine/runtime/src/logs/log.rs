@@ -11,7 +11,7 @@ use shoal_proto::time::Timestamp;
 use super::file::RotatedFile;
 use super::journald::Journald;
 use super::json_file::{JsonFileLog, Stream};
-use super::lines::{LineCutter, Message};
+use super::lines::{LineCutter, MAX_MESSAGE_BYTES, Message};
 use super::local::LocalLog;
 use super::remote::{Buffer, Remote};
 use super::syslog::Syslog;
@@ -45,6 +45,9 @@ impl Entry<'_> {
 /// further piece of the same line takes twice as long, so that a row of dots has few records.
 const PROMPT_DELAY: Duration = Duration::from_secs(1);
 
+/// Size of the smallest buffers in which programs collect their output.
+const BUFFER_BYTES: usize = 1024;
+
 /// Number of times that the delay doubles at most.
 const LONGEST_DELAY: u32 = 16;
 
@@ -58,7 +61,11 @@ struct Unfinished {
     began: Timestamp,
     /// Time of the last output.
     touched: Timestamp,
+    /// Whether the last output looks like a full buffer of the program, which can end anywhere in a line.
+    is_buffered: bool,
     ordinal: u32,
+    /// Whether the last message was written before its line had ended or was too long.
+    has_prompted: bool,
 }
 
 impl Unfinished {
@@ -69,7 +76,7 @@ impl Unfinished {
         } else {
             0
         };
-        let holds = self.cutter.holds_line();
+        let holds = !self.is_buffered && self.cutter.holds_text();
         holds.then(|| self.touched.after(PROMPT_DELAY * 2_u32.pow(written)))
     }
 }
@@ -175,6 +182,11 @@ impl Log {
     /// Fails if a log driver fails. The lines of this piece are lost, but later lines may be
     /// logged.
     pub(crate) fn write(&mut self, stream: Stream, piece: &[u8], now: Timestamp) -> io::Result<()> {
+        let source = match stream {
+            Stream::Stdout => &mut self.stdout,
+            Stream::Stderr => &mut self.stderr,
+        };
+        source.is_buffered = piece.len() >= BUFFER_BYTES;
         self.feed(stream, now, |cutter, emit| cutter.push(piece, emit))
     }
 
@@ -242,10 +254,15 @@ impl Log {
             cutter,
             began,
             ordinal,
+            has_prompted,
             ..
         } = source;
         cut(cutter, &mut |message| {
             if !message.continues {
+                *ordinal = 0;
+            }
+            // A collector that has read a prompt goes on after its time, so the rest needs a later one.
+            if !message.continues || *has_prompted {
                 let next = last.0.saturating_add(1);
                 *began = Timestamp(if next - now.0 < CLOCK_STEP_NS {
                     next.max(now.0)
@@ -253,9 +270,9 @@ impl Log {
                     now.0
                 });
                 *last = *began;
-                *ordinal = 0;
             }
             *ordinal += 1;
+            *has_prompted = !message.ends_line && message.bytes.len() < MAX_MESSAGE_BYTES;
 
             let entry = Entry {
                 stream,
@@ -318,5 +335,33 @@ impl Records {
             Self::JsonFile(log) => log.file(),
             Self::Local(log) => log.file(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_buffers_nor_characters_are_taken_for_prompts() {
+        let is_prompt = |piece: &[u8]| {
+            let mut log = Log::new(None, None, None);
+            log.write(Stream::Stdout, piece, Timestamp(1)).unwrap();
+            log.prompt_at().is_some()
+        };
+        assert!(is_prompt("Größe: ".as_bytes()));
+        assert!(!is_prompt(&"Größe: ".as_bytes()[..3]));
+        assert!(!is_prompt(&b"line\n".repeat(1000)[..4096]));
+    }
+
+    #[test]
+    fn the_rest_of_a_prompt_has_its_own_time() {
+        let mut log = Log::new(None, None, None);
+        let at = Timestamp::from_seconds;
+        log.write(Stream::Stdout, b"Backup... ", at(1)).unwrap();
+        log.write_prompts(at(2)).unwrap();
+        assert_eq!(log.last, at(1));
+        log.write(Stream::Stdout, b"FAILED\n", at(5)).unwrap();
+        assert_eq!(log.last, at(5));
     }
 }

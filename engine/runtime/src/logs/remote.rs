@@ -4,7 +4,7 @@
 //! The shim has only one thread, so nothing in this module blocks after the first connection. If a
 //! connected service does not accept messages, the container waits, as in dockerd's `blocking`
 //! mode. In `non-blocking` mode, or while the service is disconnected, messages that do not fit the
-//! queue are dropped. The shim tries to reconnect every second.
+//! queue are dropped. The shim reconnects at once, and then tries every second.
 
 use std::collections::VecDeque;
 use std::io;
@@ -79,6 +79,8 @@ pub(crate) struct Remote {
     /// Number of bytes of the queue's first message that were sent.
     sent: usize,
     retry_at: Option<Timestamp>,
+    /// False while a new connection has not taken a message.
+    has_worked: bool,
 }
 
 #[derive(Debug)]
@@ -132,6 +134,7 @@ impl Remote {
             queued_bytes: 0,
             sent: 0,
             retry_at: None,
+            has_worked: true,
         }
     }
 
@@ -203,6 +206,11 @@ impl Remote {
                 {
                     self.sent_first()
                 }
+                // The service was restarted, or something on the way has closed an idle connection.
+                Err(_) if self.has_worked && self.target.is_some() => {
+                    (self.socket, self.sent, self.has_worked) = (None, 0, false);
+                    return self.send(now);
+                }
                 Err(error) => return self.lost(error.into(), now),
             }
         }
@@ -210,6 +218,7 @@ impl Remote {
     }
 
     fn sent_first(&mut self) {
+        self.has_worked = true;
         self.sent = 0;
         self.queued_bytes -= self.queue.pop_front().map_or(0, |message| message.len());
         if self.queue.is_empty() {
@@ -230,6 +239,9 @@ impl Remote {
     /// Sends the remaining messages after the container has exited. Waits a moment for a slow
     /// service.
     pub(super) fn finish(&mut self) -> io::Result<()> {
+        if let Some(at) = self.retry_at.filter(|_| !self.queue.is_empty()) {
+            self.send(at)?;
+        }
         while let Some(fd) = self.wanting_write() {
             wait_writable(fd, FINISH_TIMEOUT_SECONDS)?;
             // `send` uses the time only to plan a reconnection after an error. The container has
@@ -403,5 +415,31 @@ mod tests {
             .unwrap();
         let length = service.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"two\n");
+    }
+
+    #[test]
+    fn a_restart_of_the_service_loses_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let bind = || {
+            let _ = std::fs::remove_file(&path);
+            let service = UnixDatagram::bind(&path).unwrap();
+            service.set_nonblocking(true).unwrap();
+            service
+        };
+        let service = bind();
+        let target = Target::Unix(vec![path.clone()]);
+        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
+        drop(service);
+        let service = bind();
+        remote.push(&entry(b"one"), Timestamp(1)).unwrap();
+        assert_eq!(service.recv(&mut [0; 16]).unwrap(), 4);
+
+        // The container ends before the next attempt.
+        drop(service);
+        assert!(remote.push(&entry(b"last"), Timestamp(1)).is_err());
+        let service = bind();
+        remote.finish().unwrap();
+        assert_eq!(service.recv(&mut [0; 16]).unwrap(), 5);
     }
 }

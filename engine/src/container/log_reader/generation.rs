@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use shoal_proto::time::Timestamp;
 use shoal_runtime::logs::file::{lock_for_reading, numbered, sequence};
 use shoal_runtime::logs::packed_identity;
 
@@ -24,6 +25,8 @@ pub(super) struct Generation {
     /// Decompressed content of a compressed file; `None` until it is read.
     pub(super) unpacked: Option<File>,
     pub(super) offset: u64,
+    /// Whether the rest of the file cannot be split into records.
+    pub(super) is_damaged: bool,
     /// Number of the file when it was last seen. The current number is the same or higher.
     pub(super) number: u32,
 }
@@ -50,6 +53,7 @@ impl Generation {
                         packed,
                         unpacked: None,
                         offset: 0,
+                        is_damaged: false,
                         number,
                     }));
                 }
@@ -91,6 +95,13 @@ impl Generation {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether the file was last written well before `time`, so that it has no record since then.
+    pub(super) fn ends_before(&self, time: Timestamp) -> bool {
+        let written = self.file.metadata().map(|metadata| metadata.mtime());
+        // The times of files are coarse.
+        written.is_ok_and(|seconds| seconds.saturating_add(2) < time.0 / 1_000_000_000)
     }
 
     /// Returns whether other files were written between this one and `next`.

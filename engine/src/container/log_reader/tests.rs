@@ -339,3 +339,33 @@ proptest! {
         prop_assert_eq!(ended, all[all.len().saturating_sub(tail)..].to_vec());
     }
 }
+
+#[test]
+fn a_damaged_file_does_not_hide_the_next_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("container.log");
+    std::fs::write(numbered(&path, 1, false), vec![0xff; 3 * BLOCK]).unwrap();
+    // A record with only its text, between two copies of its length.
+    let record = [b"\0\0\0\x08\x1a\x06line 7", &b"\0\0\0\x08"[..]].concat();
+    std::fs::write(&path, record).unwrap();
+    let mut cursor = LogCursor::from_start(&path, LogFormat::Local).unwrap();
+    assert_eq!(drain(&mut cursor), [7]);
+}
+
+#[test]
+fn files_from_before_since_are_not_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("x-json.log");
+    for number in 0..3 {
+        rotate(&path, 10);
+        append(&path, &line(number));
+    }
+    let oldest = File::open(numbered(&path, 2, false)).unwrap();
+    oldest.set_modified(std::time::UNIX_EPOCH).unwrap();
+    let options = LogOptions {
+        since: Some(Timestamp::from_seconds(1000)),
+        ..LogOptions::default()
+    };
+    let mut cursor = LogCursor::open(&path, LogFormat::JsonLines, &options).unwrap();
+    assert_eq!(drain(&mut cursor), [1, 2]);
+}

@@ -21,7 +21,8 @@ use crate::stdcopy::{self, Channel};
 
 /// Longest pause between two checks for new tasks of a followed service.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
-const GONE: &str = "(the log is gone, because its node was removed)\n";
+/// Beginning of the error of a node, of any release, that has no container for a task.
+const NO_CONTAINER: &str = "no container for task";
 
 /// Reads logs until they end or the client leaves.
 pub(super) struct Reader {
@@ -174,11 +175,10 @@ impl Reader {
             return None;
         }
         let is_news = task.is_none_or(|task| self.reading.cut_off(task, Instant::now()));
-        let text = if is_gone(&self.manager.local(), &chunk.task_id) {
-            GONE.to_owned()
-        } else {
+        let text = gone(&self.manager.local(), &chunk.task_id, &chunk.error);
+        let text = text.unwrap_or_else(|| {
             format!("(the log cannot be read: {}; trying again)\n", chunk.error)
-        };
+        });
         is_news.then(|| self.note(chunk.task_id, text))
     }
 
@@ -217,13 +217,13 @@ impl Reader {
     }
 
     async fn tell_failures(&mut self) -> Result<(), ClientLeft> {
-        // A removed node is no failure, because it would come back with every request.
-        let store = self.manager.local();
-        let gone = self
-            .failures
-            .extract_if(.., |task, _| is_gone(&store, task));
-        for (task, _) in Vec::from_iter(gone) {
-            self.send(self.note(task, GONE.to_owned())).await?;
+        for (task, error) in std::mem::take(&mut self.failures) {
+            // A log that is gone is no failure, because it would come back with every request.
+            let text = gone(&self.manager.local(), &task, &error);
+            match text {
+                Some(text) => self.send(self.note(task, text)).await?,
+                None => drop(self.failures.insert(task, error)),
+            }
         }
         if self.failures.is_empty() {
             return Ok(());
@@ -244,11 +244,19 @@ fn piece(chunk: LogChunk) -> Piece<LogChunk> {
     }
 }
 
-/// Returns whether the task was on a node that has been removed.
-fn is_gone(store: &Store, task_id: &str) -> bool {
-    let task = task_id.parse().ok().and_then(|id| store.task(id));
-    let node = task.and_then(|task| task.node_id);
-    node.is_some_and(|node| store.node(node).is_none())
+/// Returns the line for a task whose log is gone for good. `error` is the reason why it cannot be read.
+fn gone(store: &Store, task_id: &str, error: &str) -> Option<String> {
+    let task = store.task(task_id.parse().ok()?)?;
+    let removed = if store.node(task.node_id?).is_none() {
+        "node"
+    } else if task.status.state.is_terminal() && error.contains(NO_CONTAINER) {
+        "container"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "(the log is gone, because its {removed} was removed)\n"
+    ))
 }
 
 /// Returns the warning that names each task whose log could not be read, with its node and the reason.
@@ -283,7 +291,11 @@ mod tests {
         let unknown = TaskId::from_bits(99).to_string();
         let reason = "the node is not connected".to_owned();
         let failures = BTreeMap::from([(known.clone(), reason.clone()), (unknown.clone(), reason)]);
-        assert!(!failures.keys().any(|task| is_gone(&store, task)));
+        assert!(
+            failures
+                .iter()
+                .all(|(task, error)| gone(&store, task, error).is_none())
+        );
         let text = incomplete(&store, &failures);
         assert_eq!(text.matches(&known).count(), 1);
         assert!(
