@@ -240,10 +240,9 @@ impl NetworkController {
 
     /// Connects a container to overlay networks.
     ///
-    /// Also connects the container to the gateway network if `ports` are published, or if the
-    /// container needs a route out of the cluster. The container needs such a route if one of the
-    /// overlay networks is not internal. The endpoint on the gateway network is the last element of
-    /// the result.
+    /// If one of them is not internal, also connects the container to the gateway network, which is its route
+    /// out of the cluster and has its `ports`. That endpoint is the last element of the result. Otherwise the
+    /// ports wait for a network that leads out.
     ///
     /// If a step fails, the container is disconnected from all these networks again.
     pub async fn attach_cluster(

@@ -366,8 +366,8 @@ impl State {
     }
 
     /// Returns the sandbox's endpoint on the gateway network if the sandbox no longer needs it after it has
-    /// left the network with the id `left`. Overlay networks need this endpoint as their way out; internal
-    /// ones need it only for published ports.
+    /// left the network with the id `left`. Overlay networks need this endpoint as their way out, unless
+    /// they are internal.
     pub(super) fn idle_gateway(&self, id: &str, left: &str) -> Option<EndpointInfo> {
         let endpoints = &self.records.get(id)?.endpoints;
         let gateway = endpoints
@@ -375,7 +375,6 @@ impl State {
             .find(|endpoint| endpoint.info.network_name == GATEWAY_NETWORK)?;
 
         let needs_gateway = |endpoint: &Endpoint| match endpoint.target {
-            Target::Cluster { .. } if !gateway.info.ports.is_empty() => true,
             Target::Cluster { network, .. } => self
                 .cluster_network(network)
                 .is_none_or(|network| !network.record.internal),

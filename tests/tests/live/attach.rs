@@ -231,6 +231,25 @@ fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()
         ensure!(routes.contains("default") == leads_out, "{routes}");
     }
 
+    // A published port does not open an internal overlay network.
+    lab.ok(
+        "m1",
+        "network create -d overlay --attachable --internal closed",
+    )?;
+    run(&lab, "m1", "db", "--network closed -p 8090:80")?;
+    let is_open = |expected: bool| {
+        let routes = inside(&lab, "m1", "db", "ip route")?;
+        let ports = lab.ok("m1", "port db")?;
+        let found = (routes.contains("default"), ports.contains("8090"));
+        ensure!(found == (expected, expected), "{routes}\n{ports}");
+        Ok(())
+    };
+    is_open(false)?;
+    for (change, leads_out) in [("connect", true), ("disconnect", false)] {
+        lab.ok("m1", &format!("network {change} app db"))?;
+        is_open(leads_out)?;
+    }
+
     // Published ports do not keep the route. They return with the next network that has one.
     run(&lab, "m1", "two", "--network app -p 8080:80")?;
     for (change, leads_out) in [

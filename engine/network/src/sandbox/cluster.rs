@@ -65,7 +65,10 @@ impl Core {
             )
         };
 
-        if leads_out && !has_way || !ports.is_empty() {
+        if !leads_out {
+            // A published port must not open an internal network.
+            lock(&self.state).keep_waiting(id, ports.to_vec());
+        } else if !has_way || !ports.is_empty() {
             self.ensure_gateway_network()?;
             let options = EndpointOptions {
                 ports: ports.to_vec(),
