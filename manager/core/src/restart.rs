@@ -229,15 +229,17 @@ pub(crate) fn is_in_the_way(store: &Store, task: &Task) -> bool {
         )
 }
 
+/// Returns the time that the container of a task gets for its stop.
+pub(crate) fn grace(task: &Task) -> Duration {
+    task.spec
+        .container
+        .stop_grace_period
+        .unwrap_or(DEFAULT_GRACE)
+}
+
 /// Starts the prepared tasks of a slot when their delay has passed and their predecessors have
 /// stopped.
 pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[std::sync::Arc<Task>]) {
-    let grace = |task: &Task| {
-        task.spec
-            .container
-            .stop_grace_period
-            .unwrap_or(DEFAULT_GRACE)
-    };
     let blockers: Vec<Duration> = slot
         .iter()
         .filter(|task| is_in_the_way(&draft.store, task))

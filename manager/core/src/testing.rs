@@ -403,16 +403,20 @@ impl World {
 
     /// Reports a state of a task, as its agent does.
     pub(crate) fn report(&mut self, id: TaskId, state: TaskState) {
+        let error = status(state, self.now).error;
+        self.report_error(id, state, &error);
+    }
+
+    /// Like [`Self::report`], with the error that the node gives.
+    pub(crate) fn report_error(&mut self, id: TaskId, state: TaskState, error: &str) {
         let node = self
             .store
             .task(id)
             .and_then(|task| task.node_id)
             .expect("assigned");
-        let report = Report::Task {
-            node,
-            id,
-            status: status(state, self.now),
-        };
+        let mut status = status(state, self.now);
+        error.clone_into(&mut status.error);
+        let report = Report::Task { node, id, status };
         self.request(ControlRequest::Report(vec![report]))
             .expect("reported");
     }

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
+use shoal_proto::object::{Service, Task, UNHEALTHY, UpdateState, UpdateStatus};
 use shoal_proto::spec::{FailureAction, RestartCondition, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -37,6 +37,8 @@ pub(crate) use replace::keeps_old_task;
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 /// A task that a node prepares has to start within this time. The pull of a large image takes long.
 const PULL_DEADLINE: Duration = Duration::from_secs(3600);
+/// Time that a stop takes beyond its grace period: the clients leave first, and the report follows.
+const STOP_OVERHEAD: Duration = Duration::from_secs(3);
 
 /// Returns whether an update or a rollback of the service is running and not paused.
 pub(crate) fn is_running(service: &Service) -> bool {
@@ -99,11 +101,15 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
     }
 
     let monitor = config(service).monitor;
-    let early =
-        task.running_since == Timestamp::ZERO || task.ended_at.since(task.running_since) <= monitor;
+    // An unhealthy task ends only after its stop, which may take longer than the monitoring.
+    let stop = match task.status.error == UNHEALTHY {
+        true => crate::restart::grace(task).saturating_add(STOP_OVERHEAD),
+        false => Duration::ZERO,
+    };
+    let early = task.running_since == Timestamp::ZERO
+        || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
     match task.status.state {
         TaskState::Failed | TaskState::Rejected => early,
-        // The stop of an unhealthy task may take longer than the monitoring.
         TaskState::Running if !task.status.can_serve() => {
             task.meta.updated_at.since(task.running_since) <= monitor
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, UNHEALTHY};
 use shoal_proto::spec::{
     EndpointMode, FailureAction, PortConfig, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
     UpdateOrder,
@@ -367,6 +367,28 @@ fn an_early_failure_counts_and_a_late_one_does_not() {
         world.report(new.id, TaskState::Failed);
         world.run();
         assert_eq!(world.update_state(web), expected, "after {after_s} s");
+    }
+}
+
+#[test]
+fn an_unhealthy_task_still_counts_after_a_slow_stop() {
+    for (stop_s, expected) in [(10, 1), (60, 0)] {
+        let update = UpdateConfig {
+            monitor: Duration::from_secs(5),
+            delay: Duration::from_secs(3600),
+            max_failure_ratio: 0.5,
+            ..config()
+        };
+        let (mut world, web) = started(update, 2);
+        world.update(web, |spec| image(spec, "web:2"));
+        world.run();
+        let running = world.running(web);
+        let new = running.iter().find(|task| task.spec_version == 2).unwrap();
+        world.pass(4 + stop_s);
+        world.report_error(new.id, TaskState::Failed, UNHEALTHY);
+        world.run();
+        let status = world.service(web).update_status.clone().unwrap();
+        assert_eq!(status.failed_slots, expected, "a stop of {stop_s} s");
     }
 }
 
