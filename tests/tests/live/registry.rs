@@ -483,6 +483,21 @@ fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
     ok(&lab, &format!("{create} --name web {page} sleep 1000"))?;
     ok(&lab, &format!("rmi {page}"))?;
 
+    // An update without `--with-registry-auth` finds the next image with the service's login.
+    let image = || {
+        ok(
+            &lab,
+            "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} web",
+        )
+    };
+    let first = image()?;
+    import(&lab, "m1", &page)?;
+    ok(&lab, &format!("push {page}"))?;
+    ok(&lab, &format!("rmi {page}"))?;
+    ok(&lab, &format!("service update -d --image {page} web"))?;
+    let second = image()?;
+    ensure!(second != first && second.contains('@'), "{first}, {second}");
+
     // The registry forgets the user of the service, and only the manager's host knows the new one.
     std::fs::write(&users, USERS.replace("tester", "renewed"))?;
     until(30, "the old login is refused", || {
@@ -557,4 +572,30 @@ fn the_registries_of_all_daemons_have_the_users_of_the_cluster() -> anyhow::Resu
     answers("", "401")?;
     std::fs::remove_file(file)?;
     lab.down()
+}
+
+#[test]
+fn the_registry_recovers_from_a_full_disk() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    // The deletion of a blob writes only to the database.
+    let script = format!(
+        r#"ip link set lo up; mount -t tmpfs -o size=16m small /mnt
+        {} registry --listen 127.0.0.1:5000 --data-root /mnt/registry 2>/dev/null & trap "kill $!" EXIT
+        ask() {{ curl -s -o /dev/null -w '%{{http_code}}\n' --retry-connrefused "$@"; }}
+        blobs=http://127.0.0.1:5000/v2/app/blobs
+        digest() {{ echo sha256:$(printf $1 | sha256sum | cut -c-64); }}
+        push() {{ ask -d $1 "$blobs/uploads/?digest=$(digest $1)"; }}
+        ask --retry 30 --retry-delay 1 http://127.0.0.1:5000/v2/ >/dev/null
+        push first
+        fallocate --dig-holes /mnt/registry/registry.redb; cat /dev/zero >/mnt/rest 2>/dev/null
+        ask -X DELETE $blobs/$(digest first)
+        rm /mnt/rest
+        push second"#,
+        binary()
+    );
+    let statuses = run("unshare", &["-mn", "sh", "-c", &script])?.ok()?;
+    ensure!(statuses == "201\n403\n201", "{statuses}");
+    Ok(())
 }

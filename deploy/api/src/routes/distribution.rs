@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json as value};
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
+use shoal_engine::registry::Credentials;
 use shoal_manager::{ManagerHandle, TagSearch};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -44,7 +45,14 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     let refusal = if own.is_some_and(is_plain) {
         None
     } else {
-        match registry.distribution(name, credentials(&request)).await {
+        let mut login = credentials(&request);
+        if login == Credentials::default() {
+            login = reference
+                .as_ref()
+                .and_then(|name| stored_login(&context, name))
+                .unwrap_or_default();
+        }
+        match registry.distribution(name, login).await {
             Ok(found) => {
                 return json(
                     &value!({ "Descriptor": found.descriptor, "Platforms": found.platforms }),
@@ -68,6 +76,27 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
         None => json(&answer("", "", 0, &[])),
     }
+}
+
+/// Returns the login of the newest service with an image of this repository. An update without
+/// `--with-registry-auth` keeps that login, so it must also find the new image.
+fn stored_login(context: &Context, name: &Reference) -> Option<Credentials> {
+    let store = context.node.manager()?.local();
+    let has_login = |service: &&Arc<Service>| {
+        let container = &service.spec.task.container;
+        !container.registry_auth.is_empty()
+            && Reference::parse(&container.image).is_ok_and(|image| image.name() == name.name())
+    };
+    let services = store.services().filter(has_login);
+    let newest = services.max_by_key(|service| service.meta.updated_at)?;
+    Some(Credentials::from_header(
+        newest.spec.task.container.registry_auth.header(),
+    ))
+}
+
+/// Returns whether a registry wants another login. As in dockerd, a pull reports this as "not found".
+fn is_denied(failure: &Failure) -> bool {
+    failure.kind == ErrorKind::PermissionDenied || failure.message.starts_with("pull access denied")
 }
 
 /// Returns whether a name has neither a registry nor an owner.
@@ -105,7 +134,7 @@ async fn find_in_cluster(
     let name = tag.to_string();
     let mut search = manager.find_tag(&name).await;
     // The nodes may have a login that the client lacks, and pull a newer image by the tag.
-    let is_private = refusal.is_some_and(|why| why.kind == ErrorKind::PermissionDenied);
+    let is_private = refusal.is_some_and(is_denied);
     if is_private && !is_plain(tag) && search.is_complete && search.latest.is_none() {
         return Ok(None);
     }
