@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::{BoxStream, StreamExt};
+use shoal_image::reference::Reference;
 use shoal_kit::clock::Clock;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
@@ -294,7 +295,7 @@ fn image_passes(event: &Event, filters: &Filters) -> bool {
         _ => event.actor.attributes.get("image"),
     };
     let name = name.map_or("", String::as_str);
-    let bare = name.rsplit_once(':').map_or(name, |(bare, _)| bare);
+    let bare = Reference::parse(name).map_or_else(|_| name.to_owned(), |name| name.familiar_name());
     filters.get("image").any(|wanted| {
         wanted == name || wanted == bare || (event.kind == "image" && wanted == event.actor.id)
     })

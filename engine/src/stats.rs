@@ -174,7 +174,7 @@ fn cpu_unified(cgroups: &Cgroups, cgroup: &str) -> CpuStats {
 }
 
 fn limit(own: u64, host: u64) -> u64 {
-    if own == 0 || own >= NO_LIMIT {
+    if own == 0 || own >= NO_LIMIT || (1..own).contains(&host) {
         host
     } else {
         own
@@ -512,7 +512,8 @@ mod tests {
         );
         assert_eq!(
             (stats.memory_stats.usage, stats.memory_stats.limit),
-            (8192, 16_384)
+            (8192, 999),
+            "the host has less than the limit"
         );
         assert_eq!(stats.cpu_stats.cpu_usage.total_usage, 5000);
         assert_eq!(

@@ -17,7 +17,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
@@ -136,6 +136,8 @@ struct Inner {
     root: Directory,
     known: Mutex<BTreeMap<String, Arc<Known>>>,
     users: RwLock<Option<Arc<dyn VolumeUsers>>>,
+    /// Volumes of containers that are being created, with the ids of these.
+    held: Mutex<Vec<(String, String)>>,
 }
 
 impl std::fmt::Debug for VolumeStore {
@@ -171,10 +173,19 @@ impl Inner {
 
     fn users(&self, name: &str) -> Vec<String> {
         let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        users
-            .as_ref()
-            .map(|users| users.users(name))
-            .unwrap_or_default()
+        // A new container is released only after `users` knows it, so ask in this order.
+        let held = self
+            .held()
+            .iter()
+            .filter(|(volume, _)| volume == name)
+            .map(|(_, container)| container.clone())
+            .collect();
+        let known = users.as_ref().map(|users| users.users(name));
+        known.filter(|known| !known.is_empty()).unwrap_or(held)
+    }
+
+    fn held(&self) -> MutexGuard<'_, Vec<(String, String)>> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn data_path(&self, name: &str) -> PathBuf {
@@ -254,6 +265,7 @@ impl VolumeStore {
             root,
             known: Mutex::new(known),
             users: RwLock::default(),
+            held: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -378,7 +390,11 @@ impl VolumeStore {
             let ref_count = i64::try_from(self.inner.users(&name).len()).unwrap_or(i64::MAX);
             let usage = VolumeUsage {
                 ref_count,
-                size: self.bytes(&name).map_or(-1, saturate),
+                // A share of another machine takes no space here, and may not answer.
+                size: match known.source {
+                    Some(_) => -1,
+                    None => self.bytes(&name).map_or(-1, saturate),
+                },
             };
             Volume {
                 usage_data: Some(usage),
@@ -398,6 +414,18 @@ impl VolumeStore {
             .enter(OsStr::new(DATA))
             .ok()?;
         bytes_below(&data, 0).ok()
+    }
+
+    /// Protects a volume for a container that is being created, until [`Self::release`].
+    pub fn hold(&self, name: &str, container: &str) {
+        self.inner
+            .held()
+            .push((name.to_owned(), container.to_owned()));
+    }
+
+    /// Ends the protection of [`Self::hold`].
+    pub fn release(&self, container: &str) {
+        self.inner.held().retain(|(_, holder)| holder != container);
     }
 
     /// Removes a volume with its data. With `force`, a missing volume is not an error.
@@ -452,8 +480,7 @@ impl VolumeStore {
             let labels = known.record.labels.clone().unwrap_or_default();
             let chosen = (all || labels.contains_key(ANONYMOUS))
                 && known.source.is_none()
-                && filters.matches_labels("label", &labels)
-                && !(filters.contains("label!") && filters.matches_labels("label!", &labels));
+                && filters.prunes_labels(&labels);
             if !chosen || !self.inner.users(&name).is_empty() {
                 continue;
             }

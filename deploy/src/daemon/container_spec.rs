@@ -223,9 +223,11 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
 /// Returns whether the engine takes a CPU limit as `NanoCpus`. A service runs on nodes of different sizes,
 /// so its limit may exceed what one node has.
 fn fits_nano_cpus(limit: i64) -> bool {
+    if limit < 10_000_000 {
+        return false;
+    }
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let most = i64::try_from(cores).unwrap_or(1) * 1_000_000_000;
-    (10_000_000..=most).contains(&limit)
+    limit <= i64::try_from(cores).unwrap_or(1) * 1_000_000_000
 }
 
 /// Translates a CPU limit in billionths of a core into a CFS period and quota, both in

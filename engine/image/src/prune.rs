@@ -133,10 +133,9 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let mut names = Vec::new();
     for (id, image) in &catalog.images {
         let labels = image.record.config.labels.clone().unwrap_or_default();
-        let excluded = filters.contains("label!") && filters.matches_labels("label!", &labels);
         let too_young = until.is_some_and(|until| image.record.created > until)
             || unused_since.is_some_and(|since| image.last_use() > since);
-        if too_young || excluded || !filters.matches_labels("label", &labels) {
+        if too_young || !filters.prunes_labels(&labels) {
             continue;
         }
         let references = catalog.references_of(id);

@@ -702,6 +702,18 @@ impl Snapshots {
         }
     }
 
+    /// Returns whether the image of a container has a folder at `path`.
+    ///
+    /// # Errors
+    /// Fails if the container has no root file system.
+    pub fn image_has_folder(&self, container: &str, path: &Path) -> Result<bool, Failure> {
+        Ok(self
+            .open_image(container)?
+            .directory()
+            .open_dir(path)
+            .is_ok())
+    }
+
     /// Copies the image's files at `path` into the empty directory `volume`, including the owner
     /// and mode of the directory itself. Does nothing if the image has no directory at `path`, or
     /// if `volume` is not empty.

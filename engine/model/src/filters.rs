@@ -149,6 +149,12 @@ impl Filters {
         })
     }
 
+    /// Returns whether the filters `label` and `label!` of a prune request select an object.
+    pub fn prunes_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+        let is_excluded = self.contains("label!") && self.matches_labels("label!", labels);
+        !is_excluded && self.matches_labels("label", labels)
+    }
+
     /// Parses a filter whose value is a boolean. Returns `None` if the filter is not set.
     ///
     /// # Errors

@@ -131,13 +131,11 @@ pub(super) fn prunable(
     let until = filters.instant("until", now)?;
     let old_enough = until.is_none_or(|until| network.created <= until);
 
-    let excluded = filters.contains("label!") && filters.matches_labels("label!", &network.labels);
     Ok(!network.is_predefined()
         && network.name != GATEWAY_NETWORK
         && !state.is_used(&network.id)
         && old_enough
-        && !excluded
-        && filters.matches_labels("label", &network.labels))
+        && filters.prunes_labels(&network.labels))
 }
 
 /// Returns the containers of this node on an overlay network, by container id.

@@ -131,6 +131,12 @@ pub fn unknown(name: &str) -> Option<String> {
     (full != "CAP_ALL" && !NAMES.contains(&full.as_str())).then_some(full)
 }
 
+/// Returns whether a list of capabilities as users write them includes `wanted`, a full name.
+pub fn includes(list: &[String], wanted: &str) -> bool {
+    let mut names = list.iter().map(|name| full_name(name));
+    names.any(|name| name == wanted || name == "CAP_ALL")
+}
+
 /// Returns the name in upper case and with the prefix `CAP_`.
 fn full_name(name: &str) -> String {
     let upper = name.to_ascii_uppercase();

@@ -20,6 +20,12 @@ pub(crate) async fn rename(
         return Err(Failure::invalid("Neither old nor new names may be empty"));
     }
     let _turn = container.operation.lock().await;
+    if container.phase() == Phase::Removing {
+        return Err(Failure::conflict(format!(
+            "container {} is marked for removal",
+            container.id
+        )));
+    }
     let old = container.name();
     if old == name {
         return Err(Failure::invalid(

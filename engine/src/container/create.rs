@@ -1,6 +1,7 @@
 //! Creates containers: validates the request, merges it with the image's configuration, prepares
 //! the snapshot and the volumes, and stores the record.
 
+use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -59,6 +60,7 @@ pub(crate) async fn create(
     {
         Ok(container) => {
             inner.containers.insert(&id, Arc::clone(&container));
+            inner.volumes.release(&id);
             super::tell(inner, &container, "create", &[]);
             Ok(CreateResponse { id, warnings })
         }
@@ -353,6 +355,7 @@ impl Drop for Undo<'_> {
             );
         }
 
+        self.inner.volumes.release(&self.id);
         for volume in &self.volumes {
             if let Err(failure) = volumes::remove(self.inner, volume, true) {
                 tracing::warn!(
@@ -381,6 +384,9 @@ fn make_volumes(
         .iter_mut()
         .filter(|mount| mount.kind == MountKind::Volume)
     {
+        if !mount.volume.is_empty() {
+            inner.volumes.hold(&mount.volume, &id);
+        }
         let existed = !mount.volume.is_empty() && inner.volumes.inspect(&mount.volume).is_ok();
         let volume = volumes::create(
             inner,
@@ -394,10 +400,16 @@ fn make_volumes(
         if !existed {
             made.push(volume.name.clone());
         }
+        if mount.volume.is_empty() {
+            inner.volumes.hold(&volume.name, &id);
+        }
         mount.volume = volume.name;
         mount.source = volume.mountpoint;
         mount.driver = volume.driver;
-        if !mount.no_copy && mount.subpath.is_empty() {
+        // A share that is away must not fail the creation if there is nothing to copy.
+        let is_local = volume.options.is_none_or(|options| options.is_empty());
+        let destination = Path::new(&mount.destination);
+        if !mount.no_copy && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
             fill_volume(inner, &id, mount)?;
         }
     }
@@ -407,12 +419,26 @@ fn make_volumes(
 
 fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
-    let empty = std::fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_none());
-    let filled = match empty {
-        true => inner
-            .snapshots
-            .copy_up(id, Path::new(&mount.destination), &directory),
-        false => Ok(()),
+    let fill = |directory: &Path| {
+        let is_empty =
+            std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
+        match is_empty {
+            true => inner
+                .snapshots
+                .copy_up(id, Path::new(&mount.destination), directory),
+            false => Ok(()),
+        }
+    };
+    let filled = match &*mount.subpath {
+        "" => fill(&directory),
+        // The start reports a missing subpath. The handle keeps links from leading out of the volume.
+        subpath => match inner
+            .volumes
+            .open_subpath(&mount.volume, Path::new(subpath))
+        {
+            Ok(handle) => fill(&shoal_engine_sys::fs::handle_path(handle.as_fd())),
+            Err(_) => Ok(()),
+        },
     };
     let unmounted = inner.volumes.unmount(&mount.volume, id);
     filled.and(unmounted)

@@ -26,8 +26,10 @@ pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
     if host.log_config.kind.is_empty() {
         default_driver.clone_into(&mut host.log_config.kind);
     }
-    if host.log_config.kind == default_driver {
-        for (name, value) in &defaults.log.config {
+    let is_default = host.log_config.kind == default_driver;
+    let has_cache = matches!(&*host.log_config.kind, "syslog" | "journald");
+    for (name, value) in &defaults.log.config {
+        if is_default || has_cache && name.starts_with("cache-") {
             host.log_config
                 .config
                 .entry(name.clone())

@@ -52,7 +52,7 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
         },
         name: format!("/{}", record.name),
         restart_count: record.state.restart_count,
-        driver: "overlay2".to_owned(),
+        driver: inner.snapshots.driver().name().to_owned(),
         platform: "linux".to_owned(),
         mount_label: String::new(),
         process_label: String::new(),

@@ -50,11 +50,13 @@ pub fn plan(
     tmpfs
         .clone()
         .try_for_each(|path| absolute(path).map(drop))?;
+    let is_tmpfs = |destination: &str| tmpfs.clone().any(|path| clean(path) == destination);
+    let binds = host.binds.iter().flatten().count();
     for (index, mount) in asked.iter().enumerate() {
         let twice = asked[..index]
             .iter()
             .any(|other| other.destination == mount.destination)
-            || tmpfs.clone().any(|path| clean(path) == mount.destination);
+            || index < binds && is_tmpfs(&mount.destination);
         if twice {
             return Err(Failure::invalid(format!(
                 "Duplicate mount point: {}",
@@ -63,19 +65,18 @@ pub fn plan(
         }
     }
 
-    // For equal destinations, mounts in the request take precedence over inherited mounts, and both
-    // over the image's volumes.
-    mounts.extend(
-        inherited
-            .into_iter()
-            .filter(|old| asked.iter().all(|new| new.destination != old.destination)),
-    );
-
-    mounts.extend(asked);
+    // For equal destinations, the order of precedence is: a tmpfs, the other mounts of the request, the last
+    // inherited mount, the image's volume. Compose passes on the volumes of a former container beside a tmpfs.
+    for mount in inherited.into_iter().chain(asked) {
+        mounts.retain(|old| old.destination != mount.destination);
+        if !is_tmpfs(&mount.destination) {
+            mounts.push(mount);
+        }
+    }
     for path in config.volumes.iter().flatten().map(|(path, _)| path) {
         let destination = absolute(path)?;
-        let taken = mounts.iter().any(|mount| mount.destination == destination)
-            || tmpfs.clone().any(|path| clean(path) == destination);
+        let taken =
+            mounts.iter().any(|mount| mount.destination == destination) || is_tmpfs(&destination);
         if !taken {
             let mut mount = MountRecord::new(MountKind::Volume, "", destination);
             mount.anonymous = true;
@@ -126,6 +127,8 @@ pub fn inherit(from: &[MountRecord], read_only: bool) -> Vec<MountRecord> {
         // An anonymous volume is removed with the container that created it, not with a container
         // that inherits the mount.
         mount.anonymous = false;
+        // The image of a helper, such as that of a backup, must not change the volume.
+        mount.no_copy = true;
     }
     mounts
 }
@@ -418,5 +421,19 @@ mod tests {
                 "{entry}"
             );
         }
+    }
+
+    #[test]
+    fn a_tmpfs_covers_the_volumes_of_other_containers() {
+        let host = serde_json::json!({
+            "Tmpfs": { "/a": "", "/b": "" },
+            "Mounts": [{ "Type": "volume", "Source": "former", "Target": "/a" }],
+        });
+        let host: HostConfig = serde_json::from_value(host).unwrap();
+        let inherited = inherit(&[bind("one:/b"), bind("two:/c"), bind("three:/c")], false);
+        let config = ContainerConfig::default();
+        let mounts = super::plan(&config, &host, Path::new("/d"), false, inherited).unwrap();
+        let left = Vec::from_iter(mounts.iter().map(|mount| (&*mount.volume, mount.no_copy)));
+        assert_eq!(left, [("three", true)]);
     }
 }

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_runtime::capabilities;
 
-pub(crate) use attachment::{given_back, hold, joins_cluster, lost, rename_attachments};
+pub(crate) use attachment::{hold, joins_cluster, lost, rename_attachments};
 
 use super::instance::Container;
 use super::lifecycle::Phase;
@@ -153,19 +154,14 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
             .clone()
     };
 
-    let is_admin = |name: &String| {
-        matches!(
-            &*name.to_ascii_uppercase(),
-            "ALL" | "NET_ADMIN" | "CAP_NET_ADMIN"
-        )
-    };
+    let added = host.cap_add.as_deref().unwrap_or_default();
     SandboxOptions {
         name: record.name.clone(),
         dns: or(&host.dns, &defaults.dns),
         dns_search: or(&host.dns_search, &defaults.dns_search),
         dns_options: or(&host.dns_options, &defaults.dns_options),
         links: links::names(record),
-        creates_links: host.privileged || host.cap_add.iter().flatten().any(is_admin),
+        creates_links: host.privileged || capabilities::includes(added, "CAP_NET_ADMIN"),
     }
 }
 
@@ -481,6 +477,20 @@ pub(crate) fn forget(record: &mut Record) {
             ..EndpointSettings::default()
         };
     }
+}
+
+/// Waits until others can use the ports and the addresses in the cluster that an ended container had. Scripts
+/// start another server right after `docker stop`.
+pub(crate) async fn freed(inner: &Arc<Inner>, container: &Container) {
+    let has_ports = {
+        let record = container.record();
+        let mut bindings = record.host_config.port_bindings.iter().flatten();
+        bindings.next().is_some()
+    };
+    if has_ports {
+        inner.teardowns.of(&container.id).await;
+    }
+    attachment::given_back(inner, container).await;
 }
 
 /// Removes a container's network sandbox in the background, unless the sandbox belongs to another

@@ -50,7 +50,7 @@ pub(crate) async fn remove(
         }
         if !phase.has_process() {
             finish(inner, container, options.volumes).await?;
-            network::given_back(inner, container).await;
+            network::freed(inner, container).await;
             return Ok(());
         }
 
@@ -293,9 +293,7 @@ pub(crate) async fn prune(
             let record = container.record();
             list::may_be_pruned(record.state.phase)
                 && until.is_none_or(|until| record.created < until)
-                && filters.matches_labels("label", &record.config.labels)
-                && !(filters.contains("label!")
-                    && filters.matches_labels("label!", &record.config.labels))
+                && filters.prunes_labels(&record.config.labels)
         };
         if !chosen {
             continue;

@@ -44,7 +44,7 @@ pub(crate) async fn stop(
         kill_for_good(inner, container, &shim).await?;
     }
     super::tell(inner, container, "stop", &[]);
-    network::given_back(inner, container).await;
+    network::freed(inner, container).await;
     Ok(())
 }
 

@@ -4,8 +4,8 @@
 //! The kernel needs tens of milliseconds to remove a network link. A container's exit is therefore
 //! reported before its namespace is removed. Only operations that need the released resources wait
 //! for the removal: the next start of the same container, a start whose port or address is still in
-//! use, and the removal of a network. Each operation waits only for removals that began before the
-//! operation.
+//! use, the stop or removal of a container with published ports, and the removal of a network.
+//! Each operation waits only for removals that began before the operation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -14,7 +14,10 @@ use shoal_model::{WaitError, WaitResponse};
 /// its first poll.
 pub(crate) fn begin(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
     let mut progress = container.progress();
-    let ends = progress.borrow_and_update().ends;
+    let (ends, was_dead) = {
+        let now = progress.borrow_and_update();
+        (now.ends, now.phase == Phase::Dead)
+    };
     // The container owns the sending half of the channel. Keep the container in memory until the
     // future has finished, so that the channel stays open.
     let container = Arc::clone(container);
@@ -26,7 +29,10 @@ pub(crate) fn begin(container: &Arc<Container>, condition: WaitCondition) -> Wai
                 progress.removed || progress.ends > ends || !progress.phase.is_running()
             }
             WaitCondition::NextExit => progress.removed || progress.ends > ends,
-            WaitCondition::Removed => progress.removed,
+            // A removal that fails leaves the container dead, with the error.
+            WaitCondition::Removed => {
+                progress.removed || !was_dead && progress.phase == Phase::Dead
+            }
         });
         let response = reached
             .await

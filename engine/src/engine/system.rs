@@ -42,7 +42,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         containers_paused: paused,
         containers_stopped: stopped,
         images: inner.images.count(),
-        driver: "overlay2".to_owned(),
+        driver: inner.snapshots.driver().name().to_owned(),
         driver_status: vec![
             ("Backing Filesystem".to_owned(), backing_file_system(inner)),
             ("Supports d_type".to_owned(), "true".to_owned()),
@@ -115,6 +115,10 @@ fn warnings(info: &EngineInfo, options: &EngineOptions) -> Option<Vec<String>> {
         (!info.cpu_shares, "No cpu shares support"),
         (!info.cpu_set, "No cpuset support"),
         (!info.pids_limit, "No pids limit support"),
+        (
+            info.driver == "vfs",
+            "overlayfs does not work in the data root: each container gets a copy of its image",
+        ),
         (!info.ipv4_forwarding, "IPv4 forwarding is disabled"),
         (
             !local.rules,

@@ -328,3 +328,13 @@ fn folders_and_links_of_an_administrator_are_volumes() {
     let data = open(host.path()).mount("restored", "container").unwrap();
     assert_eq!(std::fs::read(data.join("file")).unwrap(), b"kept");
 }
+
+#[test]
+fn a_container_in_creation_keeps_its_volume() {
+    let fixture = Fixture::new();
+    fixture.store.hold("data", "new");
+    fixture.store.create(request("data", &[])).unwrap();
+    assert!(fixture.store.remove("data", true).is_err());
+    fixture.store.release("new");
+    fixture.store.remove("data", false).unwrap();
+}

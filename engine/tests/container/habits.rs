@@ -7,7 +7,7 @@ use std::path::Path;
 use futures::StreamExt;
 use shoal_engine::events::Delivery;
 use shoal_engine::model::network::NetworkCreate;
-use shoal_engine::model::{Filters, HostConfig, InternalFile};
+use shoal_engine::model::{Filters, HealthConfig, HostConfig, InternalFile};
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::time::Timestamp;
 
@@ -74,6 +74,55 @@ pub(crate) async fn killed_helpers_are_told_at_once(host: Host) -> Host {
     };
     assert_eq!(event.id, id);
     assert_eq!(host.status(&id).await, "running");
+    host
+}
+
+pub(crate) async fn a_killed_health_check_keeps_its_output(host: Host) -> Host {
+    let mut request = request(&["sleep", "1000"], HostConfig::default());
+    let test = ["CMD", "sh", "-c", "echo waiting; sleep 1000"];
+    request.config.healthcheck = Some(HealthConfig {
+        test: Some(test.map(str::to_owned).to_vec()),
+        interval: 10_000_000,
+        timeout: 1_000_000_000,
+        ..HealthConfig::default()
+    });
+    let containers = host.engine.containers();
+    let id = containers.create(None, request).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+    host.until("a check has timed out", async || {
+        let health = serde_json::json!(host.inspect(&id).await.state.health);
+        let mut log = health["Log"].as_array().into_iter().flatten();
+        log.any(|check| {
+            check["Output"] == "Health check exceeded timeout (1s): waiting\n"
+                && check["ExitCode"] == -1
+        })
+    })
+    .await;
+    host
+}
+
+pub(crate) async fn an_empty_subpath_gets_the_files_of_the_image(host: Host) -> Host {
+    let whole = with(|host| host.binds = Some(vec!["parts:/v".to_owned()]));
+    assert_eq!(host.run(&["mkdir", "/v/site"], whole).await.0, 0);
+    let mount = serde_json::json!([
+        { "Type": "volume", "Source": "parts", "Target": "/srv", "VolumeOptions": { "Subpath": "site" } }
+    ]);
+    let part = with(|host| host.mounts = serde_json::from_value(mount).unwrap());
+    let (_, output) = host.run(&["cat", "/srv/content"], part).await;
+    assert_eq!(output, "from the image\n");
+    host
+}
+
+pub(crate) async fn a_share_that_is_away_fails_only_the_start(host: Host) -> Host {
+    let driver =
+        serde_json::json!({ "Options": { "type": "none", "o": "bind", "device": "/away" } });
+    let mount = serde_json::json!([
+        { "Type": "volume", "Source": "far", "Target": "/new", "VolumeOptions": { "DriverConfig": driver } }
+    ]);
+    let options = with(|host| host.mounts = serde_json::from_value(mount).unwrap());
+    let id = host.create("", &["true"], options).await;
+    let failure = host.engine.containers().start(&id).await.unwrap_err();
+    assert!(failure.message.contains("/away"), "{failure}");
     host
 }
 

@@ -196,9 +196,8 @@ pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
     if let Some(cluster) = cluster(&context).await {
         let until = filters.instant("until", context.engine.options().clock.now())?;
         let is_spared = |network: &shoal_proto::object::Network| {
-            let labels = &network.spec.labels;
             until.is_some_and(|until| network.meta.created_at > until)
-                || filters.contains("label!") && filters.matches_labels("label!", labels)
+                || !filters.prunes_labels(&network.spec.labels)
         };
         let unused = filters
             .clone()

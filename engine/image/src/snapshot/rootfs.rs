@@ -102,6 +102,8 @@ pub(super) fn try_overlay(
 pub(super) fn probe(path: &Path, root: &Directory) -> io::Result<SnapshotDriver> {
     Ok(match try_overlay(path, root, None)? {
         Ok(()) => SnapshotDriver::Overlay,
+        // A full disk says nothing about its file system, and copies would fill it even more.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => SnapshotDriver::Overlay,
         Err(error) => {
             tracing::warn!(
                 %error,

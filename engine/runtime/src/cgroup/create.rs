@@ -221,3 +221,23 @@ fn enable_controllers(root: &Path, directory: &Path, needed: &[&str]) -> Result<
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_needed_controller_has_to_be_enabled() {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, own) = (folder.path(), folder.path().join("own"));
+        std::fs::write(root.join("cgroup.controllers"), "cpu memory\n").unwrap();
+        // Not even root can write this file.
+        std::os::unix::fs::symlink("/proc/version", root.join("cgroup.subtree_control")).unwrap();
+        enable_controllers(root, &own, &[]).unwrap();
+        let refused = enable_controllers(root, &own, &["memory"]).unwrap_err();
+        assert!(
+            matches!(refused, CreateError::Controller { name: "memory", .. }),
+            "{refused}"
+        );
+    }
+}

@@ -45,7 +45,7 @@ pub(crate) fn hold(inner: &Arc<Inner>, container: &Container) -> Option<Busy> {
 /// Waits until the manager has released the attachments of a container that a user has stopped or
 /// removed, but at most some seconds. Without the wait, removing the network right afterwards could
 /// fail because the network is still in use.
-pub(crate) async fn given_back(inner: &Arc<Inner>, container: &Container) {
+pub(super) async fn given_back(inner: &Arc<Inner>, container: &Container) {
     if container.record().places.is_empty() {
         return;
     }

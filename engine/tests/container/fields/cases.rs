@@ -522,7 +522,7 @@ pub(super) fn limit_cases() -> Vec<Case> {
             json!(512),
             by_version(
                 Prints("cat /sys/fs/cgroup/cpu/cpu.shares", "512"),
-                Prints("cat /sys/fs/cgroup/cpu.weight", "20"),
+                Prints("cat /sys/fs/cgroup/cpu.weight", "59"),
             ),
         ),
         read(
