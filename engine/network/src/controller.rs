@@ -238,6 +238,12 @@ impl NetworkController {
             .await
     }
 
+    /// Publishes the ports of a container after it was connected to all its networks without them.
+    pub async fn publish(&self, id: &str, ports: Vec<PortPublish>) -> Result<(), Failure> {
+        let id = id.to_owned();
+        self.run(move |core| core.publish(&id, ports)).await
+    }
+
     /// Connects a container to overlay networks.
     ///
     /// If one of them is not internal, also connects the container to the gateway network, which is its route

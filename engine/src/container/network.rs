@@ -338,6 +338,11 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
         got = inner.teardowns.patiently(attach).await?;
     }
 
+    // Of several networks, the one with the default route decides the default address of the ports.
+    let later = match networks.len() > 1 {
+        true => std::mem::take(&mut publish),
+        false => Vec::new(),
+    };
     for name in networks {
         let ports = std::mem::take(&mut publish);
         if inner.networks.has_network(&name) {
@@ -346,6 +351,11 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
         } else {
             got.extend(attachment::join(inner, container, &name, ports).await?);
         }
+    }
+
+    if !later.is_empty() {
+        let publish = || inner.networks.publish(&record.id, later.clone());
+        inner.teardowns.patiently(publish).await?;
     }
 
     for endpoint in &got {

@@ -272,6 +272,41 @@ pub(crate) async fn published_ports_follow_the_default_route(host: Host) -> Host
     host
 }
 
+/// `host_binding_ipv4` keeps a port private, wherever its network stands among those of the container.
+pub(crate) async fn several_networks_keep_the_default_address_of_ports(host: Host) -> Host {
+    output("ip", "link set lo up");
+    network(&host).await;
+    let networks = host.engine.networks();
+    let option = "com.docker.network.bridge.host_binding_ipv4".to_owned();
+    // "first" precedes "lan", so it has the default route; "last" does not.
+    for (private, order, port) in [
+        ("first", ["lan", "first"], "8094"),
+        ("last", ["last", "lan"], "8095"),
+    ] {
+        let network = NetworkCreate {
+            name: private.to_owned(),
+            options: Some([(option.clone(), "127.0.0.1".to_owned())].into()),
+            ..NetworkCreate::default()
+        };
+        networks.create(network).await.unwrap();
+        let options = HostConfig {
+            network_mode: order[0].to_owned(),
+            ..publish(&[("80/tcp", port)])
+        };
+        let command = ["httpd", "-f", "-p", "80", "-h", "/srv"];
+        let id = host.create("", &command, options).await;
+        networks.connect(order[1], &id, None).await.unwrap();
+        host.engine.containers().start(&id).await.unwrap();
+        let ports = host.inspect(&id).await.network_settings.ports;
+        let addresses = ports["80/tcp"].iter().flatten().map(|one| &*one.host_ip);
+        assert_eq!(Vec::from_iter(addresses), ["127.0.0.1"], "{order:?}");
+        let address = format!("127.0.0.1:{port}");
+        host.until(&address, async || page(&address).contains("from the image"))
+            .await;
+    }
+    host
+}
+
 /// A container can change between the network `none` and other networks while it runs.
 pub(crate) async fn ports_are_published_after_leaving_none(host: Host) -> Host {
     output("ip", "link set lo up");

@@ -146,6 +146,7 @@ const TESTS: &[(&str, Test)] = tests![
     companion::names_resolve_without_the_daemon,
     companion::published_ports_have_sockets,
     companion::published_ports_follow_the_default_route,
+    companion::several_networks_keep_the_default_address_of_ports,
     companion::ports_are_published_after_leaving_none,
     companion::separated_neighbours_reach_published_ports,
     companion::a_killed_companion_comes_back,

@@ -6,8 +6,9 @@ use shoal_proto::error::Failure;
 
 use super::endpoint::bound;
 use crate::core::Core;
+use crate::definition::Bridge;
 use crate::error::Result;
-use crate::state::{State, Target, lock};
+use crate::state::{Endpoint, State, Target, lock};
 use crate::types::{PortPublish, PublishedPort};
 
 /// Ports that another endpoint of a container publishes now.
@@ -19,6 +20,23 @@ pub(super) struct MovedPorts {
 }
 
 impl Core {
+    /// Publishes ports of a container that has all its networks. Requests without an address get the default
+    /// address of the network with the default route, or else that of the first network.
+    pub(crate) fn publish(&self, id: &str, mut ports: Vec<PortPublish>) -> Result<()> {
+        {
+            let mut state = lock(&self.state);
+            let record = state.records.get(id);
+            let chosen = record.map(|record| [state.gateway(record), record.endpoints.first()]);
+            for endpoint in chosen.into_iter().flatten().flatten() {
+                if let Some(bridge) = state.bridge_of(endpoint) {
+                    ports = bound(&ports, bridge);
+                }
+            }
+            state.keep_waiting(id, ports);
+        }
+        self.finish_attach(id)
+    }
+
     /// Publishes the ports of a container on the endpoint of its default route. Returns `None` if they
     /// are there already.
     pub(super) fn place_ports(&self, id: &str) -> Result<Option<MovedPorts>> {
@@ -48,6 +66,13 @@ impl State {
         }
     }
 
+    fn bridge_of(&self, endpoint: &Endpoint) -> Option<&Bridge> {
+        match &endpoint.target {
+            Target::Local(network) => self.networks.get(network)?.bridge.as_ref(),
+            Target::Cluster { .. } => None,
+        }
+    }
+
     fn has_misplaced_ports(&self, id: &str) -> bool {
         let Some(record) = self.records.get(id) else {
             return false;
@@ -55,7 +80,7 @@ impl State {
         let Some(gateway) = self.gateway(record) else {
             return false;
         };
-        let is_elsewhere = |endpoint: &crate::state::Endpoint| {
+        let is_elsewhere = |endpoint: &Endpoint| {
             endpoint.info.endpoint_id != gateway.info.endpoint_id && !endpoint.info.ports.is_empty()
         };
         !record.waiting_ports.is_empty() || record.endpoints.iter().any(is_elsewhere)
@@ -69,10 +94,7 @@ impl State {
             return Ok(None);
         };
         let endpoint_id = chosen.info.endpoint_id.clone();
-        let bridge = match &chosen.target {
-            Target::Local(network) => self.networks.get(network).and_then(|it| it.bridge.clone()),
-            Target::Cluster { .. } => None,
-        };
+        let bridge = self.bridge_of(chosen).cloned();
 
         let Some(record) = self.records.get_mut(id) else {
             return Ok(None);
