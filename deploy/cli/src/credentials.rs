@@ -167,6 +167,19 @@ impl Logins {
         let mut filters = ConfigFile::read(&self.path)?.prune_filters();
         filters
             .retain(|filter| filter.contains('=') && !(has_until && filter.starts_with("until=")));
+        // The daemon spares only objects with all labels of `label!`, so one would cancel the other.
+        let spares = |filter: &&String| filter.starts_with("label!=");
+        if let Some(stored) = filters.iter().find(spares)
+            && let Some(flag) = flags
+                .iter()
+                .filter(spares)
+                .find(|flag| !filters.contains(flag))
+        {
+            anyhow::bail!(
+                "--filter {flag} conflicts with {stored} of pruneFilters in {}",
+                self.path.display()
+            );
+        }
         filters.extend_from_slice(flags);
         Ok(filters)
     }

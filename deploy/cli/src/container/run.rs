@@ -115,7 +115,8 @@ async fn create(
     options.refused.check()?;
     let mut body = options.body(image, command, attached)?;
     let mut environment = body.items("Env").to_vec();
-    for (name, value) in context.proxies()? {
+    // A container from a local image must start even if the configuration file is broken.
+    for (name, value) in context.proxies().unwrap_or_default() {
         let is_own =
             |entry: &Value| entry.as_str().unwrap_or_default().split('=').next() == Some(&name);
         if !environment.iter().any(is_own) {

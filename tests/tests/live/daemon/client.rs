@@ -147,9 +147,9 @@ const HABITS: [(&str, &str); 10] = [
         "",
     ),
     (
-        "mkdir d && touch d/a && ln d/a d/b && mkfifo d/pipe && ln $socket d/socket && $s cp -q d cc:/e && \
+        "mkdir d && touch d/a && ln d/a d/b && mkfifo d/pipe && mknod d/null c 1 3 && ln $socket d/socket && $s cp -q d cc:/e && \
          $s exec cc sh -c 'cd /e; busybox stat -c %n:%h *' && $s rm -f cc",
-        "a:2\nb:2\npipe:1\ncc",
+        "a:2\nb:2\nnull:1\npipe:1\ncc",
     ),
     (
         "DOCKER_DEFAULT_PLATFORM=linux/s390x $s create --pull never $i true 2>&1 | grep -c s390x",

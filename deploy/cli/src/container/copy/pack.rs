@@ -72,9 +72,11 @@ fn add(
                 .map_err(with_path);
         }
     }
-    if metadata.file_type().is_fifo() {
+    if let Some(kind) = special(metadata.file_type()) {
         // The library would store it under its local path.
-        let mut header = header(&metadata, tar::EntryType::Fifo);
+        let mut header = header(&metadata, kind);
+        header.set_device_major(rustix::fs::major(metadata.rdev()))?;
+        header.set_device_minor(rustix::fs::minor(metadata.rdev()))?;
         return archive
             .append_data(&mut header, name, io::empty())
             .map_err(with_path);
@@ -94,6 +96,18 @@ fn add(
         }
     }
     Ok(())
+}
+
+/// Returns the type of entry for a pipe or a device.
+fn special(kind: std::fs::FileType) -> Option<tar::EntryType> {
+    let kinds = [
+        (kind.is_fifo(), tar::EntryType::Fifo),
+        (kind.is_char_device(), tar::EntryType::Char),
+        (kind.is_block_device(), tar::EntryType::Block),
+    ];
+    kinds
+        .into_iter()
+        .find_map(|(fits, kind)| fits.then_some(kind))
 }
 
 /// Returns the header of an entry without content.
