@@ -39,6 +39,10 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 const PULL_DEADLINE: Duration = Duration::from_secs(3600);
 /// Time that a stop takes beyond its grace period: the clients leave first, and the report follows.
 const STOP_OVERHEAD: Duration = Duration::from_secs(3);
+/// Longest time that is assumed for the stop of a container that has not used up its grace period.
+const USUAL_STOP: Duration = Duration::from_secs(10);
+/// Exit code of a container that was killed at the end of its grace period.
+const KILLED: i32 = 137;
 
 /// Returns whether an update or a rollback of the service is running and not paused.
 pub(crate) fn is_running(service: &Service) -> bool {
@@ -94,6 +98,25 @@ fn deadline(task: &Task) -> Timestamp {
         })
 }
 
+/// Returns how long before its end a task may have become unhealthy. The moment itself is not stored.
+fn longest_stop(task: &Task) -> Duration {
+    if task.status.error != UNHEALTHY {
+        return Duration::ZERO;
+    }
+    let grace = crate::restart::grace(task);
+    let exit_code = task
+        .status
+        .container
+        .as_ref()
+        .and_then(|container| container.exit_code);
+    let stop = if exit_code == Some(KILLED) {
+        grace
+    } else {
+        grace.min(USUAL_STOP)
+    };
+    stop.saturating_add(STOP_OVERHEAD)
+}
+
 /// Returns whether `task` counts as a failure of the running update.
 pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -> bool {
     if !is_of_update(service, task) {
@@ -101,11 +124,7 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
     }
 
     let monitor = config(service).monitor;
-    // An unhealthy task ends only after its stop, which may take longer than the monitoring.
-    let stop = match task.status.error == UNHEALTHY {
-        true => crate::restart::grace(task).saturating_add(STOP_OVERHEAD),
-        false => Duration::ZERO,
-    };
+    let stop = longest_stop(task);
     let early = task.running_since == Timestamp::ZERO
         || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
     match task.status.state {
