@@ -45,14 +45,18 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     let refusal = if own.is_some_and(is_plain) {
         None
     } else {
-        let mut login = credentials(&request);
-        if login == Credentials::default() {
-            login = reference
+        let login = credentials(&request);
+        let is_anonymous = login == Credentials::default();
+        let mut found = registry.distribution(name, login).await;
+        if is_anonymous
+            && found.as_ref().is_err_and(is_denied)
+            && let Some(login) = reference
                 .as_ref()
                 .and_then(|name| stored_login(&context, name))
-                .unwrap_or_default();
+        {
+            found = registry.distribution(name, login).await;
         }
-        match registry.distribution(name, login).await {
+        match found {
             Ok(found) => {
                 return json(
                     &value!({ "Descriptor": found.descriptor, "Platforms": found.platforms }),
