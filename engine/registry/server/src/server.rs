@@ -264,7 +264,8 @@ async fn answer(
     };
     let reason = result.as_ref().err().map(|refusal| refusal.message.clone());
     let mut reply = result.unwrap_or_else(|refusal| refusal.reply());
-    if reply.status() == StatusCode::INTERNAL_SERVER_ERROR {
+    // A full disk is answered with 403 or 507.
+    if reply.status().is_server_error() || reply.status() == StatusCode::FORBIDDEN {
         drop(tokio::task::spawn_blocking(move || shared.index.recover()).await);
     }
     if reply.status() == StatusCode::UNAUTHORIZED {

@@ -45,8 +45,8 @@ impl Entry<'_> {
 /// further piece of the same line takes twice as long, so that a row of dots has few records.
 const PROMPT_DELAY: Duration = Duration::from_secs(1);
 
-/// Size of the smallest buffers in which programs collect their output.
-const BUFFER_BYTES: usize = 1024;
+/// Size of the smallest buffers in which programs collect their output for a pipe.
+const BUFFER_BYTES: usize = 4096;
 
 /// Number of times that the delay doubles at most.
 const LONGEST_DELAY: u32 = 16;

@@ -22,18 +22,21 @@ pub(super) fn read(lines: &mut Lines, text: &str) -> Result<Vec<Heredoc>, String
 /// Joins `<<` and the name after it, as in `cat << EOF`. In `$((1 << 2))`, the mark is an operator.
 pub(super) fn join_marks(words: Vec<String>) -> Vec<String> {
     let mut joined: Vec<String> = Vec::new();
-    let mut is_arithmetic = false;
+    // Number of open parentheses since `((`.
+    let mut depth = 0_usize;
     for word in words {
         let is_mark = |last: &&mut String| {
             let mark = last.trim_start_matches(|letter: char| letter.is_ascii_digit());
-            !is_arithmetic && matches!(mark, "<<" | "<<-")
+            depth == 0 && matches!(mark, "<<" | "<<-")
         };
         if let Some(mark) = joined.last_mut().filter(is_mark) {
             mark.push_str(&word);
             continue;
         }
-        if word.contains("((") || word.contains("))") {
-            is_arithmetic = word.rfind("((") > word.rfind("))");
+        let start = if depth > 0 { Some(0) } else { word.find("((") };
+        if let Some(inside) = start.map(|start| &word[start..]) {
+            depth =
+                (depth + inside.matches('(').count()).saturating_sub(inside.matches(')').count());
         }
         joined.push(word);
     }

@@ -571,7 +571,7 @@ proptest! {
 fn a_blank_may_follow_the_mark_of_a_heredoc() {
     for text in [
         "RUN cat << A > /a\n1\nA",
-        "RUN echo $((1 << 2)); cat <<- A\n\t1\nA",
+        "RUN echo $(( (1 << (B+1)) | (1 << C) )); cat <<- A\n\t1\nA",
     ] {
         let Kind::Run(run) = kind(text) else {
             panic!("{text}");
