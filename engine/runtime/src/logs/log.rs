@@ -360,7 +360,7 @@ mod tests {
         let at = Timestamp::from_seconds;
         log.write(Stream::Stdout, b"Backup... ", at(1)).unwrap();
         log.write_prompts(at(2)).unwrap();
-        assert_eq!(log.last, at(1));
+        assert_eq!(log.last, at(2));
         log.write(Stream::Stdout, b"FAILED\n", at(5)).unwrap();
         assert_eq!(log.last, at(5));
     }
