@@ -2,10 +2,11 @@
 //! machine.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds]`. The default is to run all benchmarks.
+//! [images] [spread] [builds] [crowded]`. The default is to run all benchmarks.
 
 mod agents;
 mod builds;
+mod crowded;
 mod deploy;
 mod failover;
 mod figures;
@@ -19,7 +20,7 @@ mod steps;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 10] = [
+const GROUPS: [Group; 11] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -30,6 +31,7 @@ const GROUPS: [Group; 10] = [
     ("images", images::measure),
     ("spread", spread::measure),
     ("builds", builds::measure),
+    ("crowded", crowded::measure),
 ];
 
 fn main() -> anyhow::Result<()> {

@@ -85,7 +85,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
 
 /// Sends a POST request in an API version that Shoal and dockerd both support. Fails if the request
 /// fails.
-fn post(lab: &Lab, path: &str, body: &str) -> anyhow::Result<serde_json::Value> {
+pub(crate) fn post(lab: &Lab, path: &str, body: &str) -> anyhow::Result<serde_json::Value> {
     let (status, answer) = lab.request_of_version("1.41", "POST", "m1", path, body)?;
     ensure!((200..300).contains(&status), "{path}: {status}: {answer}");
     Ok(answer)
