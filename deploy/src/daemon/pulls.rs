@@ -237,6 +237,10 @@ impl Pulls {
     }
 
     async fn pull(&self, request: PullRequest) -> Result<(), Failure> {
+        let request = PullRequest {
+            is_for_task: true,
+            ..request
+        };
         let mut messages = self.engine.registry().pull(request).await?;
         while let Some(message) = messages.next().await {
             if let Some(error) = message.error {

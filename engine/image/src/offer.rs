@@ -39,6 +39,16 @@ pub(super) fn offer(inner: &Arc<Inner>, reference: &Reference) -> Result<PackedI
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
     if let Some(target) = catalog.target_of(&reference.to_string(), &image.id()) {
+        // The manifest may belong to another name of the image. Tasks ask for it under this name.
+        if reference.is_tag() && !catalog.targets.contains_key(reference) {
+            inner.change_soon(|catalog| {
+                let is_same = catalog.references.get(reference) == Some(&image.id());
+                if is_same && catalog.manifests.get(&target).is_some() {
+                    catalog.name(reference.clone(), image.id(), Some(target));
+                }
+                Ok(())
+            })?;
+        }
         let stored = packed::complete_images(inner, &catalog, Scope::Stored, &target);
         if !stored.is_empty() {
             let mut documents: Vec<_> = stored.iter().map(|(digest, ..)| *digest).collect();

@@ -318,7 +318,7 @@ impl ImageStore {
             let known = catalog.references_of(image);
             !known
                 .iter()
-                .any(|other| other.is_digest() && other.name() == name)
+                .any(|other| other.digest().is_some() && other.name() == name)
         })
     }
 
@@ -467,15 +467,9 @@ impl ImageStore {
         offer::is_possible(&self.inner, name)
     }
 
-    /// Returns whether the digest of an image's manifest is known, so that the image need not be packed to
-    /// find it out.
-    pub fn has_manifest(&self, reference: &Reference) -> bool {
-        let catalog = self.inner.catalog.load();
-        let image = catalog.get(reference);
-        image.is_some_and(|image| {
-            let target = catalog.target_of(&reference.to_string(), &image.id());
-            target.is_some()
-        })
+    /// Returns whether a tag has a manifest, so that the image can also be found by the manifest's digest.
+    pub fn has_manifest(&self, tag: &Reference) -> bool {
+        self.inner.catalog.load().targets.contains_key(tag)
     }
 
     /// Returns an image as this node sends it to other nodes of its cluster, with all platforms that

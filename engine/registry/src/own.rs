@@ -41,12 +41,30 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
     })
 }
 
-/// Returns whether the image that this node has under the tag in `name` is also the one that the digest
-/// in `name` means.
+/// Points a digest of an index back to the image for this node, after a pull for another platform has moved
+/// it. Returns whether this node has that image.
+async fn point_home(shared: &Shared, reference: &Reference) -> bool {
+    let (images, reference) = (shared.images.clone(), reference.clone().for_lookup());
+    let point = move || {
+        let name = reference.to_string();
+        let own = images.resolve_for(&name, &Platform::host())?.id;
+        if reference.digest().is_none() || images.resolve(&name)?.id == own {
+            return Ok(false);
+        }
+        images.add_reference(&reference, &own).map(|()| true)
+    };
+    matches!(tokio::task::spawn_blocking(point).await, Ok(Ok(true)))
+}
+
+/// Returns whether this node has the image that the digest in `name` means, although the digest has not
+/// led to it so far.
 pub(crate) async fn recognise(shared: &Shared, name: &str) -> bool {
     let Ok(reference) = Reference::parse(name) else {
         return false;
     };
+    if point_home(shared, &reference).await {
+        return true;
+    }
     let Some(Ok(tagged)) = reference
         .tag()
         .filter(|_| reference.digest().is_some())

@@ -57,6 +57,14 @@ pub(crate) async fn pull(
                 Some(found) => found,
                 None => find(&operation, &reference, &platform).await?,
             };
+            if let Found::New(new) = &found {
+                operation.shared.offers.begin(&reference, || new.contents());
+            }
+            let reference = if request.is_for_task {
+                reference.for_lookup()
+            } else {
+                reference
+            };
             take(&operation, &reference, found, &reporter).await?;
             if let Some(wanted) = &wanted {
                 warn(&operation, &reference, wanted, &reporter).await;
@@ -209,7 +217,6 @@ async fn download(
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let shared = &operation.shared;
-    shared.offers.begin(reference, || new.contents());
     for (descriptor, unpacked) in &new.layers {
         let is_here = shared
             .layers

@@ -46,6 +46,9 @@ pub struct PullRequest {
     pub credentials: Credentials,
     /// Nodes of the cluster to ask instead of the registry, in this order; empty for the registry.
     pub peers: Vec<Peer>,
+    /// Whether a task needs the image. A tag before a digest is not stored then, so that the image is
+    /// dangling after the task.
+    pub is_for_task: bool,
 }
 
 /// An image to push.
@@ -316,8 +319,9 @@ impl Registry {
         own::describe(&self.0, name).await
     }
 
-    /// Returns whether an image that was built or loaded here is the one that a service names by tag
-    /// and digest. From then on, the image can also be found by the digest.
+    /// Returns whether this node has the image that a service names by tag and digest, because it was
+    /// built or loaded here, or pulled before the image for another platform. From then on, the digest
+    /// leads to this image.
     pub async fn recognise(&self, name: &str) -> bool {
         own::recognise(&self.0, name).await
     }

@@ -207,6 +207,7 @@ async fn pull(context: &Context, request: &Request) -> Answer {
         .transpose()?;
     let pull = PullRequest {
         peers: Vec::new(),
+        is_for_task: false,
         name: name.to_owned(),
         tag: tag.to_owned(),
         // As in dockerd, a name without a tag means all tags. The CLI adds the tag `latest`.

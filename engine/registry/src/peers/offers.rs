@@ -31,6 +31,13 @@ pub(crate) struct Contents {
     pub(crate) blobs: Vec<Descriptor>,
 }
 
+impl Contents {
+    /// Returns whether a pull is still loading the image.
+    pub(crate) fn is_arriving(&self) -> bool {
+        !self.configs.is_empty()
+    }
+}
+
 /// How far this node has the image.
 #[derive(Debug, Clone)]
 enum Stage {

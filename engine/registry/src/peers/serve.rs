@@ -216,6 +216,10 @@ async fn blob(
             let text = "this node does not keep packed layers";
             return Ok(refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", text));
         }
+        if !contents.is_arriving() {
+            let text = "this node has lost the content";
+            return Ok(refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", text));
+        }
         if Instant::now() > deadline {
             return Ok(later(NOT_ARRIVED));
         }

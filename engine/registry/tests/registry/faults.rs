@@ -81,6 +81,10 @@ async fn a_stopped_pull_continues_later() {
             break;
         }
     }
+    // The message can overtake the bytes on their way to the disk.
+    while node.images.content().partial_bytes() == 0 {
+        tokio::task::yield_now().await;
+    }
     drop(stream);
 
     let node = node.restart().await;

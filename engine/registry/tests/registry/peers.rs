@@ -286,3 +286,20 @@ async fn an_offer_means_the_image_that_has_the_tag_now() {
     let id = |name: &str| node.images.resolve(name).unwrap().id;
     assert_eq!(id(&exact), id(&name));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_name_of_an_own_image_takes_its_digest() {
+    let node = Node::new();
+    let names = ["a.test/app:1", "b.test/app:1", "c.test/app:1"];
+    import(&node, names[0]).await;
+    for name in &names[1..] {
+        let repository = name.trim_end_matches(":1");
+        node.images.tag(names[0], repository, "1").await.unwrap();
+    }
+    let first = node.registry.describe_own(names[0]).await.unwrap();
+    let exact = |name: &str| format!("{name}@{}", first.descriptor.digest);
+
+    node.registry.describe_own(names[1]).await.unwrap();
+    assert!(node.images.resolve(&exact(names[1])).is_ok());
+    assert!(node.registry.recognise(&exact(names[2])).await);
+}

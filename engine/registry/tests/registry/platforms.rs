@@ -4,6 +4,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use shoal_image::oci::INDEX;
 use shoal_image::platform::Platform;
+use shoal_image::reference::Reference;
 use shoal_image::{ByteStream, ImageRemoveOptions, ImageStore};
 use shoal_model::{Filters, ImageListOptions, ManifestKind, ManifestSummary};
 use shoal_registry::PullRequest;
@@ -250,5 +251,44 @@ async fn one_platform_can_be_deleted() {
     assert_eq!(available(&node.images, &name), ["amd64", "arm64"]);
     remove("linux/arm64").await.unwrap();
     remove("linux/amd64").await.unwrap();
+    node.assert_empty().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_finds_its_image_after_a_pull_for_another_platform() {
+    let server = Server::start().await;
+    let digest = publish(&server)["digest"].as_str().unwrap().to_owned();
+    let (node, name) = (Node::new(), server.name("app:1"));
+    let exact = format!("{name}@{digest}");
+    node.pull(&exact).await.unwrap();
+    let own = node.images.resolve(&exact).unwrap().id;
+
+    pull(&node, &name, "linux/s390x").await;
+    assert!(!node.images.is_own(&Reference::parse(&exact).unwrap()));
+    assert!(node.registry.recognise(&exact).await);
+    assert_eq!(node.images.resolve(&exact).unwrap().id, own);
+    assert_eq!(node.images.resolve(&name).unwrap().architecture, "s390x");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_image_of_a_past_task_is_dangling() {
+    let server = Server::start().await;
+    let digest = publish(&server)["digest"].as_str().unwrap().to_owned();
+    let node = Node::new();
+    let exact = format!("{}@{digest}", server.name("app:1"));
+    let request = PullRequest {
+        name: exact.clone(),
+        is_for_task: true,
+        ..PullRequest::default()
+    };
+    messages(node.registry.pull(request).await).await.unwrap();
+    assert!(node.images.resolve(&exact).is_ok());
+
+    let options = ImageListOptions {
+        filters: Filters::default().with("dangling", "true"),
+        ..ImageListOptions::default()
+    };
+    assert_eq!(node.images.list(&options).unwrap().len(), 1);
+    node.images.prune(&Filters::default()).await.unwrap();
     node.assert_empty().await;
 }
