@@ -5,10 +5,7 @@ use std::io::{self, BufRead, Cursor, Read};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
-use bzip2::bufread::BzDecoder;
-use flate2::bufread::GzDecoder;
-
-use super::members::Members;
+use super::members;
 use crate::digest::{Digest, Hasher};
 
 /// Size in bytes of the chunks that the threads exchange.
@@ -17,9 +14,8 @@ const CHUNK: usize = 256 * 1024;
 /// Maximum number of chunks that wait for the reader.
 const IN_FLIGHT: usize = 8;
 
-/// Base-2 logarithm of the largest window that a zstd frame may use. 128 MiB suffice for all levels of
-/// compression.
-const ZSTD_WINDOW_LOG: u32 = 27;
+/// Base-2 logarithm of the largest window that a zstd frame may use. dockerd has the same limit of 512 MiB.
+const ZSTD_WINDOW_LOG: u32 = 29;
 
 /// Memory in bytes that the decompression of an xz archive may use.
 const XZ_MEMORY: u64 = 256 << 20;
@@ -311,7 +307,7 @@ pub fn decoder<'a, R: BufRead + Send + 'a>(
 ) -> io::Result<Box<dyn Read + Send + 'a>> {
     Ok(match compression {
         Compression::None => Box::new(source),
-        Compression::Gzip => Box::new(Members::new(source, GzDecoder::new, GzDecoder::into_inner)),
+        Compression::Gzip => Box::new(members::gzip(source)),
         Compression::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::with_buffer(source)?;
             decoder.window_log_max(ZSTD_WINDOW_LOG)?;
@@ -324,7 +320,7 @@ pub fn decoder<'a, R: BufRead + Send + 'a>(
             )?;
             Box::new(liblzma::bufread::XzDecoder::new_stream(source, stream))
         }
-        Compression::Bzip2 => Box::new(Members::new(source, BzDecoder::new, BzDecoder::into_inner)),
+        Compression::Bzip2 => Box::new(members::bzip2(source)),
     })
 }
 
@@ -410,7 +406,11 @@ mod tests {
         let mut two_members = gzip(&bytes[..1000]);
         two_members.extend(gzip(&bytes[1000..]));
         let frames = zstd::encode_all(&bytes[..], 1).unwrap();
-        for source in [bytes.clone(), gzip(&bytes), two_members, frames] {
+        let mut long = zstd::Encoder::new(Vec::new(), 1).unwrap();
+        long.window_log(29).unwrap();
+        long.write_all(&bytes).unwrap();
+        let long = long.finish().unwrap();
+        for source in [bytes.clone(), gzip(&bytes), two_members, frames, long] {
             let (read, measured) = read(&source, &Limits::default()).unwrap();
             assert_eq!(measured, expected);
             assert!(read == bytes);

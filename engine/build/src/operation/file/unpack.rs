@@ -21,7 +21,7 @@ fn open(found: &Found) -> io::Result<File> {
     found.parent.open_regular(found.name())
 }
 
-/// Returns whether a file is a tar archive, compressed or not.
+/// Returns whether a file is a tar archive with entries, compressed or not.
 pub(super) fn is_archive(found: &Found) -> io::Result<bool> {
     if found.metadata.kind != FileKind::File || found.metadata.size == 0 {
         return Ok(false);
@@ -30,7 +30,9 @@ pub(super) fn is_archive(found: &Found) -> io::Result<bool> {
     let mut start = Vec::new();
     // A file that only begins like a compressed one is no archive.
     let read = uncompressed(source).and_then(|text| text.take(BLOCK).read_to_end(&mut start));
-    Ok(read.is_ok() && looks_like_tar(&start))
+    // Disk images begin with zeros, as an empty archive does.
+    let has_entry = start.iter().any(|byte| *byte != 0);
+    Ok(read.is_ok() && has_entry && looks_like_tar(&start))
 }
 
 /// Unpacks an archive into a folder. Files in it get the owner, if there is one.

@@ -144,6 +144,7 @@ fn archives_are_unpacked() {
         ("a.tar", archive()),
         ("a.tar.gz", gzip.finish().unwrap()),
         ("plain.gz", b"\x1f\x8b is no archive".to_vec()),
+        ("disk.img", [&[0; 1024][..], b"file system"].concat()),
     ] {
         let mut file = root.create_file(OsStr::new(name), 0o644).unwrap();
         file.write_all(&content).unwrap();
@@ -177,9 +178,12 @@ fn archives_are_unpacked() {
         ],
     );
     fixture.assert_refused(add("/a.tar", "/taken", None), &["/a.tar", "\"l\""]);
-    let result = fixture.run(chain(0, vec![add("/plain.gz", "/new", None)]));
-    let view = result.unwrap()[0].open(&fixture.images).unwrap();
-    assert!(view.directory().open_file(Path::new("new")).is_ok());
+    for name in ["/plain.gz", "/disk.img"] {
+        let result = fixture.run(chain(0, vec![add(name, "/new", None)]));
+        let view = result.unwrap()[0].open(&fixture.images).unwrap();
+        let copied = view.directory().open_file(Path::new("new")).unwrap();
+        assert!(copied.metadata().unwrap().is_file(), "{name}");
+    }
 }
 
 #[test]
