@@ -238,7 +238,14 @@ async fn describe(
         );
         return Err(Failure::invalid(text).into());
     }
-    let bytes = repository.small_blob(config).await?;
+    let bytes = repository.small_blob(config).await.map_err(|error| {
+        // The registry has sent the manifest, so the login is right. A proxy or the store of blobs refuses.
+        if error.status().is_some_and(|status| status.as_u16() == 403) {
+            Failure::unavailable(format!("error pulling image configuration: {error}")).into()
+        } else {
+            error
+        }
+    })?;
     let document = Document::parse(&bytes).map_err(|error| Failure::invalid(chain(&error)))?;
     let unpacked = document.layers();
     if unpacked.len() > limits.layers {

@@ -298,3 +298,51 @@ async fn a_program_on_the_node_can_know_the_credentials() {
     ));
     node.pull(&name).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_may_hide_its_repositories_from_strangers() {
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    server.on_request(|seen| {
+        (seen.header("authorization") != BASIC).then(|| match seen.path.as_str() {
+            "/v2/" => Reply::error(401, "UNAUTHORIZED").header("www-authenticate", "Basic"),
+            _ => Reply::error(404, "NAME_UNKNOWN"),
+        })
+    });
+    let name = server.name("app:1");
+    assert!(Node::new().pull(&name).await.is_err());
+    let login = password("user", "pass");
+    Node::new().pull_as(&name, login).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_with_a_revoked_password_fails() {
+    let server = Server::start().await;
+    with_tokens(&server);
+    let node = Node::new();
+    let login = Credentials {
+        serveraddress: server.address.to_string(),
+        ..password("user", "pass")
+    };
+    node.registry.login(login.clone()).await.unwrap();
+
+    // The token of the first login stays valid.
+    let challenge = format!("Bearer realm=\"http://{}/token\"", server.address);
+    server.on_request(move |seen| {
+        (seen.header("authorization") != "Bearer good")
+            .then(|| Reply::error(401, "UNAUTHORIZED").header("www-authenticate", &challenge))
+    });
+    assert!(node.registry.login(login).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_of_blobs_is_not_blamed_on_the_login() {
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    server.on_request(|seen| seen.path.contains("/blobs/").then(|| Reply::new(403, "")));
+    let error = Node::new().pull(&server.name("app:1")).await.unwrap_err();
+    assert!(
+        error.starts_with("error pulling image configuration"),
+        "{error}"
+    );
+}
