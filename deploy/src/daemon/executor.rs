@@ -385,6 +385,10 @@ impl TaskController {
                 .cloned()
                 .flatten()
                 .unwrap_or_default();
+            // A container that has only internal networks publishes nothing.
+            if bindings.is_empty() && !inspected.network_settings.networks.contains_key("host") {
+                continue;
+            }
             let published = bindings
                 .iter()
                 .find_map(|binding| binding.host_port.parse().ok())

@@ -249,6 +249,11 @@ fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()
         lab.ok("m1", &format!("network {change} app db"))?;
         is_open(leads_out)?;
     }
+    let flags = "--network closed -p mode=host,published=8091,target=80";
+    lab.service("m1", "hidden", flags, &["sleep", "1000"])?;
+    converged(&lab, "m1", "hidden", "1/1")?;
+    let ports = lab.ok("m1", "service ps hidden --format {{.Ports}}")?;
+    ensure!(ports.is_empty(), "{ports}");
 
     // Published ports do not keep the route. They return with the next network that has one.
     run(&lab, "m1", "two", "--network app -p 8080:80")?;

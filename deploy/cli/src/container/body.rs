@@ -460,7 +460,7 @@ pub(crate) fn endpoint(flag: &str) -> anyhow::Result<(String, Value)> {
 
     let mut name = String::new();
     let mut endpoint = json!({});
-    let mut aliases = Vec::new();
+    let (mut aliases, mut link_local) = (Vec::new(), Vec::new());
     for (key, value) in csv::pairs(flag).map_err(anyhow::Error::msg)? {
         let value = value
             .with_context(|| format!("invalid field '{key}' in --network: expected key=value"))?;
@@ -469,6 +469,7 @@ pub(crate) fn endpoint(flag: &str) -> anyhow::Result<(String, Value)> {
             "alias" => aliases.push(value),
             "ip" => set(&mut endpoint, "IPAMConfig.IPv4Address", value),
             "ip6" => set(&mut endpoint, "IPAMConfig.IPv6Address", value),
+            "link-local-ip" => link_local.push(value),
             "mac-address" => set(&mut endpoint, "MacAddress", value),
             "gw-priority" => set(
                 &mut endpoint,
@@ -483,13 +484,14 @@ pub(crate) fn endpoint(flag: &str) -> anyhow::Result<(String, Value)> {
                     .insert(key.to_owned(), value.into());
             }
             _ => bail!(
-                "invalid field key {key} in --network (name, alias, ip, ip6, mac-address, \
-                 driver-opt, gw-priority)"
+                "invalid field key {key} in --network (name, alias, ip, ip6, link-local-ip, \
+                 mac-address, driver-opt, gw-priority)"
             ),
         }
     }
 
     set_list(&mut endpoint, "Aliases", aliases);
+    set_list(&mut endpoint, "IPAMConfig.LinkLocalIPs", link_local);
     if name.is_empty() {
         bail!("network name is required in '{flag}'")
     } else {
@@ -712,6 +714,11 @@ mod tests {
         assert_eq!(
             two["NetworkingConfig"]["EndpointsConfig"],
             json!({"a": {"Aliases": ["x"]}, "b": {}})
+        );
+        let local = body(&["--network", "name=a,link-local-ip=169.254.1.1"]).unwrap();
+        assert_eq!(
+            local["NetworkingConfig"]["EndpointsConfig"]["a"]["IPAMConfig"],
+            json!({"LinkLocalIPs": ["169.254.1.1"]})
         );
         assert!(body(&["--network", "host", "--network", "b"]).is_err());
         assert!(body(&["--ip", "172.18.0.9"]).is_err());

@@ -78,7 +78,7 @@ pub(crate) struct SpecFlags {
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) stop_signal: Option<String>,
     /// Endpoint mode (vip or dnsrr) (default "vip")
-    #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"])]
+    #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"], ignore_case = true)]
     pub(crate) endpoint_mode: Option<String>,
     /// Logging driver for the service
     #[arg(long, value_name = "DRIVER")]

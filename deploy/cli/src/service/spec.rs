@@ -16,7 +16,8 @@ pub(super) fn apply(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
     apply_resources(spec, flags);
     apply_mode(spec, flags)?;
     apply_policies(spec, flags);
-    set_some(spec, "EndpointSpec.Mode", flags.endpoint_mode.clone());
+    let mode = flags.endpoint_mode.as_deref().map(str::to_ascii_lowercase);
+    set_some(spec, "EndpointSpec.Mode", mode);
     set_some(
         spec,
         "TaskTemplate.Placement.MaxReplicas",
