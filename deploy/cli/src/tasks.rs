@@ -103,15 +103,25 @@ pub(crate) async fn print(
 ) -> anyhow::Result<()> {
     let tasks = context.client.get("/tasks").filters(filters).json().await?;
     let names = Names::fetch(context, flags.no_resolve).await?;
-    LISTING.print(
-        flags.format.as_deref(),
-        flags.quiet,
-        rows(tasks.items(""), &names, flags.no_trunc, context.now()),
-    )
+    let format = flags.format.as_deref();
+    let mut rows = rows(tasks.items(""), &names, flags.no_trunc, context.now());
+    if format.is_none_or(|format| format.is_empty() || format.starts_with("table")) {
+        indent(&mut rows);
+    }
+    LISTING.print(format, flags.quiet, rows)
 }
 
-/// Returns the table rows of tasks, sorted by name. The newest task of a slot comes first, and
-/// older tasks of the slot are indented below it.
+/// Marks the older tasks of each slot for a table.
+fn indent(rows: &mut [Row]) {
+    let mut before = None;
+    for name in rows.iter_mut().filter_map(|row| row.get_mut("Name")) {
+        if before.replace(name.clone()).as_ref() == Some(name) {
+            *name = format!(" \\_ {}", name.as_str().unwrap_or_default()).into();
+        }
+    }
+}
+
+/// Returns the table rows of tasks, sorted by name. The newest task of a slot comes first.
 pub(crate) fn rows(tasks: &[Value], names: &Names, no_trunc: bool, now: Timestamp) -> Vec<Row> {
     let mut named: Vec<(String, &Value)> =
         tasks.iter().map(|task| (names.task(task), task)).collect();
@@ -120,19 +130,8 @@ pub(crate) fn rows(tasks: &[Value], names: &Names, no_trunc: bool, now: Timestam
             .cmp(&natural(right_name))
             .then_with(|| right.text("CreatedAt").cmp(left.text("CreatedAt")))
     });
-    let mut before = String::new();
-    let mut rows = Vec::new();
-    for (name, task) in named {
-        let shown = if name == before {
-            format!(" \\_ {name}")
-        } else {
-            name.clone()
-        };
-        before = name;
-        rows.push(task_row(shown, task, names, no_trunc, now));
-    }
-
-    rows
+    let row = |(name, task)| task_row(name, task, names, no_trunc, now);
+    named.into_iter().map(row).collect()
 }
 
 /// Returns a sort key that compares digits as numbers, so that `web.10` comes after `web.9`.
@@ -244,9 +243,10 @@ mod tests {
             task("c", 2, "running", "2", ""),
         ];
         let now = Timestamp::from_second(1_010).unwrap();
-        let table = LISTING
-            .render(None, false, rows(&tasks, &names, false, now))
-            .unwrap();
+        let mut rows = rows(&tasks, &names, false, now);
+        assert_eq!(rows[1]["Name"], "web.2");
+        indent(&mut rows);
+        let table = LISTING.render(None, false, rows).unwrap();
         assert_eq!(
             table,
             "ID             NAME        IMAGE     NODE      DESIRED STATE   CURRENT STATE            ERROR                              PORTS\n\

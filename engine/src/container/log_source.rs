@@ -247,6 +247,8 @@ fn tag_data(record: &Record, attributes: &[(String, String)], hostname: &str) ->
         "ContainerArgs": record.args,
         "ContainerImageID": image,
         "ContainerImageName": record.image_name(),
+        "ContainerCreated": record.created.to_string(),
+        "Config": record.host_config.log_config.config,
         "ContainerEnv": record.config.env,
         "ContainerLabels": record.config.labels,
         "DaemonName": "docker",
@@ -300,7 +302,8 @@ mod tests {
                 ("env-regex", "^SI"),
                 (
                     "tag",
-                    "{{.Name}}/{{ .ID }}{{index .ContainerLabels \"com.a\"}}{{(.ExtraAttributes nil).SIZE}}@{{.Hostname}}",
+                    "{{.Name}}/{{ .ID }}{{index .ContainerLabels \"com.a\"}}{{(.ExtraAttributes nil).SIZE}}@{{.Hostname}}\
+                     {{(.ExtraAttributes nil).GONE}}{{.Config.env}}",
                 ),
             ],
         );
@@ -312,7 +315,7 @@ mod tests {
             ("COLOUR", "red"),
             ("SIZE", "9"),
             ("com.a", "1"),
-            ("tag", "web/a1a1a1a1a1a119@node"),
+            ("tag", "web/a1a1a1a1a1a119@node<no value>COLOUR"),
         ];
         assert_eq!(
             attributes,

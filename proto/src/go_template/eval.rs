@@ -229,11 +229,18 @@ impl State<'_> {
             }
             Operand::Literal(value) => Ok(value.clone()),
             Operand::Function(name) => self.call(name, Vec::new()),
-            Operand::Nested(pipeline, names) => self.walk(&self.pipeline(pipeline, dot)?, names),
+            // The result may be a map, in which a key can be missing.
+            Operand::Nested(pipeline, names) => {
+                self.walk_with(&self.pipeline(pipeline, dot)?, names, false)
+            }
         }
     }
 
     fn walk(&self, value: &Value, names: &[String]) -> Result<Value, String> {
+        self.walk_with(value, names, self.strict)
+    }
+
+    fn walk_with(&self, value: &Value, names: &[String], strict: bool) -> Result<Value, String> {
         let mut value = value;
         for (index, name) in names.iter().enumerate() {
             let Value::Object(map) = value else {
@@ -252,7 +259,7 @@ impl State<'_> {
             });
             match found {
                 Some(next) => value = next,
-                None if self.strict && index == 0 => {
+                None if strict && index == 0 => {
                     return Err(format!("can't evaluate field {name}"));
                 }
                 None => return Ok(Value::Null),
