@@ -166,8 +166,11 @@ fn former_managers(inner: &Inner, answered: &HashSet<NodeId>) -> Vec<(NodeId, So
     let former = recovery
         .iter()
         .flat_map(|recovery| &recovery.former_managers);
+    // After a restore, a new manager often has the address of a lost one, and would log each attempt.
+    let members = inner.raft.view().members();
     former
         .filter(|(id, _)| !answered.contains(id) && !is_settled(**id))
+        .filter(|(_, addr)| members.values().all(|member| member.addr != **addr))
         .map(|(id, addr)| (*id, *addr))
         .collect()
 }

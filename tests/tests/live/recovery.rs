@@ -131,6 +131,11 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     until_shown(&lab, "m1", "w1", "Ready,")?;
     lab.shoal(&["start", "m2"])?.ok()?;
     until_shown(&lab, "m1", "m2", "Ready,")?;
+
+    // The new manager does not look for the lost one at its own address.
+    let log = std::fs::read_to_string(path("m1/daemon.log"))?;
+    let own = format!("TLS handshake failed addr={address}:");
+    ensure!(!log.contains(&own), "{log}");
     lab.down()
 }
 
