@@ -243,11 +243,12 @@ impl Converter<'_> {
             )));
         }
         let name = remote::file_name(url);
-        let mut download = remote::download(url, name, checksum, request.title.clone());
+        let mut download = remote::download(url, &name, checksum, request.title.clone());
         download.command.clone_from(&request.title);
         let files = self.graph.add(download);
         let action = pb::FileActionCopy {
             src: format!("/{name}"),
+            allow_wildcard: request.action.allow_wildcard && !name.contains(['*', '?', '[']),
             // Downloads stay archives, unlike files of the context.
             attempt_unpack_docker_compatibility: request.copy.unpack == Some(true),
             ..request.action.clone()

@@ -31,7 +31,8 @@ impl Repository {
         let Some((url, place, is_ssh)) = address_of(address) else {
             return Ok(None);
         };
-        let (reference, folder) = fragment.split_once(':').unwrap_or((fragment, ""));
+        let fragment = decoded(fragment);
+        let (reference, folder) = fragment.split_once(':').unwrap_or((&fragment, ""));
         let mut repository = Self {
             url,
             place,
@@ -50,6 +51,7 @@ impl Repository {
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let is_flag = ["keep-git-dir", "submodules"].contains(&name);
+            let value = &*decoded(value);
             if value.is_empty() && !is_flag {
                 return Err(format!("{name:?} has no value"));
             }
@@ -179,11 +181,17 @@ pub(crate) fn source(url: &str, file_name: &str, title: String) -> Result<Option
 }
 
 /// Returns the name that a download gets: the last part of the path in its URL.
-pub(crate) fn file_name(url: &str) -> &str {
+pub(crate) fn file_name(url: &str) -> String {
     let path = url.split(['?', '#']).next().unwrap_or(url);
     let path = path.split_once("://").map_or(path, |(_, path)| path);
+    let path = decoded(path);
     let name = path.trim_end_matches('/').rsplit_once('/');
-    name.map_or("__unnamed__", |(_, name)| name)
+    name.map_or("__unnamed__", |(_, name)| name).to_owned()
+}
+
+/// Replaces the percent codes in a part of a URL.
+fn decoded(text: &str) -> std::borrow::Cow<'_, str> {
+    percent_encoding::percent_decode_str(text).decode_utf8_lossy()
 }
 
 /// Unpacks a download into an empty folder. With `as_root`, the files do not keep their owners.
@@ -269,9 +277,18 @@ mod tests {
     }
 
     #[test]
+    fn a_folder_of_a_repository_may_be_encoded() {
+        for rest in ["#main:a%20b", "?subdir=a%20b"] {
+            let found = Repository::parse(&format!("https://example.com/b.git{rest}"));
+            assert_eq!(found.unwrap().unwrap().folder, "a b");
+        }
+    }
+
+    #[test]
     fn a_download_keeps_its_name() {
         assert_eq!(file_name("https://example.com/a/b.tgz?x=/y"), "b.tgz");
         assert_eq!(file_name("https://example.com/a/"), "a");
+        assert_eq!(file_name("https://example.com/a%2B1%20b+c"), "a+1 b+c");
         assert_eq!(file_name("https://example.com"), "__unnamed__");
     }
 }

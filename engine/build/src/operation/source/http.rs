@@ -34,8 +34,11 @@ use crate::session::UPLOAD_HOST;
 use crate::solver::key;
 use crate::{BuildError, Tree};
 
+mod encoding;
 #[cfg(test)]
 mod tests;
+
+use encoding::Encoding;
 
 /// Permissions of a downloaded file if the client does not choose them, as in BuildKit.
 const MODE: u32 = 0o600;
@@ -242,6 +245,8 @@ impl HttpSource {
         let total = answer.content_length().unwrap_or(0);
         let mut output = tokio::fs::File::from_std(file);
         let mut hasher = Hasher::new();
+        let mut encoding = Encoding::of(answer.headers());
+        let damaged = |error: io::Error| self.failure(&format!("invalid gzip encoding: {error}"));
         let (mut current, mut shown) = (0, 0);
         loop {
             let chunk = tokio::time::timeout(PATIENCE, answer.chunk()).await;
@@ -249,14 +254,18 @@ impl HttpSource {
                 .map_err(|_| self.failure("the server has stopped sending"))?
                 .map_err(|error| self.failure(&chain(&error.without_url())))?;
             let Some(chunk) = chunk else { break };
-            hasher.update(&chunk);
-            output.write_all(&chunk).await?;
+            for piece in chunk.chunks(encoding.piece_bytes()) {
+                let piece = encoding.decode(piece).map_err(damaged)?;
+                hasher.update(piece);
+                output.write_all(piece).await?;
+            }
             current += chunk.len() as u64;
             if current - shown >= STEP {
                 shown = current;
                 self.report(context, current, total, false);
             }
         }
+        encoding.finish().map_err(damaged)?;
         output.flush().await?;
         self.report(context, current, total, true);
         let digest = hasher.finish();
@@ -295,7 +304,8 @@ impl HttpSource {
             .and_then(|value| value.to_str().ok())
             .and_then(disposition_name);
         let path = self.url.path().rsplit('/').next().unwrap_or_default();
-        let names = [Some(self.name.clone()), given, Some(path.to_owned())];
+        let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        let names = [Some(self.name.clone()), given, Some(path.into_owned())];
         let mut names = names.into_iter().flatten();
         let is_name = |name: &String| {
             !["", ".", ".."].contains(&name.as_str()) && !name.contains(['/', '\0'])

@@ -14,7 +14,7 @@ use crate::solver::tests::world::World;
 /// Answers each request with the answer for its path, and keeps the heads of the requests.
 struct Server {
     port: u16,
-    answers: Arc<Mutex<BTreeMap<String, String>>>,
+    answers: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     heads: Arc<Mutex<Vec<String>>>,
     _task: AbortOnDropHandle<()>,
 }
@@ -23,7 +23,7 @@ impl Server {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let answers = Arc::<Mutex<BTreeMap<String, String>>>::default();
+        let answers = Arc::<Mutex<BTreeMap<String, Vec<u8>>>>::default();
         let heads = Arc::<Mutex<Vec<String>>>::default();
         let (known, seen) = (Arc::clone(&answers), Arc::clone(&heads));
         let task = tokio::spawn(async move {
@@ -35,14 +35,15 @@ impl Server {
                 let head = String::from_utf8(head).unwrap().to_lowercase();
                 let path = head.split(' ').nth(1).unwrap().to_owned();
                 let answer = known.lock().unwrap()[&path].clone();
-                let is_known = head.contains("if-none-match: \"1\"") && answer.contains("\"1\"");
+                let is_known = head.contains("if-none-match: \"1\"")
+                    && String::from_utf8_lossy(&answer).contains("\"1\"");
                 let answer = if is_known {
-                    "HTTP/1.1 304 Not Modified\r\nconnection: close\r\n\r\n".to_owned()
+                    b"HTTP/1.1 304 Not Modified\r\nconnection: close\r\n\r\n".to_vec()
                 } else {
                     answer
                 };
                 seen.lock().unwrap().push(head);
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(&answer).await.unwrap();
             }
         });
         Self {
@@ -53,11 +54,12 @@ impl Server {
         }
     }
 
-    fn set(&self, path: &str, headers: &str, body: &str) {
-        let length = body.len();
-        let answer = format!(
-            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
+    fn set(&self, path: &str, headers: &str, body: impl AsRef<[u8]>) {
+        let length = body.as_ref().len();
+        let head = format!(
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
         );
+        let answer = [head.as_bytes(), body.as_ref()].concat();
         self.answers.lock().unwrap().insert(path.to_owned(), answer);
     }
 
@@ -176,7 +178,7 @@ async fn errors_name_the_url_without_its_password() {
         .answers
         .lock()
         .unwrap()
-        .insert("/gone".to_owned(), missing);
+        .insert("/gone".to_owned(), missing.into());
     let mut source = server.source("/gone", &[]);
     source.url.set_username("me").unwrap();
     source.url.set_password(Some("secret")).unwrap();
@@ -201,11 +203,30 @@ async fn redirects_to_other_servers_get_no_credentials() {
         .answers
         .lock()
         .unwrap()
-        .insert("/file".to_owned(), redirect);
+        .insert("/file".to_owned(), redirect.into());
     let mut source = first.source("/file", &[]);
     source.url.set_username("me").unwrap();
     source.url.set_password(Some("secret")).unwrap();
     assert_eq!(get(&world, &source).await.unwrap().1, "text");
     assert!(first.heads.lock().unwrap()[0].contains("authorization: basic"));
     assert!(!second.heads.lock().unwrap()[0].contains("authorization"));
+}
+
+#[tokio::test]
+async fn encoded_names_and_contents_are_decoded() {
+    let world = World::new();
+    let server = Server::new().await;
+    let text = "text".repeat(100_000);
+    let mut packed = Vec::new();
+    let mut gzip = flate2::read::GzEncoder::new(text.as_bytes(), flate2::Compression::fast());
+    io::copy(&mut gzip, &mut packed).unwrap();
+
+    let header = "content-encoding: gzip\r\n";
+    server.set("/a%20b", header, &packed);
+    let got = get(&world, &server.source("/a%20b", &[])).await.unwrap();
+    assert_eq!(got.0, "a b");
+    assert!(got.1 == text);
+
+    server.set("/cut", header, &packed[..packed.len() - 1]);
+    assert!(get(&world, &server.source("/cut", &[])).await.is_err());
 }
