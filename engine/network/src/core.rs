@@ -22,6 +22,7 @@ use super::disk::Disk;
 use super::error::{NetworkError, Result};
 use super::mesh::Ingress;
 use super::overlay::device::Overlay;
+use super::rules::bridge_sets::BridgeSets;
 use super::rules::firewalld::Firewalld;
 use super::rules::host::{BridgeRules, HostRules, MeshPort, lost_backends};
 use super::rules::legacy;
@@ -60,6 +61,8 @@ pub(super) struct Core {
     pub route: Mutex<NetlinkSocket>,
     /// The daemon's nftables table in the host's namespace.
     pub rules: Mutex<Table>,
+    /// The elements of bridges in that table.
+    bridge_sets: Mutex<BridgeSets>,
     /// The zone of firewalld that contains the links of networks.
     pub firewalld: Mutex<Firewalld>,
     pub state: Mutex<State>,
@@ -153,6 +156,7 @@ impl Core {
             has_separate_host,
             route: Mutex::new(route),
             rules: Mutex::new(Table::new(netfilter, owner.clone())),
+            bridge_sets: Mutex::default(),
             state: Mutex::default(),
             firewalld: Mutex::default(),
             overlays: Mutex::default(),
@@ -349,7 +353,8 @@ impl Core {
             table.apply(&Ruleset::default())?;
             return Ok(());
         }
-        table.apply(&wanted.ruleset())?;
+        let ruleset = wanted.ruleset(&mut lock(&self.bridge_sets));
+        table.apply(&ruleset)?;
         let mut applied = lock(&self.mesh_applied);
         let lost = lost_backends(&applied, &wanted.mesh);
         *applied = wanted.mesh;

@@ -11,6 +11,7 @@
 //!   backends (`rotation`). Otherwise the first connection of every client would go to the same
 //!   backend.
 
+pub mod bridge_sets;
 pub(crate) mod firewalld;
 pub mod host;
 pub(crate) mod legacy;

@@ -96,6 +96,10 @@ pub enum Value {
     Verdict(Verdict),
 }
 
+/// Keys with their values. A changed copy shares the other elements with the original, so comparing the two
+/// takes time only for the changes.
+pub type Elements = imbl::OrdMap<Vec<Datum>, Value>;
+
 /// A named set or map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Set {
@@ -103,7 +107,7 @@ pub struct Set {
     pub key: Vec<Kind>,
     /// Type of the values.
     pub values: Values,
-    pub elements: BTreeMap<Vec<Datum>, Value>,
+    pub elements: Elements,
 }
 
 impl Set {

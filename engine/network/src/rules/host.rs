@@ -8,10 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use ipnet::Ipv4Net;
 use shoal_engine_sys::nft::{
-    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
+    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Verdict,
 };
 use shoal_proto::spec::{PortConfig, Protocol};
 
+use super::bridge_sets::BridgeSets;
 use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, balance, discard,
     service_key,
@@ -153,8 +154,10 @@ pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, B
 }
 
 impl HostRules {
-    /// Returns the nftables rules. The ruleset is empty if the host needs no rules.
-    pub fn ruleset(&self) -> Ruleset {
+    /// Returns the nftables rules. The ruleset is empty if the host needs no rules. `sets` has the
+    /// elements of the call before.
+    pub fn ruleset(&self, sets: &mut BridgeSets) -> Ruleset {
+        sets.update(&self.bridges);
         let mut ruleset = Ruleset::default();
         if self.bridges.is_empty() && self.mesh.is_empty() && self.ingress.is_none() {
             return ruleset;
@@ -162,21 +165,20 @@ impl HostRules {
 
         self.ports(&mut ruleset);
         self.mesh(&mut ruleset);
-        self.translation(&mut ruleset);
-        self.forwarding(&mut ruleset);
-        self.isolation(&mut ruleset);
+        self.translation(sets, &mut ruleset);
+        self.forwarding(sets, &mut ruleset);
+        Self::isolation(sets, &mut ruleset);
         ruleset
     }
 
     /// Drops the packets that isolated networks send to the host.
-    fn isolation(&self, ruleset: &mut Ruleset) {
-        let isolated = self.bridges.iter().filter(|bridge| bridge.isolated);
-        let links: Vec<_> = isolated.map(|bridge| vec![link(&bridge.link)]).collect();
-        if links.is_empty() {
+    fn isolation(sets: &BridgeSets, ruleset: &mut Ruleset) {
+        let isolated = sets.set("isolated", &[Kind::Interface]);
+        if isolated.elements.is_empty() {
             return;
         }
 
-        ruleset.set("isolated", Set::of(&[Kind::Interface], links));
+        ruleset.set("isolated", isolated);
         let rule = discard([Match::In(vec![Field::Input], "isolated".to_owned())]);
         ruleset.chain(
             "from_isolated",
@@ -297,7 +299,7 @@ impl HostRules {
         );
     }
 
-    fn translation(&self, ruleset: &mut Ruleset) {
+    fn translation(&self, sets: &BridgeSets, ruleset: &mut Ruleset) {
         // Ports published on 127.0.0.1 must be reachable from this host only. This rule drops
         // packets for loopback addresses that arrive through any link except `lo`. The chain runs
         // before address translation, which would otherwise forward such packets to the container.
@@ -319,8 +321,7 @@ impl HostRules {
             );
         }
 
-        let bridges = self.bridges.iter().map(|bridge| vec![link(&bridge.link)]);
-        ruleset.set("bridges", Set::of(&[Kind::Interface], bridges));
+        ruleset.set("bridges", sets.set("bridges", &[Kind::Interface]));
         let mut rules = vec![Rule::new(
             [
                 Match::In(vec![Field::Output], "bridges".to_owned()),
@@ -331,7 +332,7 @@ impl HostRules {
 
         let lengths: BTreeSet<u8> = self.bridges.iter().map(|b| b.subnet.prefix_len()).collect();
         for length in lengths {
-            rules.extend(self.masquerade(length, ruleset));
+            rules.extend(Self::masquerade(length, sets, ruleset));
         }
 
         rules.extend(
@@ -348,22 +349,14 @@ impl HostRules {
 
     /// Adds the sets of the networks whose subnets have this prefix length, and returns the rules that
     /// masquerade the packets of these networks.
-    fn masquerade(&self, length: u8, ruleset: &mut Ruleset) -> [Rule; 2] {
+    fn masquerade(length: u8, sets: &BridgeSets, ruleset: &mut Ruleset) -> [Rule; 2] {
         let subnets = format!("subnets_{length}");
         let hidden = format!("masquerade_{length}");
-        let of_length = || {
-            let bridges = self.bridges.iter();
-            bridges.filter(move |bridge| bridge.subnet.prefix_len() == length)
-        };
-
-        let address = |bridge: &BridgeRules| Datum::Address(bridge.subnet.network());
-        let own = of_length().map(|bridge| vec![address(bridge), link(&bridge.link)]);
-        ruleset.set(&subnets, Set::of(&[Kind::Address, Kind::Interface], own));
-
-        let leaving = of_length()
-            .filter(|bridge| bridge.masquerade && !bridge.internal)
-            .map(|bridge| vec![address(bridge)]);
-        ruleset.set(&hidden, Set::of(&[Kind::Address], leaving));
+        ruleset.set(
+            &subnets,
+            sets.set(&subnets, &[Kind::Address, Kind::Interface]),
+        );
+        ruleset.set(&hidden, sets.set(&hidden, &[Kind::Address]));
 
         let network = Field::SourceNetwork(length);
         let own_link = vec![network, Field::Output];
@@ -389,20 +382,14 @@ impl HostRules {
         ]
     }
 
-    fn forwarding(&self, ruleset: &mut Ruleset) {
-        let lead = |name: &str, chain: &str| (vec![link(name)], Verdict::Jump(chain.to_owned()));
-        let mut inward = Vec::new();
-        let mut outward = Vec::new();
-        for bridge in &self.bridges {
-            if bridge.internal {
-                inward.push(lead(&bridge.link, "to_internal"));
-                outward.push(lead(&bridge.link, "from_internal"));
-            } else {
-                inward.push(lead(&bridge.link, "to_network"));
-            }
-        }
+    fn forwarding(&self, sets: &BridgeSets, ruleset: &mut Ruleset) {
+        let lead = |set: &mut Set, name: &str, chain: &str| {
+            let jump = Value::Verdict(Verdict::Jump(chain.to_owned()));
+            set.elements.insert(vec![link(name)], jump);
+        };
+        let (mut inward, mut outward) = (sets.verdicts("inward"), sets.verdicts("outward"));
 
-        self.networks(ruleset);
+        Self::networks(sets, ruleset);
         if let Some(link) = &self.ingress {
             let rules = vec![
                 accept([Match::Established]),
@@ -416,12 +403,12 @@ impl HostRules {
                 Chain::regular(vec![accept([Match::Established]), discard([])]),
             );
 
-            inward.push(lead(link, "to_ingress"));
-            outward.push(lead(link, "from_ingress"));
+            lead(&mut inward, link, "to_ingress");
+            lead(&mut outward, link, "from_ingress");
         }
 
-        ruleset.set("inward", Set::verdicts(&[Kind::Interface], inward));
-        ruleset.set("outward", Set::verdicts(&[Kind::Interface], outward));
+        ruleset.set("inward", inward);
+        ruleset.set("outward", outward);
         let rules = vec![
             Rule::new([], Action::Lookup(vec![Field::Input], "outward".to_owned())),
             Rule::new([], Action::Lookup(vec![Field::Output], "inward".to_owned())),
@@ -434,15 +421,10 @@ impl HostRules {
     }
 
     /// Adds the chains for packets from and to bridges.
-    fn networks(&self, ruleset: &mut Ruleset) {
-        let pair = |bridge: &BridgeRules| vec![link(&bridge.link), link(&bridge.link)];
-        let pairs = |wanted: fn(&BridgeRules) -> bool| {
-            let bridges = self.bridges.iter().filter(|bridge| wanted(bridge));
-            Set::of(&[Kind::Interface, Kind::Interface], bridges.map(pair))
-        };
-
-        ruleset.set("neighbours", pairs(|bridge| bridge.icc));
-        ruleset.set("internal", pairs(|bridge| bridge.internal));
+    fn networks(sets: &BridgeSets, ruleset: &mut Ruleset) {
+        for name in ["neighbours", "internal"] {
+            ruleset.set(name, sets.set(name, &[Kind::Interface, Kind::Interface]));
+        }
         let within = || vec![Field::Input, Field::Output];
         let established = || accept([Match::Established]);
         let neighbours = || accept([Match::In(within(), "neighbours".to_owned())]);
@@ -485,13 +467,17 @@ mod tests {
     fn golden(name: &str, rules: &HostRules) {
         crate::golden::check(
             &format!("host-{name}.nft"),
-            &rules.ruleset().to_text("shoal"),
+            &rules.ruleset(&mut BridgeSets::default()).to_text("shoal"),
         );
     }
 
     #[test]
     fn nothing_needs_no_table() {
-        assert!(HostRules::default().ruleset().is_empty());
+        assert!(
+            HostRules::default()
+                .ruleset(&mut BridgeSets::default())
+                .is_empty()
+        );
     }
 
     #[test]
@@ -578,8 +564,8 @@ mod tests {
 
         let first = bridge("br-1", "172.18.0.0/16");
         let second = bridge("br-2", "172.19.0.0/16");
-        let before = rules(vec![first.clone()]).ruleset();
-        let after = rules(vec![first, second]).ruleset();
+        let before = rules(vec![first.clone()]).ruleset(&mut BridgeSets::default());
+        let after = rules(vec![first, second]).ruleset(&mut BridgeSets::default());
         assert_eq!(before.chains, after.chains);
         assert_ne!(before.sets, after.sets);
     }

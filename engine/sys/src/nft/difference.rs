@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 use super::wire;
 use super::{Chain, Ruleset, Set};
 use crate::netlink::Request;
@@ -131,10 +133,12 @@ fn remove_elements(
         return;
     }
 
-    let gone = old
-        .elements
-        .iter()
-        .filter(|(key, value)| new.elements.get(*key) != Some(value));
+    let changes = old.elements.diff(&new.elements);
+    let gone = changes.filter_map(|change| match change {
+        DiffItem::Add(..) => None,
+        DiffItem::Update { old, .. } => Some(old),
+        DiffItem::Remove(key, value) => Some((key, value)),
+    });
 
     wire::elements(wire::DELSETELEM, table, name, gone, out);
 }
@@ -146,14 +150,43 @@ fn add_elements(
     new: &Arc<Set>,
     out: &mut Vec<Request>,
 ) {
-    if old.is_some_and(|old| Arc::ptr_eq(old, new)) {
-        return;
-    }
+    let Some(old) = old else {
+        return wire::elements(wire::NEWSETELEM, table, name, &new.elements, out);
+    };
 
-    let fresh = new
-        .elements
-        .iter()
-        .filter(|(key, value)| old.and_then(|old| old.elements.get(*key)) != Some(value));
+    let changes = old.elements.diff(&new.elements);
+    let fresh = changes.filter_map(|change| match change {
+        DiffItem::Add(key, value) => Some((key, value)),
+        DiffItem::Update { new, .. } => Some(new),
+        DiffItem::Remove(..) => None,
+    });
 
     wire::elements(wire::NEWSETELEM, table, name, fresh, out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Datum, Elements, Value};
+
+    /// The firewall relies on the comparison of maps that share their nodes.
+    #[test]
+    fn a_changed_copy_of_many_elements_shows_each_change() {
+        let mut state = 1_u32;
+        let mut elements = Elements::new();
+        for round in 0..3000 {
+            let before = elements.clone();
+            let mut changed = std::collections::BTreeSet::new();
+            for _ in 0..=round % 4 {
+                state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                let key = vec![Datum::Port(u16::try_from(state >> 20).unwrap())];
+                if elements.remove(&key).is_none() {
+                    elements.insert(key.clone(), Value::None);
+                }
+                if !changed.remove(&key) {
+                    changed.insert(key);
+                }
+            }
+            assert_eq!(before.diff(&elements).count(), changed.len(), "{round}");
+        }
+    }
 }

@@ -55,10 +55,10 @@ pub fn accept_forwarding(
 ) -> Result<usize, NetlinkError> {
     let mut result = Ok(0);
     let owner = table.name().to_owned();
-    let wanted: BTreeSet<_> = links
-        .iter()
-        .flat_map(|link| comments(&owner, link))
-        .collect();
+    // Most hosts have no such chain.
+    let wanted = std::cell::LazyCell::new(|| {
+        BTreeSet::from_iter(links.iter().flat_map(|link| comments(&owner, link)))
+    });
 
     for (found, drops) in forward_chains(table.socket())? {
         if found.table == owner || found.table == skipped {
