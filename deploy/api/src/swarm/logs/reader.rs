@@ -56,6 +56,7 @@ impl Reader {
     ) -> Self {
         Self {
             changes: manager.changes(),
+            reading: Reading::new(clock.now().0),
             manager,
             clock,
             source,
@@ -63,7 +64,6 @@ impl Reader {
             wanted,
             render,
             client,
-            reading: Reading::default(),
             merge: Merge::default(),
             failures: BTreeMap::new(),
         }

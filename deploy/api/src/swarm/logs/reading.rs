@@ -28,6 +28,8 @@ struct Progress {
     repeated: u32,
     /// Whether the task started after the reading began. All lines of such a task are wanted.
     is_late: bool,
+    /// Whether the log has ended before the task.
+    has_ended_early: bool,
     /// Number of interruptions since the last line.
     failures: u32,
     /// Time of the next request for the log. `None` while the log is being read, and after it was
@@ -43,9 +45,18 @@ type Start = (i64, i64);
 pub(super) struct Reading {
     tasks: BTreeMap<TaskId, Progress>,
     has_begun: bool,
+    /// Time of the client's request, in nanoseconds.
+    began: i64,
 }
 
 impl Reading {
+    pub(super) fn new(began: i64) -> Self {
+        Self {
+            began,
+            ..Self::default()
+        }
+    }
+
     /// Returns the tasks in `there` whose logs have to be requested now, grouped by the `since` and
     /// `tail` of their new subscription.
     pub(super) fn due(
@@ -72,6 +83,11 @@ impl Reading {
             let start = match progress.last_line {
                 Some(last) => (last, -1),
                 None if progress.is_late => (wanted.since, -1),
+                // A task that is stopping may have old lines, which the client did not want.
+                None if progress.has_ended_early && wanted.tail == 0 => {
+                    (wanted.since.max(self.began), -1)
+                }
+                None if progress.has_ended_early => (wanted.since, -1),
                 None => (wanted.since, wanted.tail),
             };
             due.entry(start).or_default().push(*id);
@@ -111,8 +127,7 @@ impl Reading {
     pub(super) fn ask_again(&mut self, task: TaskId, now: Instant) {
         let progress = self.tasks.entry(task).or_default();
         progress.again_at = Some(now + ASK_AGAIN);
-        // The task has written nothing yet, so all of its lines are new.
-        progress.is_late = true;
+        progress.has_ended_early = true;
     }
 
     /// Records that the log of a task was interrupted. Returns whether to tell the client, which happens
@@ -212,16 +227,16 @@ mod tests {
     }
 
     #[test]
-    fn all_lines_of_a_task_that_begins_to_write_are_read() {
+    fn a_log_that_has_ended_early_is_read_from_the_time_of_the_request() {
         let task = TaskId::from_bits(1);
         let wanted = LogSubscription::default();
-        let mut reading = Reading::default();
+        let mut reading = Reading::new(9);
         let start = Instant::now();
         let asked = reading.due(&[(task, false)], &wanted, start);
         assert_eq!(asked, BTreeMap::from([((0, 0), vec![task])]));
         reading.ask_again(task, start);
         let asked = reading.due(&[(task, false)], &wanted, start + ASK_AGAIN);
-        assert_eq!(asked, BTreeMap::from([((0, -1), vec![task])]));
+        assert_eq!(asked, BTreeMap::from([((9, -1), vec![task])]));
     }
 
     #[test]
