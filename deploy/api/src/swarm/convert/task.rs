@@ -269,6 +269,8 @@ pub(crate) fn task<'a>(
                 Some(found) => network::network(found),
                 None => model::Network {
                     id: attachment.network.to_string(),
+                    // The network was removed. Go clients refuse the whole list if a time is empty.
+                    meta: (&shoal_proto::object::Meta::default()).into(),
                     ..model::Network::default()
                 },
             },
@@ -306,5 +308,20 @@ pub(crate) fn task<'a>(
             None => Vec::new(),
         },
         volumes: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_network_has_valid_times() {
+        let store = crate::swarm::test_store::store();
+        let old = store.tasks().find(|one| !one.networks.is_empty()).unwrap();
+        let shown = serde_json::to_value(task(old, |_| None)).unwrap();
+        let network = &shown["NetworksAttachments"][0]["Network"];
+        assert_eq!(network["CreatedAt"], "0001-01-01T00:00:00Z");
+        assert_eq!(network["UpdatedAt"], "0001-01-01T00:00:00Z");
     }
 }
