@@ -1,8 +1,8 @@
 //! Pulls from a registry or over a line that fails. What fails leaves nothing behind that a later
 //! pull could stumble over.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,14 +59,20 @@ async fn a_stopped_pull_continues_later() {
     let big = layer("big", &noise(2, 2_000_000));
     let digest = big.digest();
     server.image("app", "1", "amd64", std::slice::from_ref(&big));
-    let first = Mutex::new(true);
-    let bytes = big.packed.clone();
+    let is_stalled = Arc::new(AtomicBool::new(true));
+    let (stalls, bytes) = (Arc::clone(&is_stalled), big.packed.clone());
     server.on_request(move |seen| {
-        let is_first = seen.gets(&digest) && std::mem::take(&mut *first.lock().unwrap());
-        // The answer announces more than it sends, and then waits.
-        is_first.then(|| Reply {
-            cut: Some(1_000_000),
-            ..part(seen, &bytes)
+        if !seen.gets(&digest) || !stalls.load(Ordering::Relaxed) {
+            return None;
+        }
+        // The pull gets half of the layer, and then has to wait.
+        Some(if seen.header("range").is_empty() {
+            Reply {
+                cut: Some(1_000_000),
+                ..part(seen, &bytes)
+            }
+        } else {
+            Reply::error(503, "UNAVAILABLE").header("retry-after", 200)
         })
     });
     let node = Node::new();
@@ -76,31 +82,22 @@ async fn a_stopped_pull_continues_later() {
         ..PullRequest::default()
     };
     let mut stream = node.registry.pull(request).await.unwrap();
-    while let Some(message) = stream.next().await {
-        if message.status.as_deref() == Some("Downloading") {
-            break;
-        }
-    }
-    // The message can overtake the bytes on their way to the disk.
-    while node.images.content().partial_bytes() == 0 {
-        tokio::task::yield_now().await;
+    // The store keeps a part only if it has 64 KiB.
+    while node.images.content().partial_bytes() < 64 << 10 {
+        let message = tokio::time::timeout(Duration::from_millis(5), stream.next()).await;
+        assert!(!matches!(message, Ok(None)), "the pull has ended");
     }
     drop(stream);
 
     let node = node.restart().await;
-    assert_eq!(node.count("partial"), 1, "the received part is still there");
+    let kept = node.images.content().partial_bytes();
+    assert!(kept >= 64 << 10, "{kept} bytes are left");
+    is_stalled.store(false, Ordering::Relaxed);
     node.pull(&name).await.unwrap();
-    let ranges: Vec<_> = server
-        .seen()
-        .iter()
-        .filter(|seen| seen.gets(&digest))
-        .map(|seen| seen.header("range").to_owned())
-        .collect();
-    assert!(ranges.len() >= 2 && ranges[0].is_empty(), "{ranges:?}");
-    assert!(
-        ranges[1..].iter().all(|range| range.starts_with("bytes=")),
-        "{ranges:?}"
-    );
+    let seen = server.seen();
+    let last = seen.iter().rfind(|seen| seen.gets(&digest)).unwrap();
+    let range = last.header("range");
+    assert!(range.starts_with(&format!("bytes={kept}-")), "{range}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

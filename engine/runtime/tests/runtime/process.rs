@@ -84,8 +84,8 @@ fn limits() -> Vec<PosixRlimit> {
     LIMITS.iter().map(limit).collect()
 }
 
-fn assert_limits(table: &str) {
-    for (name, words, soft, hard) in LIMITS {
+fn assert_limits(table: &str, except: Option<&str>) {
+    for (name, words, soft, hard) in LIMITS.iter().filter(|limit| Some(limit.0) != except) {
         let line = table
             .lines()
             .find_map(|line| line.strip_prefix(words))
@@ -108,7 +108,7 @@ fn every_limit_is_set(backend: Backend) {
                 .set_rlimits(Some(limits()));
         },
     );
-    assert_limits(&sandbox.finish(&created.unwrap()).stdout);
+    assert_limits(&sandbox.finish(&created.unwrap()).stdout, None);
     // An exec has its own limits.
     let container = Container::new(&sandbox, |_| {});
     let shim = container.prepare_process(&["cat", "/proc/self/limits"], |process| {
@@ -120,7 +120,9 @@ fn every_limit_is_set(backend: Backend) {
         shim.start().await.unwrap();
         read_all(attachment.output).await
     });
-    assert_limits(&outcome.stdout);
+    // In an exec of runc 1.1.5, Go's runtime sometimes raises this limit again (issue 4195 of runc).
+    let uncertain = (backend == Backend::Runc).then_some("RLIMIT_NOFILE");
+    assert_limits(&outcome.stdout, uncertain);
 }
 
 fn an_exec_follows_its_process_object(backend: Backend) {
