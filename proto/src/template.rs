@@ -6,6 +6,7 @@
 //! messages that list what exists. Other templates go to [`go_template`], and nodes of that release refuse them.
 //! A manager checks such a template with example values, so an error in another branch shows only in the task.
 
+mod bytes;
 mod values;
 
 use std::cell::Cell;
@@ -115,9 +116,6 @@ pub enum TemplateError {
         /// `secret` or `config`.
         kind: &'static str,
     },
-    /// The contents of a secret or config are not UTF-8 text.
-    #[error("not a text in UTF-8")]
-    NotText,
     /// The expanded contents are larger than the limit for files of a container.
     #[error("it would be longer than {limit} bytes")]
     TooLong {

@@ -425,7 +425,7 @@ impl Payloads<'_> {
     /// Returns the value that replaces an action such as `{{secret "token"}}` in a template. As in
     /// Swarm, the action names a secret or config by its file name in the container, and
     /// placeholders in the named file are not filled in.
-    fn find(&self, source: Source, name: &str) -> Result<String, TemplateError> {
+    fn find(&self, source: Source, name: &str) -> Result<Vec<u8>, TemplateError> {
         let missing = |kind| TemplateError::NoSuchFile {
             kind,
             name: name.to_owned(),
@@ -440,7 +440,7 @@ impl Payloads<'_> {
                 let value = pairs
                     .find(|(variable, _)| *variable == name)
                     .map_or("", |(_, value)| value);
-                return self.values.expand(value);
+                return self.values.expand(value).map(String::into_bytes);
             }
             Source::Secret => {
                 let reference = self
@@ -465,7 +465,7 @@ impl Payloads<'_> {
                     .data
             }
         };
-        String::from_utf8(data.clone()).map_err(|_| TemplateError::NotText)
+        Ok(data.clone())
     }
 }
 

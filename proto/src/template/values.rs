@@ -1,5 +1,6 @@
 //! Replaces the placeholders in a task's specification by their values.
 
+use super::bytes::Carrier;
 use super::{Find, Part, Placeholder, Source, TemplateError};
 use crate::id::NodeId;
 use crate::object::Task;
@@ -29,18 +30,21 @@ impl Values<'_> {
     }
 
     /// Replaces the placeholders in a secret or config. `find` returns the values of placeholders
-    /// that refer to environment variables, other secrets or other configs.
+    /// that refer to environment variables, other secrets or other configs. Bytes that are not UTF-8 stay
+    /// as they are.
     pub fn expand_payload(
         &self,
         payload: &[u8],
-        find: impl Fn(Source, &str) -> Result<String, TemplateError>,
+        find: impl Fn(Source, &str) -> Result<Vec<u8>, TemplateError>,
     ) -> Result<Vec<u8>, TemplateError> {
-        let text = std::str::from_utf8(payload).map_err(|_| TemplateError::NotText)?;
+        let carrier = Carrier::default();
+        let text = &carrier.text(payload);
+        let find = |source, name: &str| find(source, name).map(|found| carrier.text(&found));
         let filled = match super::parse_payload(text) {
             Err(error) if error.needs_language() => self.render(text, Some(&find)),
             parts => self.fill(parts?, find),
         };
-        filled.map(String::into_bytes)
+        filled.map(|filled| carrier.bytes(filled))
     }
 
     fn render(&self, text: &str, find: Option<Find<'_>>) -> Result<String, TemplateError> {
@@ -168,13 +172,19 @@ mod tests {
         let role = r#"{{if eq .Task.Slot "3"}}{{.Service.Labels.tier}}{{end}}"#;
         assert_eq!(expand(role), Ok("front".to_owned()));
         let payload = br#"{{or (env "A") (secret "key")}}"#;
+        let missing = || TemplateError::NoSuchFileInIt { kind: "secret" };
         let find = |source, _: &str| match source {
-            Source::Variable => Ok(String::new()),
-            _ => Err(TemplateError::NotText),
+            Source::Variable => Ok(Vec::new()),
+            _ => Err(missing()),
         };
-        assert_eq!(
-            values.expand_payload(payload, find),
-            Err(TemplateError::NotText)
-        );
+        assert_eq!(values.expand_payload(payload, find), Err(missing()));
+
+        for latin in [
+            &b"# Gr\xfc\xdfe\n{{.Task.Slot}}={{secret \"key\"}}"[..],
+            b"# Gr\xfc\xdfe\n{{if .Task.Slot}}3={{secret \"key\"}}{{end}}",
+        ] {
+            let filled = values.expand_payload(latin, |_, _| Ok(b"\xe9\xc3\xa9".to_vec()));
+            assert_eq!(filled.unwrap(), b"# Gr\xfc\xdfe\n3=\xe9\xc3\xa9");
+        }
     }
 }

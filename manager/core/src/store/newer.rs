@@ -67,9 +67,13 @@ impl Store {
             let spec = &self.config(one.id)?.spec;
             spec.is_template.then_some(&spec.data[..])
         });
-        let files = secrets.chain(configs).flat_map(str::from_utf8);
-        let settings = template::texts(container).map(String::as_str);
-        settings.chain(files).any(template::uses_language)
+        let settings = template::texts(container).map(String::as_bytes);
+        let mut templates = settings.chain(secrets).chain(configs);
+        templates.any(|bytes| {
+            str::from_utf8(bytes)
+                .ok()
+                .is_none_or(template::uses_language)
+        })
     }
 }
 

@@ -81,7 +81,8 @@ fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
     if store.level() == FIRST_LEVEL && store.has_newer_templates(&task.container) {
         return Err(Failure::invalid(
             "ContainerSpec: templates can have conditions, loops and functions only after all \
-             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}",
+             managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
+             in UTF-8",
         ));
     }
 
