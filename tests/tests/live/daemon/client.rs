@@ -219,6 +219,10 @@ fn archives_of_sdks_build_as_with_the_classic_builder() -> anyhow::Result<()> {
     build(".")?;
     ensure!(daemon.line("run --rm built ls -A /o")? == "app");
     ensure!(daemon.line("run --rm built busybox stat -c %u /o/app")? == "0");
+    let log =
+        build("app /o/\nARG TOKEN=hunter2\nRUN echo $TOKEN >/t\nCOPY app /$TOKEN/\nCOPY app")?;
+    let is_hidden = log.contains("RUN echo $TOKEN") && !log.contains("hunter2");
+    ensure!(is_hidden && log.contains("Successfully built"), "{log}");
     let refused = build("*.jar")?;
     ensure!(refused.contains("not found"), "{refused}");
     daemon.stop()

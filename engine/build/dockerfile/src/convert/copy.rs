@@ -3,7 +3,7 @@
 use shoal_buildkit::pb;
 
 use super::remote::{self, Repository};
-use super::stage::{Command, Stage, summary};
+use super::stage::{Command, Stage};
 use super::{Converter, path};
 use crate::ast::Copy;
 use crate::llb::{Files, NONE, Step, file};
@@ -27,8 +27,7 @@ impl Converter<'_> {
         is_add: bool,
     ) -> Result<(), Error> {
         let copy = self.expand_copy(stage, copy)?;
-        let original = &command.instruction.original;
-        let title = summary(original, &stage.environment, self.source.file.escape);
+        let title = self.summary(command, &stage.environment, expand::expand);
         let has_platform = self.options.is_multi_platform;
         let number = stage.steps_done;
         let action = action(stage, &copy)?;

@@ -5,7 +5,7 @@ use shoal_buildkit::pb;
 use super::environment::Environment;
 use super::mount::{Mount, MountKind};
 use super::options::fields;
-use super::stage::{Command, Stage, capitalized};
+use super::stage::{Command, Stage};
 use super::{Converter, path, settings};
 use crate::ast::{self, Run};
 use crate::llb::{Files, NONE, Output, Step, file};
@@ -81,9 +81,7 @@ impl Converter<'_> {
         self.limits(run, &mut exec, &mut meta)?;
         exec.operation.meta = Some(meta);
 
-        let title = expand::expand_command(original, masked.values(), self.source.file.escape);
-        let title = title.map_or_else(|_| original.clone(), |title| title.text);
-        let title = capitalized(&title) + &summary;
+        let title = self.summary(command, &masked, expand::expand_command) + &summary;
         let has_platform = self.options.is_multi_platform;
         exec.step.name = stage.title(&title, command.is_trigger, has_platform);
         exec.step.command.clone_from(original);

@@ -6,11 +6,11 @@ use shoal_model::Empty;
 use shoal_syntax::values;
 
 use super::sbom::SCAN_ARGUMENTS;
-use super::stage::{Argument, Command, Stage, summary};
+use super::stage::{Argument, Command, Stage};
 use super::{Converter, path};
-use crate::Error;
 use crate::ast::{self, Healthcheck, Pair};
 use crate::llb::{NO_TIME, file};
+use crate::{Error, expand};
 
 impl Converter<'_> {
     /// `ARG`: declares arguments. The client's value goes before that of the file's head, and before the
@@ -79,8 +79,7 @@ impl Converter<'_> {
 
         let has_layer = directory != "/";
         if has_layer {
-            let escape = self.source.file.escape;
-            let title = summary(&command.instruction.original, &stage.environment, escape);
+            let title = self.summary(command, &stage.environment, expand::expand);
             let has_platform = self.options.is_multi_platform;
             let title = stage.title(&title, command.is_trigger, has_platform);
             self.context.use_path(stage.files, "/");

@@ -1,15 +1,16 @@
 //! [`Stage`], the state of one stage while its instructions are converted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_buildkit::pb;
 
 use super::environment::Environment;
-use super::platform;
+use super::{Converter, platform};
+use crate::Error;
 use crate::ast::{Instruction, Kind};
 use crate::config::Image;
-use crate::expand;
+use crate::expand::Expanded;
 use crate::llb::Files;
 
 /// Number of a stage. Images that `--from` names are stages, too; they follow those of the file.
@@ -158,13 +159,24 @@ impl Stage {
     }
 }
 
-/// Returns an instruction for the titles of steps: the first word in capitals, variables replaced.
-pub(super) fn summary(text: &str, environment: &Environment, escape: char) -> String {
-    let expanded = expand::expand(text, environment.values(), escape);
-    capitalized(&expanded.map_or_else(|_| text.to_owned(), |expanded| expanded.text))
+impl Converter<'_> {
+    /// Returns an instruction for the titles of steps, with the first word in capitals and the variables
+    /// replaced by `expand`. The classic builder replaces none, so its users expect no token in the log.
+    pub(super) fn summary(
+        &self,
+        command: &Command,
+        environment: &Environment,
+        expand: impl Fn(&str, &BTreeMap<String, String>, char) -> Result<Expanded, Error>,
+    ) -> String {
+        let text = &command.instruction.original;
+        match expand(text, environment.values(), self.source.file.escape) {
+            Ok(expanded) if !self.options.is_classic => capitalized(&expanded.text),
+            _ => capitalized(text),
+        }
+    }
 }
 
-pub(super) fn capitalized(text: &str) -> String {
+fn capitalized(text: &str) -> String {
     match text.split_once(' ') {
         Some((word, rest)) => format!("{} {rest}", word.to_uppercase()),
         None => text.to_uppercase(),
