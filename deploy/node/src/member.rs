@@ -29,6 +29,10 @@ use super::node_file::NodeFile;
 
 /// Time in which a healthy manager finds the leader after its start.
 const STARTING: Duration = Duration::from_secs(1);
+/// Time in which a leader confirms the role of a manager that wants to leave.
+const CONFIRMING: Duration = Duration::from_secs(2);
+/// Longest time that a demoted manager waits to become a worker before it leaves.
+const DEMOTING: Duration = Duration::from_secs(20);
 
 /// Agent, optional manager and background tasks of a node in a cluster. All of them run until
 /// [`Member::stop`].
@@ -302,8 +306,44 @@ impl Member {
         }
     }
 
+    /// Waits until the manager has stopped if this node has been demoted. `node demote` returns before that.
+    async fn finish_demotion(&self) -> Result<(), Failure> {
+        let Some(manager) = self.manager() else {
+            return Ok(());
+        };
+
+        let id = self.node_id();
+        let is_worker =
+            |node: Option<&Arc<Node>>| node.is_some_and(|node| node.spec.role == NodeRole::Worker);
+        let is_demoted = match tokio::time::timeout(CONFIRMING, manager.read()).await {
+            Ok(Ok(store)) => is_worker(store.node(id)),
+            // The others do not answer a manager that they have removed. Its agent then learns the role.
+            _ => is_worker(manager.local().node(id)) || self.session().desired_role == "worker",
+        };
+        drop(manager);
+        if !is_demoted {
+            return Ok(());
+        }
+
+        let stopped = async {
+            while self.manager().is_some() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(DEMOTING, stopped).await.map_err(|_| {
+            Failure::unavailable(
+                "this node has been demoted, but is still a manager: check with `node ls` that the \
+                 other managers are reachable, and try again",
+            )
+        })
+    }
+
     /// Leaves the cluster. A manager first leaves the raft group.
     pub(crate) async fn leave(&self, force: bool) -> Result<Departure, Failure> {
+        if !force {
+            self.finish_demotion().await?;
+        }
+
         let manager = self.manager();
         // The files of a manager that does not run may still be there.
         let mut departure = match manager {

@@ -333,6 +333,11 @@ fn drain_promote_demote_and_global() -> anyhow::Result<()> {
         Ok(())
     })?;
     converged(&lab, "m1", "g", "3/3")?;
+
+    // Scripts do not wait between these commands.
+    lab.ok("m1", "node demote w2")?;
+    lab.ok("w2", "swarm leave")?;
+    converged(&lab, "m1", "g", "2/2")?;
     lab.down()
 }
 
