@@ -51,8 +51,8 @@ pub fn next_version(store: &Store, now: Timestamp) -> u64 {
         .max(store.version().saturating_add(LEAP))
 }
 
-/// Returns the changes that make the survivor the only manager. The other managers become workers
-/// that are down until they connect again. Returns `None` if the store contains no cluster.
+/// Returns the changes that make the survivor the only manager. The other managers become workers.
+/// Lost ones are down until they connect again. Returns `None` if the store contains no cluster.
 pub fn plan(
     store: &Store,
     survivor: &Survivor,
@@ -159,18 +159,24 @@ fn as_other(node: &Node, survivor: &Survivor, now: Timestamp) -> NodePatch {
         };
     }
 
-    NodePatch {
-        spec: Some(NodeSpec {
-            role: NodeRole::Worker,
-            ..node.spec.clone()
-        }),
-        status: Some(NodeStatus {
+    // A displaced manager was working a moment ago, so it keeps its tasks as a worker does.
+    let status = if is_displaced {
+        taken_over
+    } else {
+        NodeStatus {
             state: NodeState::Down,
             message: "the cluster was recovered without this manager".to_owned(),
             since: now,
             restarting: false,
             ..taken_over
+        }
+    };
+    NodePatch {
+        spec: Some(NodeSpec {
+            role: NodeRole::Worker,
+            ..node.spec.clone()
         }),
+        status: Some(status),
         certificate_role: is_displaced.then_some(NodeRole::Manager),
         manager: Some(None),
         ..NodePatch::default()

@@ -236,3 +236,35 @@ fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Resu
     ensure!(!kept.is_empty(), "the damaged files are deleted");
     lab.down()
 }
+
+#[test]
+fn managers_that_a_restore_displaces_keep_their_tasks() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("displace", 3, 0)?;
+    lab.load_image(&["m2"])?;
+    let flags = "--constraint node.hostname==m2";
+    lab.service("m1", "s", flags, &["sleep", "1000"])?;
+    converged(&lab, "m1", "s", "1/1")?;
+    let container = lab.ok("m2", "ps -q")?;
+
+    let path = |name: &str| format!("{}/{name}", lab.dir());
+    let (key, file) = (path("key"), path("swarm.backup"));
+    std::fs::write(&key, "correct horse\n")?;
+    for command in [&["swarm", "backup"][..], &["swarm", "restore", "--force"]] {
+        let words = [command, &["--passphrase-file", &key, &file]].concat();
+        shoal(&lab, "m1", &words)?.ok()?;
+    }
+    until(60, "m2 is a worker", || {
+        let role = lab.ok("m2", "info --format {{.Swarm.ControlAvailable}}")?;
+        ensure!(role == "false", "it is still a manager");
+        Ok(())
+    })?;
+
+    // A second task shows that m2 follows the restored cluster.
+    scales(&lab, "m1", 2)?;
+    let running = lab.ok("m2", "ps -q")?;
+    ensure!(running.contains(&container), "{container}: {running}");
+    lab.down()
+}
