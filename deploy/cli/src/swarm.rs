@@ -112,7 +112,7 @@ fn external_ca(flag: &str) -> anyhow::Result<Value> {
             "cacert" => set(
                 &mut authority,
                 "CACert",
-                std::fs::read_to_string(&value)
+                shoal_proto::text::read(&value)
                     .with_context(|| format!("unable to read the CA cert file {value}"))?,
             ),
             _ => super::look::object_at(&mut authority, "Options")

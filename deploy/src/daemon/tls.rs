@@ -9,7 +9,6 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 /// Paths of the PEM files with certificates and keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,10 +67,7 @@ fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
 
 fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let cannot = || format!("cannot read certificates from {}", path.display());
-    let found: Vec<_> = CertificateDer::pem_file_iter(path)
-        .with_context(cannot)?
-        .collect::<Result<_, _>>()
-        .with_context(cannot)?;
+    let found = shoal_kit::tls::certificates(path).with_context(cannot)?;
     anyhow::ensure!(!found.is_empty(), "no certificate in {}", path.display());
     Ok(found)
 }
@@ -81,6 +77,7 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::ClientConfig;
     use rustls_pki_types::PrivateKeyDer;
+    use rustls_pki_types::pem::PemObject;
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use shoal_kit::tls::{provider, trust};
@@ -116,11 +115,7 @@ fn read_folder(folder: &Path) -> Result<Own, Failure> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .map_err(|error| unreadable(path, &error))
-}
-
-fn unreadable(path: &Path, error: &rustls::pki_types::pem::Error) -> Failure {
-    Failure::invalid(format!("cannot read {}: {}", path.display(), chain(error)))
+    shoal_kit::tls::certificates(path).map_err(|error| {
+        Failure::invalid(format!("cannot read {}: {}", path.display(), chain(&error)))
+    })
 }

@@ -1,4 +1,4 @@
-//! Reads private keys from PEM files.
+//! Reads private keys and certificates from PEM files.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,23 +38,37 @@ pub enum KeyError {
 /// Fails if the file has no readable key, or an encrypted one.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, KeyError> {
     let path = path.to_owned();
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
+    let text = match read_pem(&path) {
+        Ok(text) => text,
         Err(source) => return Err(KeyError::Read { path, source }),
     };
 
-    match PrivateKeyDer::from_pem_slice(&bytes) {
+    match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
         Ok(key) => Ok(key),
-        Err(_) if is_encrypted(&bytes) => Err(KeyError::Encrypted { path }),
+        Err(_) if is_encrypted(&text) => Err(KeyError::Encrypted { path }),
         Err(pem::Error::NoItemsFound) => Err(KeyError::Missing { path }),
         Err(source) => Err(KeyError::Damaged { path, source }),
     }
 }
 
+/// Reads all certificates of a PEM file.
+///
+/// # Errors
+/// Fails if the file cannot be read, or a certificate is damaged.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    let text = read_pem(path).map_err(pem::Error::Io)?;
+    CertificateDer::pem_slice_iter(text.as_bytes()).collect()
+}
+
+/// Reads a PEM file. A chain that was joined from several files can have a byte-order mark before each
+/// certificate, which would hide it.
+fn read_pem(path: &Path) -> io::Result<String> {
+    Ok(shoal_proto::text::read(path)?.replace('\u{feff}', ""))
+}
+
 /// Returns whether a PEM file contains an encrypted key, in the form of PKCS#8 or in the older form of
 /// OpenSSL.
-fn is_encrypted(pem: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(pem);
+fn is_encrypted(text: &str) -> bool {
     text.lines().any(|line| {
         line.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----")
             || line.starts_with("Proc-Type: 4,ENCRYPTED")
@@ -97,6 +111,23 @@ mod tests {
         let key = rcgen::KeyPair::generate().unwrap();
         let found = read(&format!("a comment\n{}", key.serialize_pem())).unwrap();
         assert_eq!(found.secret_der(), key.serialize_der());
+    }
+
+    #[test]
+    fn files_of_editors_for_windows_are_read() {
+        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let saved = |pem: String| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+        let key = read(&saved(made.signing_key.serialize_pem())).unwrap();
+        assert_eq!(key.secret_der(), made.signing_key.serialize_der());
+
+        let chain = saved(made.cert.pem()).repeat(2);
+        let wide = chain.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [wide, chain.into_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            let found = certificates(file.path()).unwrap();
+            assert_eq!(found, [made.cert.der().clone(), made.cert.der().clone()]);
+        }
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
@@ -78,8 +77,7 @@ impl Settings {
 }
 
 fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let found: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
+    let found = shoal_kit::tls::certificates(path)
         .with_context(|| format!("cannot read certificates from {}", path.display()))?;
     anyhow::ensure!(!found.is_empty(), "no certificate in {}", path.display());
     Ok(found)
