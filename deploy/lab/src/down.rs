@@ -52,7 +52,7 @@ impl DownArgs {
             .clone()
             .or_else(|| lab.as_ref().map(|lab| lab.dir.clone()))
             .unwrap_or_else(|| Lab::default_dir(name));
-        let scope = Scope::new(name, &dir, lab.as_ref());
+        let mut scope = Scope::new(name, &dir, lab.as_ref());
         if lab.is_none() && leftovers::find(&scope, self.keep_data).is_empty() {
             return output::line(format!("lab '{name}' is not running"));
         }
@@ -68,9 +68,10 @@ impl DownArgs {
         }
         keep("end processes", end_processes(&scope).await);
         if let Some(lab) = &lab {
+            let removed = network::remove_root_link(lab);
             keep(
                 "remove the link to this machine",
-                network::remove_root_link(lab),
+                removed.map(|()| scope.forget_link()),
             );
         }
         keep("unmount", unmount(&scope));

@@ -22,6 +22,11 @@ pub(super) struct Scope {
 }
 
 impl Scope {
+    /// Stops looking for the link, which has been removed. A new lab can take its name.
+    pub(super) fn forget_link(&mut self) {
+        self.link = None;
+    }
+
     /// Collects the scope of a lab. Must be called before the network namespaces are unmounted,
     /// because their ids cannot be read afterwards.
     pub(super) fn new(name: &str, dir: &Path, lab: Option<&Lab>) -> Self {
