@@ -281,7 +281,7 @@ impl Core {
     }
 
     /// Collects the networks and ports from which the host's rules are built.
-    pub(super) fn host_rules(&self, state: &State) -> HostRules {
+    fn host_rules(&self, state: &State) -> HostRules {
         let bridges = state.bridges().map(|(network, bridge)| BridgeRules {
             link: bridge.link.clone(),
             subnet: bridge.subnet,
@@ -304,28 +304,27 @@ impl Core {
         let mut rules = HostRules {
             bridges: bridges.collect(),
             published: published.collect(),
+            mesh: self.mesh_ports(state),
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             ..HostRules::default()
         };
 
-        let Some(cluster) = &state.cluster else {
-            return rules;
+        if let Some((cluster, _)) = state.joined_ingress() {
+            let node = rotation(&cluster.node_id.to_string());
+            rules.ingress = Some(self.ingress_link());
+            rules.rotation = rules.rotation.wrapping_add(node);
+        }
+        rules
+    }
+
+    /// Returns the ports of the routing mesh with their backends.
+    pub(super) fn mesh_ports(&self, state: &State) -> Vec<MeshPort> {
+        let mut mesh = Vec::new();
+        let Some((cluster, ingress)) = state.joined_ingress() else {
+            return mesh;
         };
 
-        let ingress = cluster
-            .networks
-            .values()
-            .find(|network| network.record.ingress);
-
-        let Some(ingress) = ingress.filter(|network| network.record.node_address.is_some()) else {
-            return rules;
-        };
-
-        rules.ingress = Some(self.ingress_link());
-        rules.rotation = rules
-            .rotation
-            .wrapping_add(rotation(&cluster.node_id.to_string()));
         let serving = state.serving.get(&ingress.record.id);
         let outdated = ingress.endpoints.values();
         let outdated = outdated.filter(|endpoint| !endpoint.former_ports.is_empty());
@@ -337,11 +336,11 @@ impl Core {
                     let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
                     (self.mesh_address(*addr), ports)
                 });
-                rules.mesh.push(MeshPort::new(port, backends));
+                mesh.push(MeshPort::new(port, backends));
             }
         }
 
-        rules
+        mesh
     }
 
     /// Updates the host's nftables rules.

@@ -48,8 +48,7 @@ impl Core {
     /// Returns the wanted connection; `None` if the node needs none.
     pub(super) fn ingress(&self) -> Option<Ingress> {
         let state = lock(&self.state);
-        let mut networks = state.cluster.as_ref()?.networks.values();
-        let record = &networks.find(|network| network.record.ingress)?.record;
+        let record = &state.joined_ingress()?.1.record;
         Some(Ingress {
             network: record.id,
             addr: Ipv4Net::new(record.node_address?, record.subnet?.prefix_len()).ok()?,

@@ -15,6 +15,7 @@ pub mod bridge_sets;
 pub(crate) mod firewalld;
 pub mod host;
 pub(crate) mod legacy;
+mod names;
 pub mod router;
 pub mod sandbox;
 

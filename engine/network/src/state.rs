@@ -489,6 +489,14 @@ impl State {
         self.on_network(id).next().is_some()
     }
 
+    /// Returns the cluster and the network of its routing mesh, if this node has an address on it.
+    pub(super) fn joined_ingress(&self) -> Option<(&ClusterNetworkState, &ClusterNetwork)> {
+        let cluster = self.cluster.as_deref()?;
+        let mut networks = cluster.networks.values();
+        let ingress = networks.find(|network| network.record.ingress)?;
+        ingress.record.node_address.map(|_| (cluster, ingress))
+    }
+
     /// Returns the local networks that have a bridge.
     pub(super) fn bridges(
         &self,

@@ -83,7 +83,7 @@ impl Core {
         let mut companion = lock(&self.companion);
         let (ports, zones) = {
             let state = lock(&self.state);
-            let mesh = self.host_rules(&state).mesh;
+            let mesh = self.mesh_ports(&state);
             let by_number = mesh
                 .iter()
                 .map(|port| ((port.protocol, port.published), port));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_engine_sys::nft::{Datum, Elements, Kind, Set, Value, Values, Verdict};
 
 use super::host::BridgeRules;
+use super::names;
 
 #[derive(Debug, Default)]
 pub struct BridgeSets {
@@ -68,25 +69,25 @@ fn elements_of(bridge: &BridgeRules) -> Vec<(String, Vec<Datum>, Value)> {
 
     let mut elements = Vec::new();
     let mut add = |name: &str, key, value| elements.push((name.to_owned(), key, value));
-    add("bridges", vec![link()], Value::None);
-    let subnets = format!("subnets_{length}");
+    add(names::BRIDGES, vec![link()], Value::None);
+    let subnets = names::subnets(length);
     add(&subnets, vec![address(), link()], Value::None);
     if bridge.internal {
-        add("inward", vec![link()], jump("to_internal"));
-        add("outward", vec![link()], jump("from_internal"));
-        add("internal", vec![link(), link()], Value::None);
+        add(names::INWARD, vec![link()], jump(names::TO_INTERNAL));
+        add(names::OUTWARD, vec![link()], jump(names::FROM_INTERNAL));
+        add(names::INTERNAL, vec![link(), link()], Value::None);
     } else {
-        add("inward", vec![link()], jump("to_network"));
+        add(names::INWARD, vec![link()], jump(names::TO_NETWORK));
     }
     if bridge.masquerade && !bridge.internal {
-        let hidden = format!("masquerade_{length}");
+        let hidden = names::masquerade(length);
         add(&hidden, vec![address()], Value::None);
     }
     if bridge.icc {
-        add("neighbours", vec![link(), link()], Value::None);
+        add(names::NEIGHBOURS, vec![link(), link()], Value::None);
     }
     if bridge.isolated {
-        add("isolated", vec![link()], Value::None);
+        add(names::ISOLATED, vec![link()], Value::None);
     }
     elements
 }

@@ -15,7 +15,7 @@ use shoal_proto::spec::{PortConfig, Protocol};
 use super::bridge_sets::BridgeSets;
 use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, balance, discard,
-    service_key,
+    names, service_key,
 };
 use crate::types::PublishedPort;
 
@@ -173,13 +173,13 @@ impl HostRules {
 
     /// Drops the packets that isolated networks send to the host.
     fn isolation(sets: &BridgeSets, ruleset: &mut Ruleset) {
-        let isolated = sets.set("isolated", &[Kind::Interface]);
+        let isolated = sets.set(names::ISOLATED, &[Kind::Interface]);
         if isolated.elements.is_empty() {
             return;
         }
 
-        ruleset.set("isolated", isolated);
-        let rule = discard([Match::In(vec![Field::Input], "isolated".to_owned())]);
+        ruleset.set(names::ISOLATED, isolated);
+        let rule = discard([Match::In(vec![Field::Input], names::ISOLATED.to_owned())]);
         ruleset.chain(
             "from_isolated",
             Chain::base(Purpose::Filter, Hook::Input, PRIORITY_FILTER, vec![rule]),
@@ -321,10 +321,10 @@ impl HostRules {
             );
         }
 
-        ruleset.set("bridges", sets.set("bridges", &[Kind::Interface]));
+        ruleset.set(names::BRIDGES, sets.set(names::BRIDGES, &[Kind::Interface]));
         let mut rules = vec![Rule::new(
             [
-                Match::In(vec![Field::Output], "bridges".to_owned()),
+                Match::In(vec![Field::Output], names::BRIDGES.to_owned()),
                 loopback(Field::Source),
             ],
             Action::Masquerade,
@@ -350,8 +350,8 @@ impl HostRules {
     /// Adds the sets of the networks whose subnets have this prefix length, and returns the rules that
     /// masquerade the packets of these networks.
     fn masquerade(length: u8, sets: &BridgeSets, ruleset: &mut Ruleset) -> [Rule; 2] {
-        let subnets = format!("subnets_{length}");
-        let hidden = format!("masquerade_{length}");
+        let subnets = names::subnets(length);
+        let hidden = names::masquerade(length);
         ruleset.set(
             &subnets,
             sets.set(&subnets, &[Kind::Address, Kind::Interface]),
@@ -387,7 +387,8 @@ impl HostRules {
             let jump = Value::Verdict(Verdict::Jump(chain.to_owned()));
             set.elements.insert(vec![link(name)], jump);
         };
-        let (mut inward, mut outward) = (sets.verdicts("inward"), sets.verdicts("outward"));
+        let (mut inward, mut outward) =
+            (sets.verdicts(names::INWARD), sets.verdicts(names::OUTWARD));
 
         Self::networks(sets, ruleset);
         if let Some(link) = &self.ingress {
@@ -407,11 +408,17 @@ impl HostRules {
             lead(&mut outward, link, "from_ingress");
         }
 
-        ruleset.set("inward", inward);
-        ruleset.set("outward", outward);
+        ruleset.set(names::INWARD, inward);
+        ruleset.set(names::OUTWARD, outward);
         let rules = vec![
-            Rule::new([], Action::Lookup(vec![Field::Input], "outward".to_owned())),
-            Rule::new([], Action::Lookup(vec![Field::Output], "inward".to_owned())),
+            Rule::new(
+                [],
+                Action::Lookup(vec![Field::Input], names::OUTWARD.to_owned()),
+            ),
+            Rule::new(
+                [],
+                Action::Lookup(vec![Field::Output], names::INWARD.to_owned()),
+            ),
         ];
 
         ruleset.chain(
@@ -422,14 +429,14 @@ impl HostRules {
 
     /// Adds the chains for packets from and to bridges.
     fn networks(sets: &BridgeSets, ruleset: &mut Ruleset) {
-        for name in ["neighbours", "internal"] {
+        for name in [names::NEIGHBOURS, names::INTERNAL] {
             ruleset.set(name, sets.set(name, &[Kind::Interface, Kind::Interface]));
         }
         let within = || vec![Field::Input, Field::Output];
         let established = || accept([Match::Established]);
-        let neighbours = || accept([Match::In(within(), "neighbours".to_owned())]);
+        let neighbours = || accept([Match::In(within(), names::NEIGHBOURS.to_owned())]);
         ruleset.chain(
-            "to_network",
+            names::TO_NETWORK,
             Chain::regular(vec![
                 established(),
                 accept([Match::Translated]),
@@ -439,12 +446,12 @@ impl HostRules {
         );
 
         ruleset.chain(
-            "to_internal",
+            names::TO_INTERNAL,
             Chain::regular(vec![established(), neighbours(), discard([])]),
         );
 
-        let leaving = discard([Match::NotIn(within(), "internal".to_owned())]);
-        ruleset.chain("from_internal", Chain::regular(vec![leaving]));
+        let leaving = discard([Match::NotIn(within(), names::INTERNAL.to_owned())]);
+        ruleset.chain(names::FROM_INTERNAL, Chain::regular(vec![leaving]));
     }
 }
 
