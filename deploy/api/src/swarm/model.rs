@@ -47,12 +47,19 @@ pub(crate) struct Driver {
 }
 
 /// Members that every object has.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct ObjectMeta {
     pub version: Version,
     pub created_at: String,
     pub updated_at: String,
+}
+
+/// Go clients refuse a whole answer if a time is empty.
+impl Default for ObjectMeta {
+    fn default() -> Self {
+        Self::from(&Meta::default())
+    }
 }
 
 impl From<&Meta> for ObjectMeta {

@@ -269,8 +269,6 @@ pub(crate) fn task<'a>(
                 Some(found) => network::network(found),
                 None => model::Network {
                     id: attachment.network.to_string(),
-                    // The network was removed. Go clients refuse the whole list if a time is empty.
-                    meta: (&shoal_proto::object::Meta::default()).into(),
                     ..model::Network::default()
                 },
             },
