@@ -44,11 +44,14 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
 /// Points a digest of an index back to the image for this node, after a pull for another platform has moved
 /// it. Returns whether this node has that image.
 async fn point_home(shared: &Shared, reference: &Reference) -> bool {
+    if reference.digest().is_none() {
+        return false;
+    }
     let (images, reference) = (shared.images.clone(), reference.clone().for_lookup());
     let point = move || {
         let name = reference.to_string();
         let own = images.resolve_for(&name, &Platform::host())?.id;
-        if reference.digest().is_none() || images.resolve(&name)?.id == own {
+        if images.resolve(&name)?.id == own {
             return Ok(false);
         }
         images.add_reference(&reference, &own).map(|()| true)
