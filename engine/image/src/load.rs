@@ -113,7 +113,9 @@ pub(super) fn load(
     let parts: Vec<_> = new.iter().map(is_part).collect();
     let added = inner.add(new, inner.options.clock.now())?;
     for ((entry, (id, names)), is_part) in added.iter().zip(&loaded).zip(parts) {
-        for name in names {
+        // Scripts read one line for each tag. The name with the digest only accompanies the tags.
+        let has_tag = names.iter().any(|name| !name.is_digest());
+        for name in names.iter().filter(|name| !(has_tag && name.is_digest())) {
             reporter.line(ProgressMessage::text(format!(
                 "Loaded image: {}\n",
                 name.familiar()

@@ -165,7 +165,9 @@ async fn one_platform_of_an_index_can_be_pushed_and_saved() {
         .unwrap();
     let offline = Node::new();
     let loaded = offline.images.load(archive, true, None);
-    super::node::messages(Ok(loaded)).await.unwrap();
+    let said = super::node::messages(Ok(loaded)).await.unwrap();
+    let said: Vec<_> = said.into_iter().filter_map(|line| line.stream).collect();
+    assert_eq!(said, [format!("Loaded image: {name}\n")]);
     let by_digest = server.name(&format!("app@{}", index["digest"].as_str().unwrap()));
     assert_eq!(
         offline.images.resolve(&by_digest).unwrap().id,
