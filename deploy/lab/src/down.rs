@@ -66,7 +66,8 @@ impl DownArgs {
             keep("stop daemons", stop_daemons(lab).await);
             output::line("daemons stopped")?;
         }
-        keep("end processes", end_processes(&scope).await);
+        let ended = end_processes(&scope).await;
+        keep("end processes", ended.map(|()| scope.forget_namespaces()));
         if let Some(lab) = &lab {
             let removed = network::remove_root_link(lab);
             keep(

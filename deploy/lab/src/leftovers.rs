@@ -22,11 +22,6 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    /// Stops looking for the link, which has been removed. A new lab can take its name.
-    pub(super) fn forget_link(&mut self) {
-        self.link = None;
-    }
-
     /// Collects the scope of a lab. Must be called before the network namespaces are unmounted,
     /// because their ids cannot be read afterwards.
     pub(super) fn new(name: &str, dir: &Path, lab: Option<&Lab>) -> Self {
@@ -45,6 +40,16 @@ impl Scope {
             link: lab.map(Lab::root_link),
             namespaces,
         }
+    }
+
+    /// Stops looking for the link, which has been removed. A new lab can take its name.
+    pub(super) fn forget_link(&mut self) {
+        self.link = None;
+    }
+
+    /// Stops looking into the namespaces, whose processes have ended. A new lab can take their numbers.
+    pub(super) fn forget_namespaces(&mut self) {
+        self.namespaces.clear();
     }
 
     /// Returns the marks by which the lab's processes are recognised.
