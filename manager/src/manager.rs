@@ -368,7 +368,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .http2_keepalive_timeout(Some(tls::KEEPALIVE_TIMEOUT * 5))
         .initial_stream_window_size(tls::STREAM_WINDOW)
         .initial_connection_window_size(tls::CONNECTION_WINDOW)
-        .max_concurrent_streams(Some(1024))
+        .max_concurrent_streams(Some(tls::MOST_STREAMS))
         .layer(FormatLayer { level })
         .add_service(ca)
         .add_service(dispatcher)

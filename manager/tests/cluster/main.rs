@@ -19,6 +19,7 @@ mod failover;
 mod harness;
 mod images;
 mod levels;
+mod logs;
 mod membership;
 mod recovery;
 mod scale;

@@ -28,8 +28,8 @@ use crate::clock::Clock;
 
 pub(crate) use channel::connect_by_digest;
 pub use channel::{
-    CONNECTION_WINDOW, Connector, DialError, DialOptions, ManagerStream, STREAM_WINDOW, connect,
-    dial, lazy_channel, node_client_config,
+    CONNECTION_WINDOW, Connector, DialError, DialOptions, MOST_STREAMS, ManagerStream,
+    STREAM_WINDOW, connect, dial, lazy_channel, node_client_config,
 };
 pub use key::{KeyError, certificates, identity, private_key};
 pub use listener::{Listener, ListenerOptions, PeerInfo, PeerStream};
