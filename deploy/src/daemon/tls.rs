@@ -8,7 +8,7 @@ use anyhow::Context;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use rustls_pki_types::CertificateDer;
+use shoal_kit::tls::certificates;
 
 /// Paths of the PEM files with certificates and keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,19 +65,12 @@ fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
         .with_context(cannot)
 }
 
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let cannot = || format!("cannot read certificates from {}", path.display());
-    let found = shoal_kit::tls::certificates(path).with_context(cannot)?;
-    anyhow::ensure!(!found.is_empty(), "no certificate in {}", path.display());
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::ClientConfig;
-    use rustls_pki_types::PrivateKeyDer;
     use rustls_pki_types::pem::PemObject;
+    use rustls_pki_types::{CertificateDer, PrivateKeyDer};
     use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;

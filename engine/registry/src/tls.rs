@@ -115,7 +115,9 @@ fn read_folder(folder: &Path) -> Result<Own, Failure> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    shoal_kit::tls::certificates(path).map_err(|error| {
-        Failure::invalid(format!("cannot read {}: {}", path.display(), chain(&error)))
-    })
+    match shoal_kit::tls::certificates(path) {
+        // dockerd also ignores such a file.
+        Err(shoal_kit::tls::CertificatesError::Missing { .. }) => Ok(Vec::new()),
+        found => found.map_err(|error| Failure::invalid(chain(&error))),
+    }
 }

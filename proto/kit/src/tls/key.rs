@@ -51,13 +51,34 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, KeyError> {
     }
 }
 
+/// Error of [`certificates`].
+#[derive(Debug, thiserror::Error)]
+pub enum CertificatesError {
+    #[error("cannot read certificates from {path}")]
+    Read {
+        path: PathBuf,
+        #[source]
+        source: pem::Error,
+    },
+    #[error("no certificate in {path}")]
+    Missing { path: PathBuf },
+}
+
 /// Reads all certificates of a PEM file.
 ///
 /// # Errors
-/// Fails if the file cannot be read, or a certificate is damaged.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
-    let text = read_pem(path).map_err(pem::Error::Io)?;
-    CertificateDer::pem_slice_iter(text.as_bytes()).collect()
+/// Fails if the file cannot be read, has no certificate, or has a damaged one.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificatesError> {
+    let path = path.to_owned();
+    let found: Result<Vec<_>, _> = read_pem(&path)
+        .map_err(pem::Error::Io)
+        .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect());
+
+    match found {
+        Ok(found) if found.is_empty() => Err(CertificatesError::Missing { path }),
+        Ok(found) => Ok(found),
+        Err(source) => Err(CertificatesError::Read { path, source }),
+    }
 }
 
 /// Reads a PEM file. A chain that was joined from several files can have a byte-order mark before each

@@ -1,15 +1,15 @@
 //! TLS connections to daemons, with the certificates that the docker CLI uses.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
-use shoal_kit::tls::{private_key, provider};
+use shoal_kit::tls::{certificates, private_key, provider};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -74,13 +74,6 @@ impl Settings {
             (None, Some(path)) => bail!("the private key {} has no --tlscert", path.display()),
         }
     }
-}
-
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let found = shoal_kit::tls::certificates(path)
-        .with_context(|| format!("cannot read certificates from {}", path.display()))?;
-    anyhow::ensure!(!found.is_empty(), "no certificate in {}", path.display());
-    Ok(found)
 }
 
 /// Daemon behind TLS.

@@ -244,7 +244,7 @@ fn encrypted_and_missing_keys_are_named() {
         assert!(error.contains("is encrypted"), "{error}");
         assert!(error.contains("key.pem"), "{error}");
     }
-    let error = private_key(Path::new("/missing/key.pem"))
+    let error = private_key("/missing/key.pem".as_ref())
         .unwrap_err()
         .to_string();
     assert!(error.contains("/missing/key.pem"), "{error}");
