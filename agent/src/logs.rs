@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use shoal_kit::call_format::FormatChannel;
@@ -25,6 +26,9 @@ use crate::executor::{Executor, LogItem, LogOptions};
 const QUEUE_LINES: usize = 64;
 /// Number of lines of each task that are read in advance.
 const AHEAD_LINES: usize = 16;
+/// Longest time that a line waits for more lines, with which it can share a frame of HTTP/2. A frame for each
+/// line would cost the manager more time and memory than the line itself.
+const GATHERING: Duration = Duration::from_millis(2);
 
 /// The active subscriptions. Dropping this value ends all of them.
 pub(crate) struct Subscriptions<E: Executor> {
@@ -50,9 +54,12 @@ impl<E: Executor> Subscriptions<E> {
         let work = collect(Arc::clone(&self.executor), subscription, sender);
         tokio::spawn(stop.clone().run_until_cancelled_owned(work));
 
+        let lines = ReceiverStream::new(receiver);
+        let groups = tokio_stream::StreamExt::chunks_timeout(lines, QUEUE_LINES, GATHERING);
+        let lines = groups.flat_map(futures::stream::iter);
         let mut client = self.client.clone();
         tokio::spawn(stop.run_until_cancelled_owned(async move {
-            if let Err(status) = client.publish_logs(ReceiverStream::new(receiver)).await {
+            if let Err(status) = client.publish_logs(lines).await {
                 tracing::debug!(reason = status.message(), "a log subscription ended early");
             }
         }));
