@@ -5,7 +5,7 @@ mod moving;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_agent::{AgentHandle, AgentOptions, SessionInfo};
@@ -20,6 +20,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::RegistryAccessResponse;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -49,7 +50,7 @@ struct Core {
     options: NodeOptions,
     identity: Arc<NodeIdentity>,
     file: Mutex<NodeFile>,
-    manager: RwLock<Option<Manager>>,
+    manager: watch::Sender<Option<Manager>>,
     /// Addresses that this node advertised before. The agent may still know its own manager by them.
     former_addrs: Mutex<BTreeSet<SocketAddr>>,
     /// Held while the manager is started or stopped.
@@ -152,7 +153,7 @@ impl Member {
         let core = Arc::new(Core {
             identity: Arc::clone(&identity),
             file: Mutex::new(file.clone()),
-            manager: RwLock::new(manager),
+            manager: watch::Sender::new(manager),
             former_addrs: Mutex::default(),
             changing_manager: tokio::sync::Mutex::default(),
             stop: stop.clone(),
@@ -295,12 +296,7 @@ impl Member {
         self.core.stop.cancel();
         self.tracker.close();
         self.tracker.wait().await;
-        let manager = self
-            .core
-            .manager
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let manager = self.core.set_manager(None);
         if let Some(manager) = manager {
             manager.shutdown().await;
         }
@@ -325,11 +321,8 @@ impl Member {
             return Ok(());
         }
 
-        let stopped = async {
-            while self.manager().is_some() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
+        let mut running = self.core.manager.subscribe();
+        let stopped = async { drop(running.wait_for(Option::is_none).await) };
         tokio::time::timeout(DEMOTING, stopped).await.map_err(|_| {
             Failure::unavailable(
                 "this node has been demoted, but is still a manager: check with `node ls` that the \
@@ -422,11 +415,7 @@ impl Core {
     }
 
     fn manager(&self) -> Option<ManagerHandle> {
-        self.manager
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .map(Manager::handle)
+        self.manager.borrow().as_ref().map(Manager::handle)
     }
 
     /// Returns the address of this node's manager, unless it would keep the agent waiting. A manager that has
@@ -439,10 +428,7 @@ impl Core {
     }
 
     fn set_manager(&self, manager: Option<Manager>) -> Option<Manager> {
-        std::mem::replace(
-            &mut *self.manager.write().unwrap_or_else(PoisonError::into_inner),
-            manager,
-        )
+        self.manager.send_replace(manager)
     }
 
     /// Stores the managers' addresses for the next start of the daemon.
