@@ -527,6 +527,40 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
 }
 
 #[test]
+fn rules_of_new_links_follow_the_changes_of_other_programs() {
+    if !root() {
+        return;
+    }
+
+    Namespace::create(|| {
+        let chain = "table ip filter { chain FORWARD { \
+                     type filter hook forward priority 0; reject; }; }";
+        nft(&["-f", "-"], chain);
+        let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
+        let mut accept = |names: &[&str]| {
+            let links = names.iter().map(|name| name.to_string()).collect();
+            let changed = foreign::accept_forwarding(&mut table, &links, "").unwrap();
+            let text = nft(&["list", "ruleset"], "");
+            let (reached, _) = text.split_once("reject").unwrap();
+            for name in names {
+                assert!(reached.contains(&format!("from {name}\"")), "{text}");
+                assert!(reached.contains(&format!("to {name}\"")), "{text}");
+            }
+            assert_eq!(text.matches("comment").count(), 2 * names.len(), "{text}");
+            changed
+        };
+
+        assert_eq!(accept(&["a"]), 2);
+        assert_eq!(accept(&["a", "b"]), 2);
+        assert_eq!(accept(&["a", "b", "c", "d"]), 4);
+        nft(&["-f", "-"], &format!("flush ruleset; {chain}"));
+        assert_eq!(accept(&["a", "b", "c", "d", "e"]), 10);
+        assert_eq!(accept(&["b", "c", "d", "e", "f", "g"]), 6);
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_table_that_is_created_again_has_another_number() {
     if !root() {
         return;

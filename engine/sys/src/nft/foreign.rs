@@ -8,6 +8,8 @@
 //!   rules accept the packets of Shoal's links. Explicit rules of the chain's owner still come first, so
 //!   only the default is overridden.
 //! - Each added rule carries a comment, by which Shoal finds the rule again.
+//! - Listing a chain takes longer with each network. The rules of a new link are therefore added without a
+//!   listing if no other program has changed nftables since the last one.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +40,24 @@ struct Listed {
     is_last: bool,
 }
 
+/// The position of Shoal's rules in a chain that refuses packets by default.
+#[derive(Debug)]
+struct Position {
+    chain: Found,
+    /// Handle of the rule that refuses all packets; `None` if the chain's policy does so.
+    before: Option<u64>,
+}
+
+/// The result of a successful call of [`accept_forwarding`].
+#[derive(Debug)]
+pub(super) struct Accepted {
+    /// Value of [`Table::other_transactions`] before the chains were listed.
+    other_transactions: u32,
+    skipped: String,
+    links: BTreeSet<String>,
+    positions: Vec<Position>,
+}
+
 /// Updates the rules that accept forwarded packets of `links` in chains of other programs. Only
 /// chains that refuse packets by default are changed. Rules for links that are no longer in `links`
 /// are removed.
@@ -53,36 +73,92 @@ pub fn accept_forwarding(
     links: &BTreeSet<String>,
     skipped: &str,
 ) -> Result<usize, NetlinkError> {
+    let other_transactions = table.other_transactions()?;
+    let is_current = |known: &Accepted| {
+        known.other_transactions == other_transactions && known.skipped == skipped
+    };
+    // A call without new links always lists the chains, so that it repairs every difference.
+    let only_lacks_links =
+        |known: &Accepted| known.links.len() < links.len() && known.links.is_subset(links);
+    match table.accepted.take() {
+        Some(known) if is_current(&known) && only_lacks_links(&known) => {
+            accept_new_links(table, known, links)
+        }
+        _ => {
+            let accepted = Accepted {
+                other_transactions,
+                skipped: skipped.to_owned(),
+                links: links.clone(),
+                positions: Vec::new(),
+            };
+            accept_in_all_chains(table, accepted)
+        }
+    }
+}
+
+/// Adds the rules of those `links` that are not `known`. Returns the number of added rules.
+fn accept_new_links(
+    table: &mut Table,
+    mut known: Accepted,
+    links: &BTreeSet<String>,
+) -> Result<usize, NetlinkError> {
+    let new: Vec<_> = links.difference(&known.links).cloned().collect();
+    let mut messages = Vec::new();
+    for position in &known.positions {
+        messages.extend(missing_rules(
+            table.name(),
+            position,
+            &new,
+            &BTreeSet::new(),
+        ));
+    }
+
+    let count = change(table, messages)?;
+    known.links.extend(new);
+    table.accepted = Some(known);
+    Ok(count)
+}
+
+/// Lists and corrects all chains, and records their positions in `accepted`.
+fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usize, NetlinkError> {
     let mut result = Ok(0);
     let owner = table.name().to_owned();
-    // Most hosts have no such chain.
+    let links = &accepted.links;
+    // Some hosts have no such chain.
     let wanted = std::cell::LazyCell::new(|| {
         BTreeSet::from_iter(links.iter().flat_map(|link| comments(&owner, link)))
     });
 
     for (found, drops) in forward_chains(table.socket())? {
-        if found.table == owner || found.table == skipped {
+        if found.table == owner || found.table == accepted.skipped {
             continue;
         }
-        match accept_in_chain(table, (&found, drops), links, &wanted) {
-            Ok(changed) => result = result.map(|count| count + changed),
+        match accept_in_chain(table, (found, drops), links, &wanted) {
+            Ok((changed, position)) => {
+                accepted.positions.extend(position);
+                result = result.map(|count| count + changed);
+            }
             Err(error) => result = result.and(Err(error)),
         }
     }
+
+    drop(wanted);
+    table.accepted = result.is_ok().then_some(accepted);
     result
 }
 
 /// Updates the rules in one chain. The flag beside the chain tells whether its policy drops packets.
-/// `wanted` contains the comments of the rules for all `links`.
+/// `wanted` contains the comments of the rules for all `links`. Returns the number of changed rules, and their
+/// position if the chain needs them.
 fn accept_in_chain(
     table: &mut Table,
-    (found, drops): (&Found, bool),
+    (found, drops): (Found, bool),
     links: &BTreeSet<String>,
     wanted: &BTreeSet<String>,
-) -> Result<usize, NetlinkError> {
+) -> Result<(usize, Option<Position>), NetlinkError> {
     let mut messages = Vec::new();
     let owner = table.name().to_owned();
-    let rules = rules_of(table.socket(), found, &owner)?;
+    let rules = rules_of(table.socket(), &found, &owner)?;
     let last = rules.iter().position(|rule| rule.is_last);
     let is_refusing = drops || last.is_some();
     let mut have = BTreeSet::new();
@@ -93,28 +169,44 @@ fn accept_in_chain(
         let is_wanted =
             is_refusing && last.is_none_or(|last| position < last) && wanted.contains(comment);
         if !is_wanted || !have.insert(comment) {
-            messages.push(remove_rule(found, rule.handle));
+            messages.push(remove_rule(&found, rule.handle));
         }
     }
 
-    let before = last.map(|last| rules[last].handle);
-    for link in links.iter().filter(|_| is_refusing) {
-        for (comment, input) in comments(&owner, link).into_iter().zip([true, false]) {
+    let position = is_refusing.then(|| Position {
+        chain: found,
+        before: last.map(|last| rules[last].handle),
+    });
+    if let Some(position) = &position {
+        messages.extend(missing_rules(&owner, position, links, &have));
+    }
+    Ok((change(table, messages)?, position))
+}
+
+/// Returns the requests that add the rules of `links`, except those whose comments are in `have`.
+fn missing_rules<'a>(
+    owner: &str,
+    position: &Position,
+    links: impl IntoIterator<Item = &'a String>,
+    have: &BTreeSet<&String>,
+) -> Vec<Request> {
+    let mut messages = Vec::new();
+    for link in links {
+        for (comment, input) in comments(owner, link).into_iter().zip([true, false]) {
             if !have.contains(&comment) {
-                messages.push(accept_rule(found, link, input, &comment, before));
+                messages.push(accept_rule(position, link, input, &comment));
             }
         }
     }
+    messages
+}
 
-    if messages.is_empty() {
-        return Ok(0);
-    }
-
+/// Executes the requests, if there are any, and returns their number.
+fn change(table: &mut Table, messages: Vec<Request>) -> Result<usize, NetlinkError> {
     let count = messages.len();
-    let mut batch = vec![wire::begin(0)];
-    batch.extend(messages);
-    batch.push(wire::end());
-    table.change_others(&batch)?;
+    if count > 0 {
+        table.change_others(messages)?;
+    }
     Ok(count)
 }
 
@@ -313,14 +405,12 @@ fn remove_rule(found: &Found, handle: u64) -> Request {
     .attr(3, &handle.to_be_bytes())
 }
 
-/// Returns a request that adds a rule, at the end of the chain or before the rule `before`.
-fn accept_rule(
-    found: &Found,
-    link: &str,
-    input: bool,
-    comment: &str,
-    before: Option<u64>,
-) -> Request {
+/// Returns a request that adds a rule.
+fn accept_rule(position: &Position, link: &str, input: bool, comment: &str) -> Request {
+    let Position {
+        chain: found,
+        before,
+    } = position;
     let what = format!("accept link {link} in {}", found.chain);
     let append = if before.is_none() { NLM_F_APPEND } else { 0 };
     let mut request = message(found.family, wire::NEWRULE, NLM_F_CREATE | append, what)

@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hasher};
 
 use super::Ruleset;
 use super::difference::{difference, replace};
+use super::foreign::Accepted;
 use super::wire;
 use crate::netlink::{NetlinkError, NetlinkSocket, Request, attributes, text_of};
 
@@ -30,6 +31,10 @@ pub struct Table {
     /// Hash of the table as the kernel listed it after the last change; `None` if the table has not
     /// been listed since.
     fingerprint: Option<u64>,
+    /// Number of transactions that this handle has executed. It wraps around.
+    own_transactions: u32,
+    /// Rules in the chains of other programs, as last written; `None` if they are not known.
+    pub(super) accepted: Option<Accepted>,
 }
 
 impl Table {
@@ -42,6 +47,8 @@ impl Table {
             applied: None,
             generation: 0,
             fingerprint: None,
+            own_transactions: 0,
+            accepted: None,
         }
     }
 
@@ -115,21 +122,33 @@ impl Table {
     }
 
     fn commit(&mut self, generation: u32, messages: Vec<Request>) -> Result<(), NetlinkError> {
-        let mut batch = Vec::with_capacity(messages.len() + 2);
-        batch.push(wire::begin(generation));
-        batch.extend(messages);
-        batch.push(wire::end());
-        self.socket.transact(&batch)?;
+        self.transact(generation, messages)?;
         self.generation = following(generation);
         self.fingerprint = None;
         Ok(())
     }
 
+    /// Executes a transaction. `generation` is explained at [`wire::begin`].
+    fn transact(&mut self, generation: u32, messages: Vec<Request>) -> Result<(), NetlinkError> {
+        let mut batch = Vec::with_capacity(messages.len() + 2);
+        batch.push(wire::begin(generation));
+        batch.extend(messages);
+        batch.push(wire::end());
+        self.socket.transact(&batch)?;
+        self.own_transactions = self.own_transactions.wrapping_add(1);
+        Ok(())
+    }
+
+    /// Returns a number that changes with each transaction of another program.
+    pub(super) fn other_transactions(&mut self) -> Result<u32, NetlinkError> {
+        Ok(self.read_generation()?.wrapping_sub(self.own_transactions))
+    }
+
     /// Executes a transaction that changes only tables of other programs. The handle takes the
     /// transaction into account, so that it does not suspect a change of its own table.
-    pub(super) fn change_others(&mut self, batch: &[Request]) -> Result<(), NetlinkError> {
+    pub(super) fn change_others(&mut self, messages: Vec<Request>) -> Result<(), NetlinkError> {
         let before = self.read_generation()?;
-        self.socket.transact(batch)?;
+        self.transact(0, messages)?;
         if before == self.generation && self.read_generation()? == following(before) {
             self.generation = following(before);
         }
