@@ -113,9 +113,13 @@ pub(super) fn load(
     let parts: Vec<_> = new.iter().map(is_part).collect();
     let added = inner.add(new, inner.options.clock.now())?;
     for ((entry, (id, names)), is_part) in added.iter().zip(&loaded).zip(parts) {
-        // Scripts read one line for each tag. The name with the digest only accompanies the tags.
-        let has_tag = names.iter().any(|name| !name.is_digest());
-        for name in names.iter().filter(|name| !(has_tag && name.is_digest())) {
+        // Scripts read one line for each tag. A name with a digest only accompanies the tags of its repository.
+        let tags = names.iter().filter(|name| !name.is_digest());
+        let tagged: HashSet<_> = tags.map(|name| name.name()).collect();
+        let shown = names
+            .iter()
+            .filter(|name| !name.is_digest() || !tagged.contains(&name.name()));
+        for name in shown {
             reporter.line(ProgressMessage::text(format!(
                 "Loaded image: {}\n",
                 name.familiar()
