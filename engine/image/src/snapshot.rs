@@ -14,7 +14,7 @@
 //!   not attached to any path.
 //! - The lowest layer is always `init`. It contains the files and directories that every container
 //!   needs, such as `/etc/hosts`, `/proc` and `/.dockerenv`. Files of the image take precedence
-//!   over this layer.
+//!   over this layer, except for links in place of the network files.
 //! - `prepare` does not sync its files. After a power failure, the engine calls `prepare` again
 //!   with the same layers, which repairs the directory and keeps the container's changes.
 
@@ -111,6 +111,9 @@ struct Record {
     volatile: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id_map: Option<IdMap>,
+    /// Whether the `cover` layer lies over `layers`, see [`init`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    covered: bool,
 }
 
 /// Error of the store of root file systems.
@@ -335,12 +338,16 @@ impl Snapshots {
             );
         }
 
+        let image =
+            stack::Stack::open_layers(&inner.layers, layers).map_err(SnapshotError::from)?;
+        let covered = init::needs_cover(&image).map_err(failed("open the image", container))?;
         let PrepareOptions { volatile, id_map } = options;
         let record = Record {
             driver: inner.driver,
             layers: layers.to_vec(),
             volatile,
             id_map,
+            covered,
         };
 
         // After a power failure, the directory may exist without a valid `snapshot.json`. Keep such
@@ -397,7 +404,7 @@ impl Snapshots {
         }
 
         if !is_overlay && !found {
-            let lower = stack::Stack::open(&inner.layers, &record.layers)?;
+            let lower = stack::Stack::of(&inner.layers, record)?;
             copy::copy_stack(&lower, &top, record.id_map.as_ref())
                 .map_err(failed("copy the layers", container))?;
         }
@@ -426,7 +433,7 @@ impl Snapshots {
             SnapshotDriver::Copy => RootfsKind::Directory,
             SnapshotDriver::Overlay => RootfsKind::Overlay {
                 layers: self.inner.layers.links_path(),
-                lower: self.lower_with_init(&record.layers)?,
+                lower: self.lower_of(&record)?,
                 upper: path.join("upper"),
                 work: path.join("work"),
                 volatile: record.volatile,
@@ -438,6 +445,15 @@ impl Snapshots {
             target: path.join("root"),
             kind,
         })
+    }
+
+    /// Returns the names of all layers below the changes of a container, starting with the uppermost.
+    fn lower_of(&self, record: &Record) -> Result<Vec<String>, SnapshotError> {
+        let mut names = self.lower_with_init(&record.layers)?;
+        if record.covered {
+            names.insert(0, init::COVER.to_owned());
+        }
+        Ok(names)
     }
 
     /// Returns the names of the links in `<image root>/l` for a container's layers and the `init` layer,
@@ -539,7 +555,7 @@ impl Snapshots {
                 let lower_ids = user.as_deref();
                 let overlay = Overlay {
                     layers,
-                    lower: self.lower_with_init(&record.layers)?,
+                    lower: self.lower_of(&record)?,
                     lower_ids,
                     ..Overlay::default()
                 };
@@ -655,7 +671,7 @@ impl Snapshots {
     ) -> Result<(Vec<diff::Changed>, SnapshotUsage), SnapshotError> {
         let record = self.inner.record(container)?;
         let compare = failed("compare the root file system", container);
-        let lower = stack::Stack::open(&self.inner.layers, &record.layers)?;
+        let lower = stack::Stack::of(&self.inner.layers, &record)?;
         let is_overlay = record.driver == SnapshotDriver::Overlay;
         let upper = self.upper(container).map_err(&compare)?;
         diff::compare(&upper, lower, is_overlay, record.id_map.as_ref()).map_err(compare)

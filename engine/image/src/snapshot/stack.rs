@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory, Metadata};
 
-use super::init;
+use super::{Record, init};
 use crate::Digest;
 use crate::layer::apply::OPAQUE_ATTRIBUTE;
 use crate::layer::{LayerError, LayerStore};
@@ -29,17 +29,32 @@ struct Part {
     opaque: Arc<BTreeSet<PathBuf>>,
 }
 
+impl Part {
+    /// Opens one of the layers of [`init`].
+    fn own(store: &LayerStore, name: &str) -> io::Result<Self> {
+        Ok(Self {
+            directory: store.root().enter(OsStr::new(name))?,
+            path: PathBuf::new(),
+            opaque: Arc::default(),
+        })
+    }
+}
+
 impl Stack {
+    /// Opens the root directories of all layers below the changes of a container.
+    pub(super) fn of(store: &LayerStore, record: &Record) -> Result<Self, LayerError> {
+        let mut stack = Self::open(store, &record.layers)?;
+        if record.covered {
+            stack.parts.insert(0, Part::own(store, init::COVER)?);
+        }
+        Ok(stack)
+    }
+
     /// Opens the root directories of the given layers, which start with the lowest layer. The
     /// `init` layer is added as the lowest layer.
     pub(super) fn open(store: &LayerStore, layers: &[Digest]) -> Result<Self, LayerError> {
         let mut stack = Self::open_layers(store, layers)?;
-        let directory = init::open(store.root())?;
-        stack.parts.push(Part {
-            directory,
-            path: PathBuf::new(),
-            opaque: Arc::default(),
-        });
+        stack.parts.push(Part::own(store, init::NAME)?);
         Ok(stack)
     }
 

@@ -112,6 +112,33 @@ fn in_both(test: impl Fn(&Fixture)) {
 }
 
 #[test]
+fn links_in_place_of_network_files_are_covered() {
+    in_both(|fixture| {
+        let layer = archive(&[
+            (EntryKind::Link, "etc/resolv.conf", "../run/stub", 0o777, 0),
+            (EntryKind::Link, "etc/localtime", "/zone", 0o777, 0),
+        ]);
+        let pin = fixture.layers.add(&layer[..], None).unwrap();
+        let chain = [&fixture.chain[..], &[pin.record().digest]].concat();
+        let snapshots = &fixture.snapshots;
+        snapshots
+            .prepare("c1", &chain, PrepareOptions::default())
+            .unwrap();
+
+        let root = snapshots.open_root("c1").unwrap();
+        assert_eq!(read(&root, "etc/resolv.conf"), "");
+        assert_eq!(read(&root, "etc/config"), "upper");
+        assert!(
+            fs::handle_path(root.as_fd())
+                .join("etc/localtime")
+                .is_symlink()
+        );
+        drop(root);
+        assert!(snapshots.diff("c1").unwrap().is_empty());
+    });
+}
+
+#[test]
 fn layers_are_seen_as_one() {
     in_both(|fixture| {
         fixture.prepare("c1");

@@ -162,8 +162,8 @@ impl Fixture {
         assert_eq!(count("layers"), self.store.layers_usage().count);
         assert_eq!(
             count("l"),
-            self.store.layers_usage().count + 2,
-            "and the layers `init` and `empty`"
+            self.store.layers_usage().count + 3,
+            "and the layers `init`, `cover` and `empty`"
         );
         assert_eq!(count("staging"), 0);
     }
