@@ -53,6 +53,7 @@ fn builds_get_files_from_every_source() -> anyhow::Result<()> {
     a_build_without_the_cache_repeats_its_bytes(&site)?;
     private_servers_get_their_secrets(&site)?;
     a_classic_build_joins_a_network(&site)?;
+    a_classic_copy_needs_only_one_of_its_patterns(&site)?;
     site.lab.down()
 }
 
@@ -189,4 +190,19 @@ fn a_classic_build_joins_a_network(site: &Site) -> anyhow::Result<()> {
     site.client.ok("rm -f files")?;
     // This fails if the step is still attached.
     site.client.ok("network rm mirrors").map(drop)
+}
+
+fn a_classic_copy_needs_only_one_of_its_patterns(site: &Site) -> anyhow::Result<()> {
+    let file = format!("FROM {NAME}\nCOPY lib/*.jar missing/*.jar /all/\n");
+    site.write("patterns/Dockerfile", &file)?;
+    let folder = format!("{}/patterns", site.root);
+    for content in ["first", "changed"] {
+        site.write("patterns/lib/a.jar", content)?;
+        let mut build = site.client.command(&["build", "-t", "patterns", &folder]);
+        build.env("DOCKER_BUILDKIT", "0");
+        run_with_input(build, b"")?.ok()?;
+        let copied = site.client.ok("run --rm patterns cat /all/a.jar")?;
+        ensure!(copied.trim() == content, "{copied}");
+    }
+    Ok(())
 }

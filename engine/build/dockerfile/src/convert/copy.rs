@@ -151,6 +151,9 @@ impl Converter<'_> {
                     None => action.src.clone(),
                 };
                 self.context.use_path(files, &used);
+                if self.options.is_classic && action.allow_empty_wildcard {
+                    action.src = with_optional_folder(&action.src);
+                }
                 step.copy(files, action);
             }
         }
@@ -325,6 +328,19 @@ fn local_action(request: &Request, source: &str) -> pb::FileActionCopy {
         action.include_patterns = vec![pattern.trim_start_matches('/').to_owned()];
     }
     action
+}
+
+/// Returns a pattern that matches the same files, and that is no error if its folder is missing: `lib/*.jar`
+/// becomes `[l]ib/*.jar`. Only the folders before the first wildcard have to exist.
+fn with_optional_folder(pattern: &str) -> String {
+    let path = pattern.trim_start_matches('/');
+    let is_plain = |letter: &char| letter.is_alphanumeric() || matches!(letter, '.' | '_');
+    match path.chars().next().filter(is_plain) {
+        Some(first) if has_wildcard(path) && path.contains('/') => {
+            format!("/[{first}]{}", &path[first.len_utf8()..])
+        }
+        _ => pattern.to_owned(),
+    }
 }
 
 fn has_wildcard(path: &str) -> bool {

@@ -169,9 +169,12 @@ impl Converter<'_> {
         expand: impl Fn(&str, &BTreeMap<String, String>, char) -> Result<Expanded, Error>,
     ) -> String {
         let text = &command.instruction.original;
+        if self.options.is_classic {
+            return capitalized(text);
+        }
         match expand(text, environment.values(), self.source.file.escape) {
-            Ok(expanded) if !self.options.is_classic => capitalized(&expanded.text),
-            _ => capitalized(text),
+            Ok(expanded) => capitalized(&expanded.text),
+            Err(_) => capitalized(text),
         }
     }
 }
