@@ -129,6 +129,8 @@ fn process(
         return Err(SpecError::RelativeWorkingDirectory(cwd.to_owned()));
     }
     let mut env = env.to_vec();
+    // As in runc, an empty value counts as none.
+    env.retain(|variable| variable != "HOME=");
     if !env.iter().any(|variable| variable.starts_with("HOME=")) {
         env.push(format!("HOME={}", user.home));
     }

@@ -354,7 +354,7 @@ fn an_exec_is_as_confined_as_its_container() {
     let process = exec_process(
         &ExecBasis::of(&container),
         &args,
-        &[],
+        &["HOME=".to_owned()],
         "",
         &user,
         (false, false),
