@@ -4,6 +4,7 @@
 //! ## Design notes
 //! Release 485eb5d knows only fields, `index .Service.Labels "name"` and trim markers. These `Part`s have
 //! messages that list what exists. Other templates go to [`go_template`], and nodes of that release refuse them.
+//! These nodes also refuse files that are not UTF-8 (see [`bytes`]).
 //! A manager checks such a template with example values, so an error in another branch shows only in the task.
 
 mod bytes;
