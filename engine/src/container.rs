@@ -68,6 +68,7 @@ pub(crate) mod streams;
 pub(crate) mod teardown;
 pub mod top;
 pub(crate) mod transition;
+pub(crate) mod unsaved;
 pub mod validate;
 mod wait;
 

@@ -23,7 +23,7 @@ use crate::container::file_watch::FileWatch;
 use crate::container::instance::Container;
 use crate::container::registry::Registry;
 use crate::container::teardown::Teardowns;
-use crate::container::{Containers, TaskContainer, defaults, restore, stop};
+use crate::container::{Containers, TaskContainer, defaults, restore, stop, unsaved};
 use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
@@ -267,7 +267,7 @@ impl Engine {
         // The first container then need not wait for the profile. An error comes again at its start.
         drop(tokio::task::spawn_blocking(crate::apparmor::load_default));
         observers::install(&inner);
-        log_warnings(&inner)?;
+        start_background_tasks(&inner)?;
         restore::restore(&inner).await?;
         inner.images.reserve_space();
         Ok(Self { inner })
@@ -316,6 +316,7 @@ impl Engine {
         self.inner.stopping.cancel();
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
+        unsaved::save_all(&self.inner).await;
         self.inner.networks.shutdown().await;
         let images = self.inner.images.clone();
         drop(tokio::task::spawn_blocking(move || images.flush()).await);
@@ -490,14 +491,15 @@ fn cannot_map(data_root: &std::path::Path, need: MappingNeed, error: &std::io::E
     failed(&what, error)
 }
 
-/// Copies the warnings of shims to the log until the engine stops.
-fn log_warnings(inner: &Inner) -> Result<(), Failure> {
+/// Copies the warnings of shims to the log, and saves unsaved containers, until the engine stops.
+fn start_background_tasks(inner: &Arc<Inner>) -> Result<(), Failure> {
     let warnings = Warnings::open(&inner.options.exec_root)
         .map_err(|error| failed("cannot set up the exec root", &error))?;
     let stopping = inner.stopping.clone();
     inner
         .tasks
         .spawn(stopping.run_until_cancelled_owned(warnings.log()));
+    inner.tasks.spawn(unsaved::keep_saving(Arc::clone(inner)));
     Ok(())
 }
 

@@ -33,6 +33,7 @@ pub(crate) async fn rename(
         ));
     }
 
+    container.check_saving().await?;
     inner
         .containers
         .reserve(name, &container.id)
@@ -88,6 +89,7 @@ pub(crate) async fn update(
 
     let mut host = before.clone();
     let warnings = validate::update(&mut host, request)?;
+    container.check_saving().await?;
     container.record().host_config = host.clone();
     if container.phase().has_process() {
         let applied = super::launch::apply_limits(inner, container, &host).await;

@@ -1,12 +1,13 @@
 //! A container in memory: its record, its shim, and notifications of its state.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use shoal_engine_sys::mount_tree::MountTree;
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +46,8 @@ pub(crate) struct Container {
     pub(crate) operation: tokio::sync::Mutex<()>,
     record: Mutex<Record>,
     saving: Mutex<()>,
+    /// Whether the last attempt to save the record has failed, see [`super::unsaved`].
+    is_unsaved: AtomicBool,
     progress: watch::Sender<Progress>,
     shim: Mutex<Option<Shim>>,
     /// Settings that execs inherit from the container. After a restart of the daemon, `None` until
@@ -145,6 +148,7 @@ impl Container {
             operation: tokio::sync::Mutex::new(()),
             record: Mutex::new(record),
             saving: Mutex::new(()),
+            is_unsaved: AtomicBool::new(false),
             progress: watch::Sender::new(progress),
             shim: Mutex::new(None),
             exec_basis: Mutex::new(None),
@@ -236,32 +240,55 @@ impl Container {
         super::log_source::json_file(&self.folder, &self.id)
     }
 
-    /// Saves the current record to disk. Returns false, after logging the error, if it cannot be
-    /// saved. Blocks.
-    pub(crate) fn save(&self) -> bool {
+    /// Saves the current record to disk. Logs the first of several failures in a row. Blocks.
+    pub(crate) fn save(&self) -> io::Result<()> {
         let _one_at_a_time = locked(&self.saving);
         let record = self.record().clone();
         let saved = record.save(&self.folder);
-        if let Err(error) = &saved {
-            tracing::error!(
+        let had_failed = self.is_unsaved.swap(saved.is_err(), Ordering::Relaxed);
+        match (&saved, had_failed) {
+            (Err(error), false) => tracing::error!(
                 container = %self.id, folder = %self.folder.display(), %error,
-                "cannot save the container"
-            );
+                "cannot save the container, will try again"
+            ),
+            (Ok(()), true) => tracing::info!(container = %self.id, "saved the container again"),
+            _ => {}
         }
-        saved.is_ok()
+        saved
     }
 
-    /// Saves the current record to disk, as [`Self::save`], on a thread that may block.
-    pub(crate) async fn store(self: &Arc<Self>) -> bool {
+    async fn save_in_thread(self: &Arc<Self>) -> io::Result<()> {
         let container = Arc::clone(self);
-        let saved = tokio::task::spawn_blocking(move || container.save()).await;
-        saved.unwrap_or_else(|error| {
-            tracing::error!(
-                container = %self.id, %error,
-                "cannot save the container: the thread panicked"
-            );
-            false
+        tokio::task::spawn_blocking(move || container.save()).await?
+    }
+
+    /// Saves the current record to disk. Returns whether this has succeeded. If not, the engine tries again
+    /// later.
+    pub(crate) async fn store(self: &Arc<Self>) -> bool {
+        self.save_in_thread().await.is_ok()
+    }
+
+    /// Fails if the record cannot be saved at present, as on a full disk. A user's change begins with this
+    /// check, because it would be lost if the daemon ended before the disk has space. The caller holds `operation`.
+    pub(crate) async fn check_saving(self: &Arc<Self>) -> Result<(), Failure> {
+        if !self.keeps_record() {
+            return Ok(());
+        }
+        self.save_in_thread().await.map_err(|error| {
+            let folder = self.folder.display();
+            let message = format!("cannot save container {} in {folder}: {error}", self.name());
+            Failure::new(ErrorKind::Internal, message)
         })
+    }
+
+    /// Returns whether the record on disk may be older than the one in memory.
+    pub(super) fn is_unsaved(&self) -> bool {
+        self.is_unsaved.load(Ordering::Relaxed) && self.keeps_record()
+    }
+
+    /// Returns whether the record has to be on disk. A removal deletes it.
+    fn keeps_record(&self) -> bool {
+        !matches!(self.phase(), Phase::Removing | Phase::Dead)
     }
 
     /// Publishes the current phase, health and error to waiting callers. `run_ended` tells whether

@@ -553,6 +553,7 @@ pub(crate) async fn connect(
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
     check_mode(&mode(&container.record()))?;
+    container.check_saving().await?;
     let found = match inner.networks.inspect_network(network) {
         Ok(found) => found,
         Err(failure) if failure.kind == ErrorKind::NotFound && inner.cluster.is_inside() => {
@@ -653,6 +654,9 @@ pub(crate) async fn disconnect(
     force: bool,
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
+    if !force {
+        container.check_saving().await?;
+    }
     let found = match inner.networks.inspect_network(network) {
         Ok(found) => found,
         Err(failure) => {

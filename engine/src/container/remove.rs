@@ -202,7 +202,7 @@ fn remove_from_disk(
         let _ = tell.send(());
     } else {
         drop(tell);
-        container.save();
+        let _logged_by_save = container.save();
     }
     let mounts_images = container
         .record()

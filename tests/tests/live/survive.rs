@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, ensure};
 use shoal_tests::command::{run, run_with_input};
+use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::{pause, until};
 
@@ -127,17 +128,72 @@ fn kill_leader(lab: &Lab, ask: &str) -> anyhow::Result<()> {
     .map(drop)
 }
 
+/// Starts a host whose data is on a small file system. Also returns the path of a file for [`fill`].
+fn host_with_small_disk(name: &str) -> anyhow::Result<(Lab, String)> {
+    let lab = Lab::up_with(name, 1, 0, &["--no-cluster"])?;
+    lab.shoal(&["kill", "m1"])?.ok()?;
+    let data = format!("{}/m1/data", lab.dir());
+    run("mount", &["-t", "tmpfs", "-o", "size=128m", "tmpfs", &data])?.ok()?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    Ok((lab, format!("{data}/filler")))
+}
+
+/// Writes to a file until its disk is full.
+fn fill(path: &str) -> anyhow::Result<()> {
+    let mut file = std::fs::File::create(path)?;
+    while file.write_all(&[0; 4096]).is_ok() {}
+    Ok(())
+}
+
+#[test]
+fn changes_of_containers_on_a_full_disk_are_refused_or_saved_later() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let (lab, filler) = host_with_small_disk("unsaved")?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "network create lan")?;
+    let id = lab.ok(
+        "m1",
+        &format!("run -d --name web --restart unless-stopped {NAME} sleep 1000"),
+    )?;
+    let record = format!("{}/m1/data/containers/{}/config.json", lab.dir(), id.trim());
+    let running = std::fs::read(&record)?;
+
+    fill(&filler)?;
+    for change in [
+        &["rename", "web", "other"][..],
+        &["update", "--restart", "no", "web"],
+        &["network", "connect", "lan", "web"],
+        &["network", "disconnect", "bridge", "web"],
+    ] {
+        let said = lab.docker("m1", change)?.refused()?;
+        ensure!(said.contains("No space left"), "{change:?}: {said}");
+    }
+    lab.ok("m1", "stop -t 0 web")?;
+
+    std::fs::remove_file(&filler)?;
+    until(30, "the stop is saved", || {
+        ensure!(
+            std::fs::read(&record)? != running,
+            "the record is unchanged"
+        );
+        Ok(())
+    })?;
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    let format = "{{.State.Status}},{{.HostConfig.RestartPolicy.Name}}";
+    let state = lab.ok("m1", &format!("inspect --format {format} web"))?;
+    ensure!(state.trim() == "exited,unless-stopped", "{state}");
+    lab.down()
+}
+
 #[test]
 fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
-    let lab = Lab::up_with("full", 1, 0, &["--no-cluster"])?;
-    // Restart the daemon with a small file system for its data.
-    lab.shoal(&["kill", "m1"])?.ok()?;
-    let data = format!("{}/m1/data", lab.dir());
-    run("mount", &["-t", "tmpfs", "-o", "size=64m", "tmpfs", &data])?.ok()?;
-    lab.shoal(&["start", "m1"])?.ok()?;
+    let (lab, filler) = host_with_small_disk("full")?;
     lab.ok("m1", "swarm init --advertise-addr eth0")?;
     let secret = |name: &str| {
         run_with_input(
@@ -147,10 +203,7 @@ fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
     };
     secret("before")?.ok()?;
 
-    let filler = format!("{data}/filler");
-    let mut file = std::fs::File::create(&filler)?;
-    while file.write_all(&[0; 4096]).is_ok() {}
-    drop(file);
+    fill(&filler)?;
     // Some writes may still succeed in the remaining space of the last blocks.
     let mut acknowledged = vec!["before".to_owned()];
     let mut refusal = String::new();
