@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::instance::Container;
 use super::lifecycle::State;
@@ -16,6 +17,7 @@ use shoal_model::{
 pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> ContainerInspect {
     let record = container.record().clone();
     let health = crate::health::shown(container);
+    let oom_kills = container.oom_told.load(Ordering::Relaxed);
     let execs: Vec<String> = container
         .execs
         .lock()
@@ -40,7 +42,7 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
         created: record.created.to_string(),
         path: record.path.clone(),
         args: record.args.clone(),
-        state: state(&record.state, health),
+        state: state(&record.state, health, oom_kills),
         image: record.image.to_string(),
         resolv_conf_path: path("resolv.conf"),
         hostname_path: path("hostname"),
@@ -88,14 +90,15 @@ fn config(record: &Record) -> ContainerConfig {
     config
 }
 
-fn state(state: &State, health: Option<Health>) -> ContainerState {
+/// `oom_kills` is the number of processes that the kernel has killed in the present run.
+fn state(state: &State, health: Option<Health>, oom_kills: u64) -> ContainerState {
     use super::lifecycle::Phase;
     ContainerState {
         status: state.phase.as_str().to_owned(),
         running: state.phase.is_running(),
         paused: state.phase == Phase::Paused,
         restarting: state.phase == Phase::Restarting,
-        oom_killed: state.oom_killed,
+        oom_killed: state.oom_killed || (state.phase.has_process() && oom_kills > 0),
         dead: state.phase == Phase::Dead,
         pid: i64::from(state.pid),
         exit_code: i64::from(state.exit_code),

@@ -74,6 +74,14 @@ pub(crate) async fn killed_helpers_are_told_at_once(host: Host) -> Host {
     };
     assert_eq!(event.id, id);
     assert_eq!(host.status(&id).await, "running");
+    assert!(host.inspect(&id).await.state.oom_killed);
+    let containers = host.engine.containers();
+    let at_once = shoal_engine::container::StopOptions {
+        timeout_s: Some(0),
+        ..Default::default()
+    };
+    containers.restart(&id, at_once).await.unwrap();
+    assert!(!host.inspect(&id).await.state.oom_killed);
     host
 }
 
