@@ -213,16 +213,21 @@ impl Engine {
 
     /// Disconnects containers from the cluster networks on which the cluster has withdrawn their
     /// address. `held` lists all addresses that the cluster has assigned on this node, by
-    /// container, network and address. The containers continue to run.
-    pub async fn leave_lost_places(&self, held: &BTreeSet<(String, NetworkId, Ipv4Addr)>) {
+    /// container, network and address. The containers continue to run. Returns the id of
+    /// each disconnected container with the name of the network.
+    pub async fn leave_lost_places(
+        &self,
+        held: &BTreeSet<(String, NetworkId, Ipv4Addr)>,
+    ) -> Vec<(String, String)> {
         let inner = self.inner();
-        for (id, network) in inner.networks.lost_places(held) {
+        let lost = inner.networks.lost_places(held);
+        for (id, network) in &lost {
             tracing::warn!(
                 container = id,
                 network,
                 "the cluster has withdrawn the container's address on the network; disconnecting it"
             );
-            if let Err(failure) = inner.networks.detach(&id, &network).await {
+            if let Err(failure) = inner.networks.detach(id, network).await {
                 tracing::warn!(
                     container = id,
                     network,
@@ -230,8 +235,24 @@ impl Engine {
                     "cannot disconnect the container from the network"
                 );
             }
+            if let Some(container) = inner.containers.get(id) {
+                network::lost(inner, &container, network).await;
+            }
+        }
+        lost
+    }
+
+    /// Requests new addresses for the result of [`Self::leave_lost_places`], and connects the containers again,
+    /// in the background. For example, a cluster that was restored from a backup does not know later addresses.
+    pub fn regain_places(&self, lost: Vec<(String, String)>) {
+        let inner = self.inner();
+        for (id, network) in lost {
             if let Some(container) = inner.containers.get(&id) {
-                network::lost(inner, &container, &network).await;
+                let regained = network::regain(Arc::clone(inner), container, network);
+                let stopping = inner.stopping.clone();
+                inner
+                    .tasks
+                    .spawn(stopping.run_until_cancelled_owned(regained));
             }
         }
     }

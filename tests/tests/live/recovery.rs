@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use shoal_tests::command::{CommandOutput, run};
+use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, binary, live};
 use shoal_tests::wait::until;
 
@@ -89,6 +90,7 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     let flags = "--constraint node.hostname==w1";
     lab.service("m1", "s", flags, &["sleep", "1000"])?;
     converged(&lab, "m1", "s", "1/1")?;
+    lab.ok("m1", "network create -d overlay --attachable app")?;
 
     let path = |name: &str| format!("{}/{name}", lab.dir());
     let (key, wrong, file) = (path("key"), path("wrong"), path("swarm.backup"));
@@ -101,6 +103,11 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
 
     // The worker sees newer states than the one in the backup.
     scales(&lab, "m1", 3)?;
+    let server = format!("--network app -p 8080:80 {NAME} httpd -f -h /bin");
+    lab.ok(
+        "w1",
+        &format!("run -d --name late --stop-timeout 0 {server}"),
+    )?;
     let restore = |host: &str, args: &[&str]| {
         let mut all = vec!["swarm", "restore", &file];
         all.extend(args);
@@ -131,6 +138,15 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     until_shown(&lab, "m1", "w1", "Ready,")?;
     lab.shoal(&["start", "m2"])?.ok()?;
     until_shown(&lab, "m1", "m2", "Ready,")?;
+
+    // The container whose address the backup does not know gets its network and its port back.
+    for url in ["late".to_owned(), format!("{}:8080", lab.address("w1")?)] {
+        let fetch = format!("wget -q -O /dev/null http://{url}/busybox");
+        until(30, &format!("{url} answers"), || {
+            lab.ok("w1", &format!("run --rm --network app {NAME} {fetch}"))
+                .map(drop)
+        })?;
+    }
 
     // The new manager does not look for the lost one at its own address.
     let log = std::fs::read_to_string(path("m1/daemon.log"))?;

@@ -4,6 +4,7 @@
 //! in `places`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::control::AttachmentWish;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -16,6 +17,9 @@ use crate::cluster::{Busy, Cluster};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
 use shoal_network::{EndpointInfo, OverlayAttachment, PortPublish};
+
+/// Pause before a lost attachment is requested again.
+const REGAIN_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns whether the container is standalone and uses a network that is not local to this node.
 pub(crate) fn joins_cluster(inner: &Inner, record: &Record) -> bool {
@@ -175,20 +179,7 @@ pub(super) async fn connect(
     if running {
         let before = container.record().networks.clone();
         match join(inner, container, network, Vec::new()).await {
-            Ok(got) => {
-                store_endpoints(container, &got);
-                store_ports(inner, container);
-                files::rewrite_hosts(inner, container);
-                for endpoint in &got {
-                    tell(
-                        inner,
-                        "connect",
-                        &endpoint.network_id,
-                        &endpoint.network_name,
-                        &container.id,
-                    );
-                }
-            }
+            Ok(got) => publish_endpoints(inner, container, &got),
             Err(failure) => {
                 let mut record = container.record();
                 let joined: Vec<_> = record
@@ -210,12 +201,18 @@ pub(super) async fn connect(
     Ok(())
 }
 
-fn store_endpoints(container: &Container, got: &[EndpointInfo]) {
-    let mut record = container.record();
+/// Writes the new endpoints of a running container to its record and its files, and sends their events.
+fn publish_endpoints(inner: &Arc<Inner>, container: &Arc<Container>, got: &[EndpointInfo]) {
     for endpoint in got {
-        if let Some(settings) = record.networks.get_mut(&endpoint.network_name) {
+        if let Some(settings) = container.record().networks.get_mut(&endpoint.network_name) {
             fill(settings, endpoint);
         }
+    }
+    store_ports(inner, container);
+    files::rewrite_hosts(inner, container);
+    for endpoint in got {
+        let id = &endpoint.network_id;
+        tell(inner, "connect", id, &endpoint.network_name, &container.id);
     }
 }
 
@@ -290,8 +287,7 @@ pub(super) async fn disconnect(
     Ok(())
 }
 
-/// Records that the cluster has removed a running container's endpoint on a network. The container
-/// requests a new attachment at its next start.
+/// Records that the cluster has removed a running container's endpoint on a network. See also [`regain`].
 pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &str) {
     {
         let mut record = container.record();
@@ -302,8 +298,56 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
             settings.ip_prefix_len = 0;
         }
     }
+    store_ports(inner, container);
     files::rewrite_hosts(inner, container);
     container.store().await;
+}
+
+/// Connects a running container again to a network that it has [`lost`]. Tries again while no manager answers.
+pub(crate) async fn regain(inner: Arc<Inner>, container: Arc<Container>, name: String) {
+    let failure = loop {
+        match join_again(&inner, &container, &name).await {
+            Ok(()) => return,
+            Err(failure) if failure.kind == ErrorKind::Unavailable => {}
+            Err(failure) => break failure,
+        }
+        tokio::time::sleep(REGAIN_DELAY).await;
+    };
+    tracing::warn!(
+        container = container.name(),
+        network = name,
+        error = failure.message,
+        "cannot connect the container to the network again: restart it when the network exists"
+    );
+}
+
+async fn join_again(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    name: &str,
+) -> Result<(), Failure> {
+    let _turn = container.operation.lock().await;
+    // A user may have stopped, restarted or disconnected the container meanwhile.
+    let is_lost = {
+        let record = container.record();
+        let settings = record.networks.get(name);
+        record.state.phase.has_process()
+            && settings.is_some_and(|settings| settings.endpoint_id.is_empty())
+    };
+    if !is_lost {
+        return Ok(());
+    }
+
+    let _keeps_attachments = Cluster::hold(inner, &container.id);
+    let got = join(inner, container, name, Vec::new()).await?;
+    publish_endpoints(inner, container, &got);
+    container.store().await;
+    tracing::info!(
+        container = container.name(),
+        network = name,
+        "connected the container to the network again"
+    );
+    Ok(())
 }
 
 /// Reports a container's new name to the manager in the background, because other containers
