@@ -164,9 +164,11 @@ impl<E: Executor> Agent<E> {
             self.options.entropy.clone(),
             shutdown.clone(),
         );
-        // Managers that failed since the last session. Each gets its turn before one is tried again, so
-        // that the agent soon finds the only manager that is left of several.
+        // Managers that failed since the last session, in the order of their attempts.
         let mut failed: Vec<String> = Vec::new();
+        // The agent pauses only after a round through all managers, and the time of the round counts as pause.
+        // So it finds the only manager that is left of several before that one takes the node for down.
+        let mut round = Round::new();
         // The log says once that the node has lost the managers, and once that it has found one again.
         let mut is_told = false;
         let mut backoff = Backoff::new(
@@ -210,6 +212,7 @@ impl<E: Executor> Agent<E> {
             if had_session {
                 backoff.reset();
                 failed.clear();
+                round = Round::new();
             }
             if !reason.is_empty() {
                 failed.push(manager.clone());
@@ -217,9 +220,13 @@ impl<E: Executor> Agent<E> {
                 if had_session || !was_told {
                     tracing::info!(manager, reason, "no session with a manager");
                 }
-                tokio::select! {
-                    () = shutdown.cancelled() => {}
-                    () = tokio::time::sleep(backoff.next_delay()) => {}
+                round.attempts += 1;
+                if had_session || round.attempts >= self.known_managers().len() {
+                    let end = round.began + backoff.next_delay();
+                    shutdown
+                        .run_until_cancelled(tokio::time::sleep_until(end))
+                        .await;
+                    round = Round::new();
                 }
             }
         }
@@ -238,41 +245,52 @@ impl<E: Executor> Agent<E> {
         token
     }
 
-    /// Selects the manager on this node, or else one from the list that the last session provided. Before the
-    /// first session, the list is that of the options.
-    fn choose_manager(&self, failed: &mut Vec<String>) -> String {
+    /// Returns the list of managers that the last session provided. Before the first session, the list is that
+    /// of the options.
+    fn known_managers(&self) -> Vec<String> {
         let info = self.info.borrow();
-        let known = if info.managers.is_empty() {
-            &self.options.managers
+        if info.managers.is_empty() {
+            self.options.managers.clone()
         } else {
-            &info.managers
-        };
+            info.managers.clone()
+        }
+    }
+
+    /// Selects the manager on this node, or else another known one.
+    fn choose_manager(&self, failed: &mut Vec<String>) -> String {
+        let known = self.known_managers();
         let own = (self.options.own_manager)();
         let own = own.filter(|own| known.contains(own) && !failed.contains(own));
-        own.unwrap_or_else(|| choose(known, failed, self.options.entropy.next_u64()))
+        own.unwrap_or_else(|| choose(&known, failed, self.options.entropy.next_u64()))
     }
 }
 
-/// Selects a random manager. Avoids those that failed, until all known ones have failed. Returns an empty
-/// text if no manager is known.
+/// The attempts to open a session since the last pause.
+struct Round {
+    began: tokio::time::Instant,
+    attempts: usize,
+}
+
+impl Round {
+    fn new() -> Self {
+        Self {
+            began: tokio::time::Instant::now(),
+            attempts: 0,
+        }
+    }
+}
+
+/// Selects a random manager that has not failed. If all have failed, takes the one that failed first out of
+/// `failed`, so that each waits equally long for its next turn. Returns an empty text if no manager is known.
 fn choose(known: &[String], failed: &mut Vec<String>, random: u64) -> String {
+    failed.retain(|manager| known.contains(manager));
     let mut others: Vec<&String> = known.iter().collect();
     others.retain(|manager| !failed.contains(manager));
-    if others.is_empty() {
-        let last = failed.last().filter(|_| known.len() > 1).cloned();
-        failed.clear();
-        others = known.iter().collect();
-        others.retain(|manager| Some(*manager) != last.as_ref());
+    match random.checked_rem(others.len() as u64) {
+        Some(index) => others[usize::try_from(index).unwrap_or_default()].clone(),
+        None if failed.is_empty() => String::new(),
+        None => failed.remove(0),
     }
-
-    let Some(count) = std::num::NonZeroU64::new(others.len() as u64) else {
-        return String::new();
-    };
-    usize::try_from(random % count)
-        .ok()
-        .and_then(|index| others.get(index))
-        .map(|one| (*one).clone())
-        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -292,10 +310,8 @@ mod tests {
             }
 
             let (first, second) = asked.split_at(3);
-            for round in [first, second] {
-                assert!(known.iter().all(|one| round.contains(one)), "{asked:?}");
-            }
-            assert_ne!(first[2], second[0], "it has just failed");
+            assert!(known.iter().all(|one| first.contains(one)), "{asked:?}");
+            assert_eq!(first, second, "a manager must not wait for two rounds");
         }
 
         let mut failed = vec!["a".to_owned()];
