@@ -538,13 +538,15 @@ fn devices_are_guarded(backend: Backend) {
         "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero \
          \n4\n4\nOperation not permitted\n"
     );
+    // The kernel checks the rules when a device is opened. A read of this one fails if its oldest message is
+    // overwritten at that moment.
     let device = shoal_runtime::spec::DeviceInput {
         path_on_host: "/dev/kmsg".into(),
         path_in_container: "/dev/messages".into(),
         permissions: "r".to_owned(),
     };
     let text = sandbox.shell(
-        "stat -c %t:%T /dev/messages; head -c 1 /dev/messages >/dev/null && echo read; \
+        "stat -c %t:%T /dev/messages; true </dev/messages && echo read; \
          (echo x > /dev/messages) 2>/dev/null || echo refused",
         |input| {
             input.devices = vec![device];
@@ -553,7 +555,7 @@ fn devices_are_guarded(backend: Backend) {
     );
     assert_eq!(text, "1:b\nread\nrefused\n");
     let text = sandbox.shell(
-        "mknod /tmp/k c 1 11 && head -c 1 /tmp/k >/dev/null && echo open; rm /tmp/k",
+        "mknod /tmp/k c 1 11 && true </tmp/k && echo open; rm /tmp/k",
         |input| {
             input.device_cgroup_rules = vec!["c 1:11 r".to_owned()];
             input.capabilities.add = vec!["SYSLOG".to_owned()];

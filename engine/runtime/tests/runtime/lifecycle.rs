@@ -378,8 +378,9 @@ fn a_blocked_log_stops_only_containers_in_blocking_mode(backend: Backend) {
 fn the_log_of_a_separate_writer_is_complete(backend: Backend) {
     let sandbox = Sandbox::new(backend);
     let path = sandbox.dir.path().join("x-json.log");
-    let run = |path: &Path, compress: bool| {
-        let input = sandbox.input(&["sh", "-c", "seq 20000; echo err >&2; printf end"]);
+    let start = |path: &Path, compress: bool, last: &str| {
+        let script = format!("seq 20000; echo err >&2; printf end; {last}");
+        let input = sandbox.input(&["sh", "-c", &script]);
         let running = sandbox.create_with(&input, |config| {
             let file = LogFile {
                 path: path.to_owned(),
@@ -397,12 +398,12 @@ fn the_log_of_a_separate_writer_is_complete(backend: Backend) {
             };
         });
         let running = running.unwrap();
-        sandbox.wait_for(async {
-            running.shim.start().await.unwrap();
-            running.shim.wait().await.unwrap();
-        });
+        sandbox.wait_for(async { running.shim.start().await.unwrap() });
+        running
     };
-    run(&path, false);
+    let running = start(&path, false, "true");
+    sandbox.wait_for(async { running.shim.wait().await.unwrap() });
+    drop(running);
     let older = (1..30)
         .rev()
         .map(|number| path.with_extension(format!("log.{number}")))
@@ -415,11 +416,15 @@ fn the_log_of_a_separate_writer_is_complete(backend: Backend) {
         .collect();
     assert_seq_is_logged(&log);
     let packed = sandbox.dir.path().join("packed.log");
-    run(&packed, true);
+    // The container stays, because the shim of an exited one drops its buffer if a compression is slow.
+    let running = start(&packed, true, "sleep 1000");
     let number = |number: u32, end: &str| packed.with_extension(format!("log.{number}{end}"));
-    // The shim does not wait for ever for the compression.
     eventually("the rotated files are compressed", || {
         (1..=files.len() as u32 - 1).all(|n| number(n, ".gz").exists() && !number(n, "").exists())
+    });
+    sandbox.wait_for(async {
+        running.shim.signal(9, false).await.unwrap();
+        running.shim.wait().await.unwrap();
     });
 }
 
