@@ -6,8 +6,8 @@ use std::time::Duration;
 use shoal_agent::executor::Dependencies;
 use shoal_engine::model::{
     BindOptions, ClusterAttachment, ContainerConfig, CreateRequest, Empty, HealthConfig,
-    HostConfig, InternalFile, InternalOptions, LogConfig, Mount, MountDriver, PortBinding,
-    TmpfsOptions, Ulimit, VolumeOptions,
+    HostConfig, InternalFile, InternalOptions, LogConfig, Mount, MountDriver, NetworkingConfig,
+    PortBinding, TmpfsOptions, Ulimit, VolumeOptions,
 };
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NetworkId;
@@ -100,6 +100,7 @@ pub(crate) fn create_request(
     };
     Ok(CreateRequest {
         config,
+        networking_config: local_endpoints(&host_config.network_mode),
         host_config,
         internal,
         ..CreateRequest::default()
@@ -378,6 +379,15 @@ fn attachments(
         }
     }
     Ok((mode, attachments))
+}
+
+/// Returns the endpoint of a task on the default bridge, if its service names this network. Beside cluster
+/// networks, the network mode alone would not connect the container.
+fn local_endpoints(mode: &str) -> NetworkingConfig {
+    let bridge = || [(mode.to_owned(), Some(Default::default()))].into();
+    NetworkingConfig {
+        endpoints_config: (mode == "bridge").then(bridge),
+    }
 }
 
 /// Secrets and configs that a container may use, and the values for the placeholders in templates.
@@ -845,6 +855,12 @@ mod tests {
         )
         .expect("request");
         assert_eq!(request.internal.attachments[0].addr.to_string(), "10.0.1.5");
+        assert_eq!(request.networking_config.endpoints_config, None);
+        let bridge = NetworkNames::from([(host, ("bridge".to_owned(), "bridge".to_owned()))]);
+        let request =
+            translate(&on(host, None), &Dependencies::default(), &bridge).expect("request");
+        let endpoints = request.networking_config.endpoints_config;
+        assert!(endpoints.expect("endpoints").contains_key("bridge"));
         assert!(
             translate(
                 &on(NetworkId::from_bits(3), None),
