@@ -243,7 +243,9 @@ impl Archive {
         let content = Content { reader };
         let (start, content) = peek(content, 512).map_err(|error| unreadable(&error.into()))?;
         let compression = Compression::of(&start);
-        if compression != Compression::None || looks_like_tar(&start) {
+        // Some tools write a layer without files as a file of 0 bytes.
+        let is_empty_layer = start.is_empty() && (blob.is_some() || path.ends_with(b".tar"));
+        if compression != Compression::None || looks_like_tar(&start) || is_empty_layer {
             let content = Counted {
                 source: content,
                 count: 0,

@@ -19,7 +19,7 @@ pub type StringSet = BTreeMap<String, Empty>;
 pub struct Empty {}
 
 /// Deserializes a list of strings. Clients may send a list with one element as a plain string.
-fn string_or_list<'de, D: Deserializer<'de>>(
+pub(crate) fn string_or_list<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
     Ok(Option::<Words>::deserialize(deserializer)?.map(|words| words.0))

@@ -4,44 +4,51 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::container::{ContainerConfig, HealthConfig, StringSet};
+use super::container::{ContainerConfig, HealthConfig, StringSet, string_or_list};
 use super::inspect::GraphDriver;
 use super::manifest::{ImageDescriptor, ManifestSummary};
 use super::model;
 
-model! {
-    /// Defaults that an image sets for its containers. As in dockerd, some fields are null in JSON
-    /// if they are not set, and the others are omitted.
-    pub struct ImageConfig {
-        /// User that runs the command, as `user[:group]`.
-        pub user: String,
-        /// Ports that containers listen on, such as `80/tcp`.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub exposed_ports: Option<StringSet>,
-        /// Environment variables as `NAME=value`.
-        pub env: Option<Vec<String>>,
-        /// Program to run and its first arguments, followed by the arguments in `cmd`.
-        pub entrypoint: Option<Vec<String>>,
-        /// Arguments of the entrypoint, or the whole command if there is no entrypoint.
-        pub cmd: Option<Vec<String>>,
-        /// Container paths that get an anonymous volume each.
-        pub volumes: Option<StringSet>,
-        pub working_dir: String,
-        pub labels: Option<BTreeMap<String, String>>,
-        /// Signal that asks a container to stop.
-        #[serde(skip_serializing_if = "String::is_empty")]
-        pub stop_signal: String,
-        /// Whether the command is already escaped for Windows. Has no effect on Linux.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
-        pub args_escaped: bool,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub healthcheck: Option<HealthConfig>,
-        /// `ONBUILD` instructions, which run when another image is built from this image.
-        pub on_build: Option<Vec<String>>,
-        /// Shell that runs instructions written in shell form.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        pub shell: Option<Vec<String>>,
-    }
+/// Defaults that an image sets for its containers. As in dockerd, some fields are null in JSON
+/// if they are not set, and the others are omitted.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ImageConfig {
+    /// User that runs the command, as `user[:group]`.
+    #[serde(deserialize_with = "super::null_as_default")]
+    pub user: String,
+    /// Ports that containers listen on, such as `80/tcp`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exposed_ports: Option<StringSet>,
+    /// Environment variables as `NAME=value`.
+    pub env: Option<Vec<String>>,
+    /// Program to run and its first arguments, followed by the arguments in `cmd`.
+    #[serde(deserialize_with = "string_or_list")]
+    pub entrypoint: Option<Vec<String>>,
+    /// Arguments of the entrypoint, or the whole command if there is no entrypoint.
+    #[serde(deserialize_with = "string_or_list")]
+    pub cmd: Option<Vec<String>>,
+    /// Container paths that get an anonymous volume each.
+    pub volumes: Option<StringSet>,
+    #[serde(deserialize_with = "super::null_as_default")]
+    pub working_dir: String,
+    pub labels: Option<BTreeMap<String, String>>,
+    /// Signal that asks a container to stop.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "super::null_as_default")]
+    pub stop_signal: String,
+    /// Whether the command is already escaped for Windows. Has no effect on Linux.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "super::null_as_default")]
+    pub args_escaped: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthcheck: Option<HealthConfig>,
+    /// `ONBUILD` instructions, which run when another image is built from this image.
+    pub on_build: Option<Vec<String>>,
+    /// Shell that runs instructions written in shell form.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "string_or_list")]
+    pub shell: Option<Vec<String>>,
 }
 
 impl From<&ContainerConfig> for ImageConfig {

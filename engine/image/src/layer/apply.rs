@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 
-use super::path::{PathError, Place, clean, place};
+use super::path::{AUFS_LINKS, PathError, Place, clean, place};
 use super::stream::is_zero;
 use super::stream::{LimitExceeded, Limits};
 use crate::tar::{EntryKind, Tap, TarEntry, TarError, TarReader};
@@ -151,6 +151,7 @@ pub fn apply<R: BufRead, T: Record>(
         applied: Applied::default(),
         space_at: 0,
         holes: 0,
+        has_link_targets: false,
     };
 
     while let Some(entry) = reader.next_entry()? {
@@ -161,6 +162,7 @@ pub fn apply<R: BufRead, T: Record>(
         applier.entry(&mut reader, &entry)?;
     }
 
+    applier.remove_link_targets()?;
     applier.flush_times()?;
     reader.drain()?;
     let applied = applier.applied;
@@ -180,6 +182,8 @@ struct Applier<'a> {
     applied: Applied,
     space_at: u64,
     holes: u64,
+    /// Whether the directory [`AUFS_LINKS`] was created.
+    has_link_targets: bool,
 }
 
 struct Parent {
@@ -206,9 +210,14 @@ impl Applier<'_> {
 
         let inside = |parent: PathBuf| self.target.folder.join(parent);
         match place(&entry.path, self.target.whiteouts)? {
+            Place::LinkTarget { name } if entry.kind == EntryKind::File => {
+                self.parent(Path::new(AUFS_LINKS)).map_err(failed)?;
+                self.has_link_targets = true;
+                self.file(reader, entry, OsStr::from_bytes(&name))
+            }
             // As in dockerd: the attributes of a layer's root directory do not apply to the
             // container's root directory.
-            Place::Root | Place::Reserved => Ok(()),
+            Place::Root | Place::Reserved | Place::LinkTarget { .. } => Ok(()),
             Place::Whiteout { parent, name } => self
                 .whiteout(&inside(parent), OsStr::from_bytes(&name))
                 .map_err(failed),
@@ -235,6 +244,15 @@ impl Applier<'_> {
                 }
             }
         }
+    }
+
+    /// Removes the directory [`AUFS_LINKS`]. Its files stay under the names of their hard links.
+    fn remove_link_targets(&mut self) -> io::Result<()> {
+        if self.has_link_targets {
+            self.parent(Path::new(""))?;
+            self.clear(OsStr::new(AUFS_LINKS))?;
+        }
+        Ok(())
     }
 
     /// Opens the parent directory of an entry, and creates the directory if it does not exist.

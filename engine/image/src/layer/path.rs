@@ -10,6 +10,10 @@ const WHITEOUT: &[u8] = b".wh.";
 /// Prefix of file names that older storage drivers used for internal purposes.
 const RESERVED: &[u8] = b".wh..wh.";
 
+/// Directory in which the storage driver aufs kept files with several names. Later entries of a layer are hard
+/// links to these files.
+pub(super) const AUFS_LINKS: &str = ".wh..wh.plnk";
+
 /// Name of the marker for an opaque directory, which hides all files of the lower layers.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 
@@ -60,6 +64,11 @@ pub enum Place {
     Opaque {
         /// The opaque directory, relative to the root.
         parent: PathBuf,
+    },
+    /// A file in the directory `.wh..wh.plnk`, which is only a target for hard links.
+    LinkTarget {
+        /// Name within that directory.
+        name: Vec<u8>,
     },
     /// An internal file of an older storage driver, which must be ignored.
     Reserved,
@@ -120,6 +129,11 @@ pub fn place(path: &[u8], whiteouts: bool) -> Result<Place, PathError> {
     let invalid = || PathError::Whiteout {
         path: String::from_utf8_lossy(path).into_owned(),
     };
+    if above == [AUFS_LINKS.as_bytes()] {
+        return Ok(Place::LinkTarget {
+            name: name.to_vec(),
+        });
+    }
     if parts[0].starts_with(RESERVED) && parts[0] != OPAQUE {
         return Ok(Place::Reserved);
     }
@@ -203,7 +217,7 @@ mod tests {
                 parent: PathBuf::new()
             })
         );
-        assert_eq!(place(b".wh..wh.plnk/1.2", true), Ok(Place::Reserved));
+        assert_eq!(place(b".wh..wh.orph/1.2", true), Ok(Place::Reserved));
         assert_eq!(place(b".wh..wh.aufs", true), Ok(Place::Reserved));
         assert_eq!(place(b"a/.wh.b", false), Ok(named("a", ".wh.b")));
     }
@@ -215,6 +229,7 @@ mod tests {
                 let (parent, name) = match place {
                     Place::Name { parent, name } | Place::Whiteout { parent, name } => (parent, name),
                     Place::Opaque { parent } => (parent, b"x".to_vec()),
+                    Place::LinkTarget { name } => (PathBuf::from(AUFS_LINKS), name),
                     Place::Root | Place::Reserved => return Ok(()),
                 };
                 prop_assert!(!name.is_empty() && name != b"." && name != b".." && !name.contains(&b'/'));

@@ -120,6 +120,28 @@ async fn the_image_for_this_machine_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_layer_of_no_bytes_and_a_command_as_a_string_are_loaded_and_saved() {
+    let config = json!({
+        "os": "linux",
+        "architecture": "amd64",
+        "config": {"Cmd": "/bin/app", "Entrypoint": "/bin/init"},
+        "rootfs": {"type": "layers", "diff_ids": [Digest::of(b"")]},
+    });
+    let manifest = json!([{"Config": "c.json", "RepoTags": ["old:1"], "Layers": ["a/layer.tar"]}]);
+    let old = archive(&[
+        ("a/layer.tar", b""),
+        ("c.json", config.to_string().as_bytes()),
+        ("manifest.json", manifest.to_string().as_bytes()),
+    ]);
+
+    let fixture = Fixture::new();
+    assert_eq!(fixture.load(&old).await.unwrap(), ["Loaded image: old:1\n"]);
+    let saved = fixture.save(&["old:1"]).await;
+    let loaded = Fixture::new().load(&saved).await.unwrap();
+    assert_eq!(loaded, ["Loaded image: old:1\n"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lies_are_found_out() {
     let parts = parts();
     let whole = json!({"schemaVersion": 2, "manifests": [descriptor(&parts.manifest, MANIFEST)]});

@@ -156,6 +156,28 @@ fn whiteouts_hide_what_is_below_and_nothing_of_their_own_layer() {
 }
 
 #[test]
+fn hard_links_of_aufs_lead_to_their_files() {
+    let store = Store::new();
+    let archive = Archive::default()
+        .dir(".wh..wh.plnk")
+        .file(".wh..wh.plnk/12.34", b"shared")
+        .file(".wh..wh.plnk/56.78", b"unused")
+        .hard_link("bin/one", ".wh..wh.plnk/12.34")
+        .hard_link("bin/two", "/.wh..wh.plnk/12.34");
+    let (pin, files) = store.add(&archive).unwrap();
+    assert_eq!(names(&files), ["bin"]);
+    for name in ["bin/one", "bin/two"] {
+        assert_eq!(std::fs::read(files.join(name)).unwrap(), b"shared");
+    }
+    assert_eq!(pin.record().bytes, 6);
+
+    let mut output = Vec::new();
+    let digest = pin.record().digest;
+    store.layers.write_tar(&digest, &mut output).unwrap();
+    assert!(output == archive.bytes());
+}
+
+#[test]
 fn the_same_bytes_come_out() {
     let store = Store::new();
     let archive = Archive::default()
