@@ -193,11 +193,11 @@ fn a_classic_build_joins_a_network(site: &Site) -> anyhow::Result<()> {
 }
 
 fn a_classic_copy_needs_only_one_of_its_patterns(site: &Site) -> anyhow::Result<()> {
-    let file = format!("FROM {NAME}\nCOPY lib/*.jar missing/*.jar /all/\n");
+    let file = format!("FROM {NAME}\nCOPY übrig/*.jar missing/*.jar @scope/*.jar /all/\n");
     site.write("patterns/Dockerfile", &file)?;
     let folder = format!("{}/patterns", site.root);
     for content in ["first", "changed"] {
-        site.write("patterns/lib/a.jar", content)?;
+        site.write("patterns/übrig/a.jar", content)?;
         let mut build = site.client.command(&["build", "-t", "patterns", &folder]);
         build.env("DOCKER_BUILDKIT", "0");
         run_with_input(build, b"")?.ok()?;

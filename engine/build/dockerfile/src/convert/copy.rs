@@ -331,13 +331,14 @@ fn local_action(request: &Request, source: &str) -> pb::FileActionCopy {
 }
 
 /// Returns a pattern that matches the same files, and that is no error if its folder is missing: `lib/*.jar`
-/// becomes `[l]ib/*.jar`. Only the folders before the first wildcard have to exist.
+/// becomes `[\l]ib/*.jar`. Only the folders before the first wildcard have to exist, and BuildKit's copy action has no
+/// flag for this.
 fn with_optional_folder(pattern: &str) -> String {
     let path = pattern.trim_start_matches('/');
-    let is_plain = |letter: &char| letter.is_alphanumeric() || matches!(letter, '.' | '_');
+    let is_plain = |letter: &char| !matches!(letter, '*' | '?' | '[' | '\\');
     match path.chars().next().filter(is_plain) {
         Some(first) if has_wildcard(path) && path.contains('/') => {
-            format!("/[{first}]{}", &path[first.len_utf8()..])
+            format!("/[\\{first}]{}", &path[first.len_utf8()..])
         }
         _ => pattern.to_owned(),
     }

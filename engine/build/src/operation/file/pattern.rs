@@ -1,15 +1,18 @@
 //! Wildcards in paths, as Go's `filepath.Match` and the patterns of `.dockerignore` have them.
 
+use std::iter::Peekable;
+use std::str::Chars;
+
 use crate::BuildError;
 
-/// A pattern without `**`, which matches one name. `*` matches any text, `?` one byte that is no slash, and
+/// A pattern without `**`, which matches one name. `*` matches any text, `?` one letter that is no slash, and
 /// `[a-z]` a class. A backslash takes the meaning from the next letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Glob(Vec<Token>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token {
-    Byte(u8),
+    Letter(char),
     /// `?`
     One,
     /// `*`
@@ -21,21 +24,21 @@ enum Token {
     Rest,
     Class {
         is_negated: bool,
-        ranges: Vec<(u8, u8)>,
+        ranges: Vec<(char, char)>,
     },
 }
 
 impl Token {
-    /// Returns whether a token for a single byte matches.
-    fn has(&self, byte: u8) -> bool {
+    /// Returns whether a token for a single letter matches.
+    fn has(&self, letter: char) -> bool {
         match self {
-            Self::Byte(own) => *own == byte,
-            Self::One => byte != b'/',
+            Self::Letter(own) => *own == letter,
+            Self::One => letter != '/',
             Self::Class { is_negated, ranges } => {
                 let is_inside = ranges
                     .iter()
-                    .any(|(first, last)| (*first..=*last).contains(&byte));
-                byte != b'/' && is_inside != *is_negated
+                    .any(|(first, last)| (*first..=*last).contains(&letter));
+                letter != '/' && is_inside != *is_negated
             }
             Self::Many | Self::Folders | Self::InFolders | Self::Rest => false,
         }
@@ -65,29 +68,24 @@ impl Glob {
     fn parse_with(text: &str, has_folders: bool) -> Result<Self, BuildError> {
         let invalid = || BuildError::invalid(format!("syntax error in the pattern {text:?}"));
         let mut tokens = Vec::new();
-        let mut rest = text.as_bytes();
-        while let Some((byte, after)) = rest.split_first() {
-            rest = after;
-            let token = match byte {
-                b'*' if has_folders && rest.first() == Some(&b'*') => {
-                    rest = rest.strip_prefix(b"*").unwrap_or(rest);
-                    rest = rest.strip_prefix(b"/").unwrap_or(rest);
-                    if rest.is_empty() {
+        let mut rest = text.chars().peekable();
+        while let Some(letter) = rest.next() {
+            let token = match letter {
+                '*' if has_folders && rest.peek() == Some(&'*') => {
+                    rest.next();
+                    rest.next_if_eq(&'/');
+                    if rest.peek().is_none() {
                         Token::Rest
                     } else {
                         tokens.push(Token::Folders);
                         Token::InFolders
                     }
                 }
-                b'*' => Token::Many,
-                b'?' => Token::One,
-                b'[' => class(&mut rest).ok_or_else(invalid)?,
-                b'\\' => {
-                    let (escaped, after) = rest.split_first().ok_or_else(invalid)?;
-                    rest = after;
-                    Token::Byte(*escaped)
-                }
-                other => Token::Byte(*other),
+                '*' => Token::Many,
+                '?' => Token::One,
+                '[' => class(&mut rest).ok_or_else(invalid)?,
+                '\\' => Token::Letter(rest.next().ok_or_else(invalid)?),
+                other => Token::Letter(other),
             };
             tokens.push(token);
         }
@@ -109,20 +107,20 @@ impl Glob {
         let mut states = vec![false; self.0.len() + 1];
         states[0] = true;
         self.skip(&mut states);
-        for byte in text {
+        for letter in letters(text) {
             let mut next = vec![false; states.len()];
             for (position, token) in self.0.iter().enumerate() {
                 if !states[position] {
                     continue;
                 }
                 match token {
-                    Token::Many => next[position] |= *byte != b'/',
+                    Token::Many => next[position] |= letter != '/',
                     Token::Rest => next[position] = true,
                     Token::InFolders => {
                         next[position] = true;
-                        next[position + 1] |= *byte == b'/';
+                        next[position + 1] |= letter == '/';
                     }
-                    token => next[position + 1] |= token.has(*byte),
+                    token => next[position + 1] |= token.has(letter),
                 }
             }
             states = next;
@@ -149,35 +147,34 @@ impl Glob {
     }
 }
 
-/// Parses a class behind its opening bracket.
-fn class(rest: &mut &[u8]) -> Option<Token> {
-    let is_negated = rest.first() == Some(&b'^');
-    if is_negated {
-        *rest = &rest[1..];
-    }
-    let mut ranges = Vec::new();
-    loop {
-        if rest.first() == Some(&b']') && !ranges.is_empty() {
-            *rest = &rest[1..];
-            return Some(Token::Class { is_negated, ranges });
-        }
-        let first = class_byte(rest)?;
-        let mut last = first;
-        if rest.first() == Some(&b'-') {
-            *rest = &rest[1..];
-            last = class_byte(rest)?;
-        }
-        ranges.push((first, last));
-    }
+/// Returns the letters of a file name. As in Go, each byte that is not UTF-8 counts as one letter.
+fn letters(name: &[u8]) -> impl Iterator<Item = char> {
+    name.utf8_chunks().flat_map(|chunk| {
+        let invalid = std::iter::repeat_n(char::REPLACEMENT_CHARACTER, chunk.invalid().len());
+        chunk.valid().chars().chain(invalid)
+    })
 }
 
-fn class_byte(rest: &mut &[u8]) -> Option<u8> {
-    let (mut byte, mut after) = rest.split_first()?;
-    if *byte == b'\\' {
-        (byte, after) = after.split_first()?;
+/// Parses a class behind its opening bracket.
+fn class(rest: &mut Peekable<Chars<'_>>) -> Option<Token> {
+    let is_negated = rest.next_if_eq(&'^').is_some();
+    let mut ranges = Vec::new();
+    while ranges.is_empty() || rest.next_if_eq(&']').is_none() {
+        let first = class_letter(rest)?;
+        let last = match rest.next_if_eq(&'-') {
+            Some(_) => class_letter(rest)?,
+            None => first,
+        };
+        ranges.push((first, last));
     }
-    *rest = after;
-    Some(*byte)
+    Some(Token::Class { is_negated, ranges })
+}
+
+fn class_letter(rest: &mut Peekable<Chars<'_>>) -> Option<char> {
+    match rest.next()? {
+        '\\' => rest.next(),
+        letter => Some(letter),
+    }
 }
 
 /// A list of patterns, of which the last that matches a path decides. `!` in front of a pattern takes back what
@@ -337,6 +334,11 @@ mod tests {
             ("*.txt", "a/b.txt", false),
             ("a?c", "abc", true),
             ("a?c", "a/c", false),
+            ("gr?n", "grün", true),
+            ("gr??n", "grün", false),
+            ("[äü]ber", "über", true),
+            ("[^ü]ber", "über", false),
+            ("[а-я]", "ж", true),
             ("[[]id]", "[id]", true),
             ("[a-c]x", "bx", true),
             ("[^a-c]x", "bx", false),
@@ -353,6 +355,7 @@ mod tests {
         ] {
             assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
         }
+        assert!(Glob::parse("caf??").unwrap().matches(b"caf\xe2\x82"));
         for pattern in ["[", "[a", "a\\", "[]", "[a-"] {
             assert!(Glob::parse(pattern).is_err(), "{pattern}");
         }
