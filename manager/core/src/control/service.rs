@@ -20,24 +20,40 @@ use crate::validate;
 fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
-    let mut networks = spec
-        .task
-        .networks
-        .iter()
-        .filter_map(|one| store.network(one.target));
-    if uses_ingress(&spec.endpoint.ports) && networks.any(|network| network.spec.driver == "host") {
-        warnings.push(
-            "the routing mesh cannot reach tasks on the network host: remove the published ports, \
-             because the tasks listen on their nodes"
-                .to_owned(),
-        );
-    }
+    warnings.extend(host_network_warnings(store, &spec));
     if store.level() == FIRST_LEVEL && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
              --with-registry-auth then".to_owned());
     }
     (spec, warnings)
+}
+
+/// Returns a warning for each setting that has no effect because the tasks use the network `host`.
+fn host_network_warnings(store: &Store, spec: &ServiceSpec) -> Vec<String> {
+    let attachments = spec.task.networks.iter();
+    let networks = attachments.filter_map(|one| store.network(one.target));
+    let (host, others): (Vec<_>, Vec<_>) =
+        networks.partition(|network| network.spec.driver == "host");
+    if host.is_empty() {
+        return Vec::new();
+    }
+
+    let mut warnings = Vec::new();
+    if uses_ingress(&spec.endpoint.ports) {
+        warnings.push(
+            "the routing mesh cannot reach tasks on the network host: remove the published ports, \
+             because the tasks listen on their nodes"
+                .to_owned(),
+        );
+    }
+    for network in others {
+        warnings.push(format!(
+            "tasks on the network host are not connected to the network {}: remove one of the two",
+            network.spec.name
+        ));
+    }
+    warnings
 }
 
 pub(super) fn create(

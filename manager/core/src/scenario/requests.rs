@@ -89,6 +89,25 @@ fn a_port_of_the_mesh_on_the_network_host_gets_a_warning() {
 }
 
 #[test]
+fn a_second_network_beside_host_gets_a_warning() {
+    let mut world = World::new(1);
+    let networks = ["host", "bridge"].map(|name| on(world.store.network_by_name(name).unwrap().id));
+    let spec = with_task(replicated("web", 1), |task| {
+        task.networks = networks.to_vec()
+    });
+    let answer = world.request(ControlRequest::CreateService(Box::new(spec)));
+    let Ok(ControlResponse::Service(_, warnings)) = answer else {
+        panic!("not created: {answer:?}")
+    };
+    assert_eq!(
+        warnings,
+        [
+            "tasks on the network host are not connected to the network bridge: remove one of the two"
+        ]
+    );
+}
+
+#[test]
 fn names_images_and_numbers() {
     refuses(|spec| spec.name.clear(), "meta: name must be provided");
     refuses(
