@@ -349,7 +349,7 @@ fn log_node_states(before: &Store, now: &Store) {
         let earlier = before.node(one.id).map(|earlier| earlier.status.state);
         let node = || now.node_name(one.id);
         match (earlier, one.status.state) {
-            (Some(NodeState::Ready), NodeState::Down) => tracing::warn!(
+            (Some(earlier), NodeState::Down) if earlier != NodeState::Down => tracing::warn!(
                 node = node(),
                 reason = one.status.message,
                 "a node is down: its tasks are replaced"
