@@ -172,6 +172,7 @@ impl HealthState {
                 .find(|end| output.is_char_boundary(*end))
                 .unwrap_or(0);
             output.truncate(end);
+            output.push_str("...");
         }
         self.log.push_back(HealthLogEntry {
             start: result.start.to_string(),
@@ -338,8 +339,9 @@ fn store_status(inner: &Inner, container: &Arc<Container>) {
 
 async fn probe(inner: &Arc<Inner>, container: &Arc<Container>, check: &Check) -> CheckResult {
     let start = inner.now();
+    // One more byte shows whether the output has to be cut.
     let (exit_code, output) =
-        match exec::probe(inner, container, &check.command, check.timeout, OUTPUT).await {
+        match exec::probe(inner, container, &check.command, check.timeout, OUTPUT + 1).await {
             Ok(exec::Probe::Ended { exit_code, output }) => (i64::from(exit_code), output),
             Ok(exec::Probe::TimedOut { output }) => {
                 let limit = go_duration(check.timeout);
@@ -454,7 +456,8 @@ mod tests {
         }
         let shown = state.shown();
         assert_eq!(shown.log.as_ref().map(Vec::len), Some(5));
-        assert_eq!(shown.log.unwrap()[0].output.len(), OUTPUT);
+        let output = &shown.log.unwrap()[0].output;
+        assert_eq!(&output[OUTPUT..], "...");
     }
 
     #[test]
