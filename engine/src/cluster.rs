@@ -213,12 +213,9 @@ impl Engine {
 
     /// Disconnects containers from the cluster networks on which the cluster has withdrawn their
     /// address. `held` lists all addresses that the cluster has assigned on this node, by
-    /// container, network and address. The containers continue to run. Returns the id of
-    /// each disconnected container with the name of the network.
-    pub async fn leave_lost_places(
-        &self,
-        held: &BTreeSet<(String, NetworkId, Ipv4Addr)>,
-    ) -> Vec<(String, String)> {
+    /// container, network and address. The containers continue to run. Returns whether a container
+    /// was disconnected.
+    pub async fn leave_lost_places(&self, held: &BTreeSet<(String, NetworkId, Ipv4Addr)>) -> bool {
         let inner = self.inner();
         let lost = inner.networks.lost_places(held);
         for (id, network) in &lost {
@@ -239,16 +236,18 @@ impl Engine {
                 network::lost(inner, &container, network).await;
             }
         }
-        lost
+        !lost.is_empty()
     }
 
-    /// Requests new addresses for the result of [`Self::leave_lost_places`], and connects the containers again,
-    /// in the background. For example, a cluster that was restored from a backup does not know later addresses.
-    pub fn regain_places(&self, lost: Vec<(String, String)>) {
+    /// Requests new addresses for the containers that [`Self::leave_lost_places`] has disconnected, also in an
+    /// earlier daemon, and connects them again in the background. For example, a cluster that was restored from a
+    /// backup does not know later addresses.
+    pub fn regain_places(&self) {
         let inner = self.inner();
-        for (id, network) in lost {
-            if let Some(container) = inner.containers.get(&id) {
-                let regained = network::regain(Arc::clone(inner), container, network);
+        for container in inner.containers.all() {
+            let lost = network::lost_networks(&container.record());
+            for network in lost {
+                let regained = network::regain(Arc::clone(inner), Arc::clone(&container), network);
                 let stopping = inner.stopping.clone();
                 inner
                     .tasks

@@ -150,13 +150,15 @@ impl EngineExecutor {
         let held = Held::of(view);
         // Disconnect containers before the networks change, because the cluster may remove a
         // network from this node together with the last address that the node uses on it.
-        let lost = self.shared.engine.leave_lost_places(&held.places()).await;
+        let has_lost = self.shared.engine.leave_lost_places(&held.places()).await;
         let applied = self.shared.engine.networks().apply_cluster(state).await;
         // Publish the addresses even if a network could not be created. The containers that need
         // this network then report the error.
-        self.shared.held.send_replace(Some(Arc::new(held)));
+        let former = self.shared.held.send_replace(Some(Arc::new(held)));
         // Only now, because a request would otherwise find the lost address in the former list.
-        self.shared.engine.regain_places(lost);
+        if has_lost || former.is_none() {
+            self.shared.engine.regain_places();
+        }
         applied
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::capabilities;
 
-pub(crate) use attachment::{hold, joins_cluster, lost, regain, rename_attachments};
+pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
 
 use super::instance::Container;
 use super::lifecycle::Phase;

@@ -108,6 +108,12 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
         "w1",
         &format!("run -d --name late --stop-timeout 0 {server}"),
     )?;
+    lab.ok("m1", "network create -d overlay --attachable later")?;
+    let server = format!("--network later {NAME} httpd -f -h /bin");
+    lab.ok(
+        "w1",
+        &format!("run -d --name alone --stop-timeout 0 {server}"),
+    )?;
     let restore = |host: &str, args: &[&str]| {
         let mut all = vec!["swarm", "restore", &file];
         all.extend(args);
@@ -139,20 +145,40 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     lab.shoal(&["start", "m2"])?.ok()?;
     until_shown(&lab, "m1", "m2", "Ready,")?;
 
-    // The container whose address the backup does not know gets its network and its port back.
-    for url in ["late".to_owned(), format!("{}:8080", lab.address("w1")?)] {
-        let fetch = format!("wget -q -O /dev/null http://{url}/busybox");
-        until(30, &format!("{url} answers"), || {
-            lab.ok("w1", &format!("run --rm --network app {NAME} {fetch}"))
-                .map(drop)
-        })?;
-    }
+    later_containers_are_connected_again(&lab)?;
 
     // The new manager does not look for the lost one at its own address.
     let log = std::fs::read_to_string(path("m1/daemon.log"))?;
     let own = format!("TLS handshake failed addr={address}:");
     ensure!(!log.contains(&own), "{log}");
     lab.down()
+}
+
+/// Checks that the containers whose addresses the backup does not know get their networks and ports back.
+fn later_containers_are_connected_again(lab: &Lab) -> anyhow::Result<()> {
+    let answers = |network: &str, url: &str| {
+        let fetch = format!("wget -q -O /dev/null http://{url}/busybox");
+        until(30, &format!("{url} answers"), || {
+            lab.ok(
+                "w1",
+                &format!("run --rm --network {network} {NAME} {fetch}"),
+            )
+            .map(drop)
+        })
+    };
+    answers("app", "late")?;
+    answers("app", &format!("{}:8080", lab.address("w1")?))?;
+
+    // The backup does not know the network of this container either. The next daemon asks again.
+    until(30, "the daemon gives up", || {
+        let log = std::fs::read_to_string(format!("{}/w1/daemon.log", lab.dir()))?;
+        ensure!(log.contains("cannot connect the container"), "{log}");
+        Ok(())
+    })?;
+    kill(lab, &["w1"])?;
+    lab.ok("m1", "network create -d overlay --attachable later")?;
+    lab.shoal(&["start", "w1"])?.ok()?;
+    answers("later", "alone").map(drop)
 }
 
 #[test]

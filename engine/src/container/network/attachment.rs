@@ -303,6 +303,18 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
     container.store().await;
 }
 
+/// Returns the names of the networks that a running standalone container has [`lost`].
+pub(crate) fn lost_networks(record: &Record) -> Vec<String> {
+    if record.internal.task.is_some() || !record.state.phase.has_process() {
+        return Vec::new();
+    }
+    let is_lost = |name: &&String| {
+        let settings = record.networks.get(*name);
+        settings.is_some_and(|settings| settings.endpoint_id.is_empty())
+    };
+    record.places.keys().filter(is_lost).cloned().collect()
+}
+
 /// Connects a running container again to a network that it has [`lost`]. Tries again while no manager answers.
 pub(crate) async fn regain(inner: Arc<Inner>, container: Arc<Container>, name: String) {
     let failure = loop {
@@ -328,13 +340,8 @@ async fn join_again(
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
     // A user may have stopped, restarted or disconnected the container meanwhile.
-    let is_lost = {
-        let record = container.record();
-        let settings = record.networks.get(name);
-        record.state.phase.has_process()
-            && settings.is_some_and(|settings| settings.endpoint_id.is_empty())
-    };
-    if !is_lost {
+    let lost = lost_networks(&container.record());
+    if !lost.iter().any(|other| other == name) {
         return Ok(());
     }
 
