@@ -4,7 +4,7 @@ use shoal_proto::error::Failure;
 
 use super::validate;
 use shoal_model::options::{ContainerDefaults, EngineOptions};
-use shoal_model::{ContainerConfig, HostConfig};
+use shoal_model::{ContainerConfig, HostConfig, Ulimit};
 
 const JSON_FILE: &str = "json-file";
 
@@ -15,7 +15,7 @@ pub(crate) fn log_driver(options: &EngineOptions) -> &str {
 }
 
 /// Fills in the defaults that are stored with the container at its creation. As in dockerd, the
-/// other defaults (init, name servers, seccomp, privileges) are applied at each start.
+/// other defaults (init, name servers, seccomp, privileges, ulimits) are applied at each start.
 pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
     let default_driver = if defaults.log.kind.is_empty() {
         JSON_FILE
@@ -49,16 +49,17 @@ pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
     if host.shm_size == 0 {
         host.shm_size = defaults.shm_size_bytes;
     }
+}
+
+/// Returns the container's own ulimits, and the daemon's for all other resources.
+pub(crate) fn ulimits(defaults: &ContainerDefaults, host: &HostConfig) -> Option<Vec<Ulimit>> {
+    let mut all = host.ulimits.clone();
     for limit in &defaults.ulimits {
-        if !host
-            .ulimits
-            .iter()
-            .flatten()
-            .any(|have| have.name == limit.name)
-        {
-            host.ulimits.get_or_insert_default().push(limit.clone());
+        if !all.iter().flatten().any(|own| own.name == limit.name) {
+            all.get_or_insert_default().push(limit.clone());
         }
     }
+    all
 }
 
 /// Checks that a container with the daemon's defaults would be valid. If not, returns the error
@@ -66,6 +67,7 @@ pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
 pub(crate) fn check(options: &EngineOptions) -> Result<(), Failure> {
     let mut host = HostConfig::default();
     fill_in(&options.containers, &mut host);
+    host.ulimits = ulimits(&options.containers, &host);
     host.dns = Some(options.containers.dns.clone());
     host.runtime.clone_from(&options.default_runtime);
     validate::host_config(options, &ContainerConfig::default(), &host).map(|_| ())
@@ -74,8 +76,8 @@ pub(crate) fn check(options: &EngineOptions) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_model::LogConfig;
     use shoal_model::options::SeccompDefault;
-    use shoal_model::{LogConfig, Ulimit};
 
     fn ulimit(name: &str, soft: i64) -> Ulimit {
         Ulimit {
@@ -116,19 +118,19 @@ mod tests {
             host.log_config,
             log("json-file", &[("max-size", "1m"), ("max-file", "7")])
         );
+        assert_eq!(host.ulimits, Some(vec![ulimit("nofile", 20)]));
         assert_eq!(
-            host.ulimits,
+            ulimits(&defaults, &host),
             Some(vec![ulimit("nofile", 20), ulimit("core", 0)])
         );
         assert_eq!((host.ipc_mode.as_str(), host.shm_size), ("host", 1 << 20));
 
-        let mut plain = HostConfig {
+        let plain = HostConfig {
             ulimits: Some(Vec::new()),
             ..HostConfig::default()
         };
-        fill_in(&ContainerDefaults::default(), &mut plain);
         assert_eq!(
-            plain.ulimits,
+            ulimits(&ContainerDefaults::default(), &plain),
             Some(Vec::new()),
             "an empty list stays an empty list"
         );

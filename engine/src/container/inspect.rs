@@ -72,6 +72,7 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
         config: config(&record),
         host_config: HostConfig {
             links: super::links::shown(&record),
+            ulimits: super::defaults::ulimits(&inner.current().containers, &record.host_config),
             ..record.host_config
         },
     }

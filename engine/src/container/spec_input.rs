@@ -92,8 +92,7 @@ pub(crate) fn describe(
         } else {
             NamespaceMode::Private
         },
-        ulimits: host
-            .ulimits
+        ulimits: super::defaults::ulimits(&inner.current().containers, host)
             .iter()
             .flatten()
             .map(|limit| UlimitInput {

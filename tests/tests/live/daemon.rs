@@ -438,6 +438,22 @@ fn options_reach_containers_and_networks() -> anyhow::Result<()> {
         "{network}"
     );
     daemon.ok(&["rm", "-f", "web"])?;
+
+    daemon.ok(&[
+        "create",
+        "--name",
+        "older",
+        image::NAME,
+        "sh",
+        "-c",
+        "ulimit -n",
+    ])?;
+    daemon.stop()?;
+    let changed = options.replace("nofile=99:99", "nofile=200:200");
+    let daemon = host.start("a", &changed.split_whitespace().collect::<Vec<_>>())?;
+    ensure!(daemon.ok(&["start", "-a", "older"])? == "200");
+    let shown = "{{range .HostConfig.Ulimits}}{{.Soft}}{{end}}";
+    ensure!(daemon.ok(&["inspect", "-f", shown, "older"])? == "200");
     daemon.stop()
 }
 
