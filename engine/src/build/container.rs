@@ -332,7 +332,7 @@ impl Shared {
         let inner = &self.inner;
         let mut held = self.held.lock().await;
         held.end_processes().await;
-        if held.sandbox.take().is_some() {
+        if held.sandbox.take().is_some() && matches!(network::mode(&held.record), Mode::Own(_)) {
             Teardowns::begin(inner, &self.id);
         }
         let files = std::mem::take(&mut held.files);

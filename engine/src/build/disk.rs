@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::stubs::{Stubs, Target};
 use crate::container::files::{self, FILES};
 use crate::container::launch::{Disk, ResolvedMount};
+use crate::container::network::{self, Mode};
 use crate::container::record::{MountKind, MountRecord, Record};
 use crate::engine::Inner;
 
@@ -119,11 +120,15 @@ impl StepFiles {
                 targets.push(target);
             }
         }
+        let network_files = match network::mode(record) {
+            Mode::Shared(other) => inner.containers.find(&other)?.folder.clone(),
+            Mode::Own(_) | Mode::Host => self.folder.clone(),
+        };
         for path in ENGINE_FILES {
             let name = FILES.iter().find(|(_, known)| *known == path);
             let is_covered = self.mounts.iter().any(|mount| mount.request.target == path);
             if let (Some((name, _)), false) = (name, is_covered) {
-                disk.files.push((self.folder.join(name), path.to_owned()));
+                disk.files.push((network_files.join(name), path.to_owned()));
                 targets.push(Target::file(path));
             }
         }

@@ -4,9 +4,7 @@ use shoal_build::worker::ContainerRequest;
 use shoal_buildkit::pb;
 use shoal_image::Digest;
 use shoal_model::options::{BUILTIN_RUNTIME, BuildStepOptions, EngineOptions};
-use shoal_model::{
-    ContainerConfig, DeviceRequest, EndpointSettings, HostConfig, LogConfig, Ulimit,
-};
+use shoal_model::{ContainerConfig, DeviceRequest, HostConfig, LogConfig, Ulimit};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
@@ -28,26 +26,21 @@ pub(super) fn record(
     created: Timestamp,
     request: &ContainerRequest,
 ) -> Result<Record, Failure> {
-    let config = ContainerConfig {
-        hostname: if request.hostname.is_empty() {
-            HOSTNAME.to_owned()
-        } else {
-            request.hostname.clone()
-        },
-        ..ContainerConfig::default()
-    };
+    let mut config = ContainerConfig::default();
     let mut host = host_config(&options.build_steps, request);
     defaults::fill_in(&options.containers, &mut host);
-    validate::config(&config)?;
     // Limits that this host cannot apply are left out, as for other containers.
     drop(validate::supported(&mut host)?);
     drop(validate::host_config(options, &config, &host)?);
     validate::fill_in(options, &mut host);
+    // The name is set after the check above, which refuses one beside the network of another container.
+    config.hostname = match request.hostname.as_str() {
+        "" => HOSTNAME.to_owned(),
+        asked => asked.to_owned(),
+    };
+    validate::config(&config)?;
 
-    let networks = [(
-        network::network_of(&host.network_mode).to_owned(),
-        EndpointSettings::default(),
-    )];
+    let networks = network::initial(&host.network_mode, false, &Default::default(), &[])?;
     Ok(Record {
         id: id.to_owned(),
         name: String::new(),
@@ -58,7 +51,7 @@ pub(super) fn record(
         args: Vec::new(),
         config,
         host_config: host,
-        networks: networks.into(),
+        networks,
         asked_macs: Default::default(),
         places: Default::default(),
         ports: Default::default(),

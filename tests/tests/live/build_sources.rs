@@ -183,10 +183,20 @@ fn private_servers_get_their_secrets(site: &Site) -> anyhow::Result<()> {
 }
 
 fn a_classic_build_joins_a_network(site: &Site) -> anyhow::Result<()> {
-    let mut build = site.client.command(&["build", "--network", "mirrors", "-"]);
-    build.env("DOCKER_BUILDKIT", "0");
-    let file = format!("FROM {NAME}\nRUN busybox wget -qO- files/open\n");
-    run_with_input(build, file.as_bytes())?.ok()?;
+    let build = |network: &str, script: &str| {
+        let mut build = site.client.command(&["build", "--network", network, "-"]);
+        build.env("DOCKER_BUILDKIT", "0");
+        run_with_input(build, format!("FROM {NAME}\nRUN {script}\n").as_bytes())
+    };
+    let both = "busybox wget -qO- 127.0.0.1/open && busybox wget -qO- files/open";
+    let refused = build("container:nobody", both)?;
+    ensure!(
+        refused.code != 0 && refused.err.contains("No such container: nobody"),
+        "{refused:?}"
+    );
+    build("container:files", both)?.ok()?;
+    // This also shows that the end of the last step has left the container's network alone.
+    build("mirrors", "busybox wget -qO- files/open")?.ok()?;
     site.client.ok("rm -f files")?;
     // This fails if the step is still attached.
     site.client.ok("network rm mirrors").map(drop)

@@ -137,11 +137,12 @@ fn exports(query: &Query) -> Result<Vec<ExportRequest>, ApiError> {
     Ok(outputs.collect())
 }
 
-/// Takes the name of a network out of the options, because frontends only know the modes `host` and `none`.
+/// Takes the name of a network or `container:NAME` out of the options, because frontends only know the modes
+/// `host` and `none`.
 fn take_network(options: &mut BTreeMap<String, String>) -> Option<String> {
     const OPTION: &str = "force-network-mode";
     let mode = options.get(OPTION)?.as_str();
-    if ["host", "none"].contains(&mode) || mode.starts_with("container:") {
+    if ["host", "none"].contains(&mode) {
         return None;
     }
     options.remove(OPTION)
