@@ -138,7 +138,10 @@ impl Containers {
         let container = self.inner.containers.find(id)?;
         self.inner
             .metrics
-            .timed(Action::Start, start::start(&self.inner, &container, true))
+            .timed(
+                Action::Start,
+                start::start(&self.inner, &container, start::Starter::User),
+            )
             .await
     }
 
@@ -160,7 +163,7 @@ impl Containers {
             checkpoint: checkpoint.to_owned(),
             folder: folder.to_owned(),
         };
-        let work = start::start_from(&self.inner, &container, Some(from), true);
+        let work = start::start_from(&self.inner, &container, Some(from), start::Starter::User);
         self.inner.metrics.timed(Action::Start, work).await
     }
 

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::environment::Environment;
 use super::instance::Container;
+use super::lifecycle::NOT_EXECUTABLE;
 use super::record::{MountKind, MountRecord, Record};
 use super::{files, log_source, signal, spec_input};
 use crate::engine::Inner;
@@ -56,9 +57,8 @@ impl From<Failure> for LaunchError {
 impl From<ShimError> for LaunchError {
     fn from(error: ShimError) -> Self {
         let exit_code = error.exit_code();
-        // The exit codes 126 and 127 mean that the program cannot be run. As in dockerd, this is
-        // reported as an invalid request.
-        let kind = if matches!(exit_code, 126 | 127) {
+        // As in dockerd, a program that cannot be run is reported as an invalid request.
+        let kind = if NOT_EXECUTABLE.contains(&exit_code) {
             ErrorKind::InvalidArgument
         } else {
             ErrorKind::Internal

@@ -25,6 +25,8 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// A run of at least this duration resets the restart delay to [`FIRST_DELAY`].
 const GOOD_RUN: Duration = Duration::from_secs(10);
+/// Exit statuses of a start whose program is missing or cannot be executed.
+pub const NOT_EXECUTABLE: [i32; 2] = [126, 127];
 
 /// Phase of a container's life, with the names that Docker uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -117,6 +119,8 @@ pub enum Input {
         exit_code: i32,
         error: String,
         at: Timestamp,
+        /// Whether a user gets the error; otherwise the restart policy tried the start.
+        by_user: bool,
     },
     /// The container's processes were frozen.
     Paused,
@@ -260,15 +264,12 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
                 exit_code,
                 error,
                 at,
+                by_user,
             },
         ) => {
-            launch_failed(&mut next, exit_code, error, at);
-            if wishes.auto_remove {
-                // Do not save the record, because the removal deletes it.
-                Commands::from([NOTIFY, Command::Remove])
-            } else {
-                Commands::from([Command::Persist, NOTIFY])
-            }
+            next.exit_code = exit_code;
+            next.error = error;
+            launch_failed(&mut next, wishes, at, by_user)
         }
         (Phase::Running, Input::Paused) => {
             next.phase = Phase::Paused;
@@ -338,7 +339,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     }
 }
 
-fn launch_failed(next: &mut State, exit_code: i32, error: String, at: Timestamp) {
+fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, by_user: bool) -> Commands {
     if next.phase == Phase::Restarting {
         next.finished_at = at;
     }
@@ -346,9 +347,38 @@ fn launch_failed(next: &mut State, exit_code: i32, error: String, at: Timestamp)
         next.phase = Phase::Exited;
     }
     next.pid = 0;
-    next.exit_code = exit_code;
-    next.error = error;
     next.restart_at = Timestamp::ZERO;
+
+    if wishes.auto_remove {
+        // Do not save the record, because the removal deletes it.
+        return Commands::from([NOTIFY, Command::Remove]);
+    }
+    // A program that cannot be executed counts as one that crashes, because somebody may repair it.
+    if !by_user
+        && NOT_EXECUTABLE.contains(&next.exit_code)
+        && let Some(delay) = plan_restart(next, wishes.restart, at, Duration::ZERO)
+    {
+        return Commands::from([Command::Persist, Command::RestartAfter(delay), NOTIFY]);
+    }
+    Commands::from([Command::Persist, NOTIFY])
+}
+
+/// Enters [`Phase::Restarting`] and returns the delay, if the policy wants a restart after a run of this length.
+fn plan_restart(
+    next: &mut State,
+    policy: &RestartPolicy,
+    at: Timestamp,
+    ran: Duration,
+) -> Option<Duration> {
+    if next.stopped_by_user || !wants_restart(policy, next.exit_code, next.restart_count) {
+        return None;
+    }
+    let delay = next_delay(next.restart_delay_ms, ran);
+    next.phase = Phase::Restarting;
+    next.restart_count += 1;
+    next.restart_delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+    next.restart_at = at.after(delay);
+    Some(delay)
 }
 
 fn ended(
@@ -365,12 +395,7 @@ fn ended(
     next.oom_killed = oom_killed;
     next.finished_at = at;
 
-    if !next.stopped_by_user && wants_restart(wishes.restart, exit_code, next.restart_count) {
-        let delay = next_delay(next.restart_delay_ms, ran);
-        next.phase = Phase::Restarting;
-        next.restart_count += 1;
-        next.restart_delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-        next.restart_at = at.after(delay);
+    if let Some(delay) = plan_restart(next, wishes.restart, at, ran) {
         return Commands::from([
             Command::Release,
             Command::Persist,
@@ -438,6 +463,42 @@ mod tests {
             exit_code,
             error: "nope".to_owned(),
             at: Timestamp::from_seconds(5),
+            by_user: true,
+        }
+    }
+
+    #[test]
+    fn the_policy_tries_a_program_again_that_cannot_be_executed() {
+        let after = |state: &State, restart: &RestartPolicy, exit_code, by_user| {
+            let failed = Input::LaunchFailed {
+                exit_code,
+                error: "nope".to_owned(),
+                at: Timestamp::from_seconds(5),
+                by_user,
+            };
+            run(state, restart, failed)
+        };
+        let always = policy("always", 0);
+        let waiting = State {
+            phase: Phase::Restarting,
+            restart_count: 2,
+            restart_delay_ms: 200,
+            ..State::default()
+        };
+
+        let (state, commands) = after(&waiting, &always, 127, false);
+        assert_eq!((state.phase, state.restart_count), (Phase::Restarting, 3));
+        assert_eq!((state.exit_code, state.error.as_str()), (127, "nope"));
+        assert!(commands.contains(&Command::RestartAfter(Duration::from_millis(400))));
+
+        let (stopped, _) = run(&waiting, &always, Input::StopAsked);
+        for (state, _) in [
+            after(&waiting, &always, 127, true),
+            after(&waiting, &always, 128, false),
+            after(&waiting, &policy("on-failure", 2), 127, false),
+            after(&stopped, &always, 127, false),
+        ] {
+            assert_eq!(state.phase, Phase::Exited);
         }
     }
 
@@ -668,10 +729,11 @@ mod tests {
                 at,
                 by_user
             }),
-            at.clone().prop_map(|at| Input::LaunchFailed {
+            (at.clone(), any::<bool>()).prop_map(|(at, by_user)| Input::LaunchFailed {
                 exit_code: 127,
                 error: "e".to_owned(),
-                at
+                at,
+                by_user
             }),
             Just(Input::Paused),
             Just(Input::Resumed),

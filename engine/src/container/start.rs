@@ -27,14 +27,24 @@ use shoal_runtime::shim::config::Restore;
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// Starts a container. `by_user` is false if the restart policy starts the container.
+/// Who starts a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Starter {
+    User,
+    /// The restart policy, after an exit.
+    Policy,
+    /// The restart policy, together with the daemon. The count of restarts begins again.
+    Boot,
+}
+
+/// Starts a container.
 #[tracing::instrument(level = "debug", skip_all, fields(container = %container.id))]
 pub(crate) async fn start(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
-    by_user: bool,
+    by: Starter,
 ) -> Result<(), Failure> {
-    start_from(inner, container, None, by_user).await
+    start_from(inner, container, None, by).await
 }
 
 /// Checkpoint from which the container's processes are restored.
@@ -51,11 +61,11 @@ pub(crate) async fn start_from(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     from: Option<Origin>,
-    by_user: bool,
+    by: Starter,
 ) -> Result<(), Failure> {
     let _locks = lock_for_start(container).await;
     let phase = container.phase();
-    may_start(container, phase, by_user)?;
+    may_start(container, phase, by)?;
 
     // Look up the checkpoint only now that the operation lock is held. While this start waited for
     // the lock, another operation may have created the checkpoint and ended the container.
@@ -75,18 +85,18 @@ pub(crate) async fn start_from(
     let starting = container.begin_start();
     match run(inner, container, checkpoint, starting.given_up()).await {
         Ok(shim) => {
-            started(inner, container, &shim, by_user).await;
+            started(inner, container, &shim, by).await;
             Ok(())
         }
         Err(error) => {
-            failed(inner, container, &error).await;
+            failed(inner, container, &error, by).await;
             Err(error.failure)
         }
     }
 }
 
 /// Cleans up after a failed start and records the error.
-async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchError) {
+async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchError, by: Starter) {
     tracing::debug!(container = %container.id, error = error.failure.message, "start failed");
     clean_up(inner, container).await;
 
@@ -94,6 +104,7 @@ async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchEr
         exit_code: error.exit_code,
         error: error.failure.message.clone(),
         at: inner.now(),
+        by_user: by == Starter::User,
     };
     if let Err(refusal) = transition::apply(inner, container, input).await {
         tracing::error!(container = %container.id, %refusal, "cannot record the failed start");
@@ -124,7 +135,7 @@ async fn lock_for_start(container: &Arc<Container>) -> StartLocks<'_> {
     }
 }
 
-fn may_start(container: &Arc<Container>, phase: Phase, by_user: bool) -> Result<(), Failure> {
+fn may_start(container: &Arc<Container>, phase: Phase, by: Starter) -> Result<(), Failure> {
     match phase {
         Phase::Running => Err(Failure::new(
             ErrorKind::NotModified,
@@ -137,7 +148,7 @@ fn may_start(container: &Arc<Container>, phase: Phase, by_user: bool) -> Result<
             "container is marked for removal and cannot be started",
         )),
         // A user has stopped the container after its restart timer fired.
-        Phase::Created | Phase::Exited if !by_user => Err(Failure::new(
+        Phase::Created | Phase::Exited if by == Starter::Policy => Err(Failure::new(
             ErrorKind::NotModified,
             format!("container {} was stopped before its restart", container.id),
         )),
@@ -243,7 +254,7 @@ fn note_parts(metrics: &Metrics, shim: &Shim) {
     }
 }
 
-async fn started(inner: &Arc<Inner>, container: &Arc<Container>, shim: &Shim, by_user: bool) {
+async fn started(inner: &Arc<Inner>, container: &Arc<Container>, shim: &Shim, by: Starter) {
     let at = inner.now();
     // Begin the health checks before the container is reported as running, so that no client sees a
     // running container without its health status. If the container exits now, the exit is handled
@@ -254,7 +265,7 @@ async fn started(inner: &Arc<Inner>, container: &Arc<Container>, shim: &Shim, by
     let launched = Input::Launched {
         pid: shim.pid(),
         at,
-        by_user,
+        by_user: by != Starter::Policy,
     };
     let recorded = transition::apply(inner, container, launched);
     if let Err(refusal) = inner.metrics.stepped(Step::Record, recorded).await {
@@ -305,7 +316,7 @@ pub(crate) fn restart_after(inner: &Arc<Inner>, container: &Arc<Container>, dela
             () = timer.cancelled() => return,
             () = due => {}
         }
-        match start(&inner, &container, false).await {
+        match start(&inner, &container, Starter::Policy).await {
             Err(failure) if failure.kind == ErrorKind::NotModified => {}
             Err(failure) => {
                 tracing::warn!(container = %container.id, error = failure.message, "cannot restart the container");
@@ -332,7 +343,7 @@ pub(crate) fn start_with_daemon(inner: &Arc<Inner>, container: &Arc<Container>) 
         }
         if container.boots.load(Ordering::Relaxed)
             && is_wanted(&container)
-            && let Err(failure) = start(&inner, &container, true).await
+            && let Err(failure) = start(&inner, &container, Starter::Boot).await
         {
             tracing::warn!(
                 container = %container.id, error = failure.message,
@@ -367,7 +378,7 @@ async fn retry_while_unavailable(
             return;
         }
         delay = (delay * 2).min(LONGEST_RETRY_DELAY);
-        unavailable = start(inner, container, true)
+        unavailable = start(inner, container, Starter::Boot)
             .await
             .is_err_and(|failure| failure.kind == ErrorKind::Unavailable);
     }

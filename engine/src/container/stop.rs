@@ -300,7 +300,7 @@ pub(crate) async fn restart(
         Err(failure) if failure.kind != ErrorKind::NotModified => return Err(failure),
         _ => {}
     }
-    start::start(inner, container, true).await?;
+    start::start(inner, container, start::Starter::User).await?;
     super::tell(inner, container, "restart", &[]);
     Ok(())
 }

@@ -53,6 +53,7 @@ const TESTS: &[(&str, Test)] = tests![
     limits::memory_limit_kills,
     limits::limits_can_be_updated,
     life::restart_policies_restart,
+    life::a_policy_restarts_a_script_that_was_broken_for_a_while,
     mounts::mounts_are_there,
     mounts::secrets_are_in_memory,
     life::force_removes_the_running,

@@ -1,5 +1,6 @@
 //! Tests of the life cycle of containers.
 
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use shoal_engine::container::{ListOptions, OutputKind, RemoveOptions, StopOptions, WaitCondition};
@@ -364,6 +365,35 @@ pub(crate) async fn restart_policies_restart(host: Host) -> Host {
     })
     .await;
 
+    host
+}
+
+pub(crate) async fn a_policy_restarts_a_script_that_was_broken_for_a_while(host: Host) -> Host {
+    let folder = host.folder.path().join("scripts");
+    std::fs::create_dir(&folder).unwrap();
+    let save = |text: &str| {
+        let new = folder.join("new");
+        std::fs::write(&new, text).unwrap();
+        std::fs::set_permissions(&new, PermissionsExt::from_mode(0o755)).unwrap();
+        std::fs::rename(new, folder.join("run")).unwrap();
+    };
+    let options = host_config(|host| {
+        host.restart_policy.name = "always".to_owned();
+        host.binds = Some(vec![format!("{}:/scripts", folder.display())]);
+    });
+    save("#!/bin/sh\nexit 1\n");
+    let id = host.create("", &["/scripts/run"], options).await;
+    host.engine.containers().start(&id).await.unwrap();
+
+    save("#!/bin/sh\r\nexit 1\r\n");
+    host.until("the cause is shown", async || {
+        let state = host.inspect(&id).await.state;
+        state.restarting && state.error.contains("its interpreter does not")
+    })
+    .await;
+    save("#!/bin/sh\nexec sleep 1000\n");
+    host.until_status(&id, "running").await;
+    assert_eq!(host.inspect(&id).await.state.error, "");
     host
 }
 
