@@ -141,6 +141,7 @@ impl Inner {
         self.options.entropy.fill(&mut id);
         let forwarded = Forwarded { id, request };
         let mut encoded = None;
+        let mut reason = String::new();
         let deadline = Instant::now() + DEADLINE;
         loop {
             let tried = if self.raft.leading().is_some() {
@@ -151,9 +152,9 @@ impl Inner {
                     .await
                     .unwrap_or_else(Try::Again)
             };
-            let reason = match tried {
+            reason = match tried {
                 Try::Done(result) => return result,
-                Try::Again(reason) => reason,
+                Try::Again(latest) => more_useful(reason, latest),
             };
             if self.stop.is_cancelled() {
                 return Err(no_manager());
@@ -382,6 +383,16 @@ fn no_manager() -> Failure {
     Failure::unavailable("this node is not a swarm manager any more: ask another one")
 }
 
+/// Selects the reason to report of two failed attempts. On a full disk, the raft core starts again and again, and
+/// an attempt just after a start only sees that no leader is elected yet.
+fn more_useful(earlier: String, latest: String) -> String {
+    if earlier.starts_with(FULL_DISK) {
+        earlier
+    } else {
+        latest
+    }
+}
+
 /// Returns the error for a cluster without a leader. The text follows Swarm's message, which users
 /// search for.
 pub(crate) fn no_leader(reason: &str) -> Failure {
@@ -392,4 +403,25 @@ pub(crate) fn no_leader(reason: &str) -> Failure {
         "the cluster has no leader that can act: it's possible that too few managers are online; \
          make sure more than half of the managers are online ({reason})"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_attempt_does_not_hide_a_full_disk() {
+        let message = |attempts: &[&str]| {
+            let reasons = attempts.iter().map(ToString::to_string);
+            no_leader(&reasons.fold(String::new(), more_useful)).message
+        };
+
+        let full = message(&["the leader changed", FULL_DISK, "no leader is elected"]);
+        assert_eq!(
+            full,
+            format!("this manager cannot store changes: {FULL_DISK}")
+        );
+        let other = message(&["the leader changed", "no leader is elected"]);
+        assert!(other.ends_with("(no leader is elected)"), "{other}");
+    }
 }
