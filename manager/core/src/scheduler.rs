@@ -6,11 +6,15 @@
 //! best node from a heap and puts it back with its new load. A placement costs the logarithm of the
 //! number of nodes and never scans all nodes.
 //!
-//! The order of nodes is the same as in Swarm. Nodes on which the spec keeps failing come last.
-//! Among the others, the node with the fewest tasks of the service comes first. If several nodes
-//! have equally few, the one with the fewest tasks of all services comes first. With spread
-//! preferences, tasks are first distributed evenly over the values of each label. A hash of node
-//! and service breaks ties, so that small services do not all land on the first node.
+//! The order of nodes follows Swarm's. Nodes on which the spec keeps failing come last. Among the
+//! others, the node with the fewest tasks of the service comes first. If several nodes have equally
+//! few, the one with the fewest tasks of all services comes first. With spread preferences, tasks
+//! are first distributed evenly over the values of each label. A hash of node and service breaks
+//! ties, so that small services do not all land on the first node.
+//!
+//! Unlike in Swarm, a rejection counts at once among nodes with equally many tasks of the service,
+//! because its cause usually lies in the node. A crash does not: the next task should find the
+//! volumes of the last one.
 
 mod explain;
 mod node;
@@ -206,9 +210,17 @@ fn explain_to(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     }
 }
 
-fn keeps_failing(failures: &[(Timestamp, u64, TaskId)], spec_version: u64, now: Timestamp) -> bool {
-    let recent = |(at, version, _): &&(Timestamp, u64, TaskId)| {
-        *version == spec_version && now.since(*at) <= FAILURE_WINDOW
-    };
-    failures.len() >= FAILURES && failures.iter().filter(recent).count() >= FAILURES
+/// Returns the last tasks of a spec that failed within `FAILURE_WINDOW`, at most `FAILURES`.
+fn recent_failures(
+    failures: &[(Timestamp, u64, TaskId)],
+    spec_version: u64,
+    now: Timestamp,
+) -> impl Iterator<Item = TaskId> + Clone {
+    failures
+        .iter()
+        .rev()
+        .take_while(move |(at, ..)| now.since(*at) <= FAILURE_WINDOW)
+        .filter(move |(_, version, _)| *version == spec_version)
+        .map(|(.., id)| *id)
+        .take(FAILURES)
 }

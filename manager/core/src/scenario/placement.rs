@@ -1,6 +1,6 @@
 //! Placement of tasks on nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::spec::{Platform, PortConfig, PublishMode, ServiceSpec};
@@ -282,6 +282,24 @@ fn a_node_where_a_spec_keeps_failing_is_the_last_choice() {
     let other = world.create(replicated("other", 2));
     world.settle();
     assert_eq!(world.on_nodes(other).len(), 2);
+}
+
+#[test]
+fn a_task_moves_on_after_a_rejection_and_stays_after_a_crash() {
+    for (state, visited) in [(TaskState::Rejected, 3), (TaskState::Failed, 1)] {
+        let mut world = World::new(3);
+        let web = world.create(replicated("web", 1));
+        let mut nodes = BTreeSet::new();
+        for _ in 0..3 {
+            world.settle();
+            let task = world.runnable(web).remove(0);
+            nodes.insert(task.node_id.expect("placed"));
+            world.report(task.id, state);
+            world.settle();
+            world.pass(10);
+        }
+        assert_eq!(nodes.len(), visited, "{}", world.show(web));
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeState, Task};
 use shoal_proto::spec::{Availability, Platform, Protocol};
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::constraint::{self, Constraint};
@@ -72,6 +73,8 @@ pub(super) struct Candidate {
     leaving: u32,
     /// Whether the group's spec keeps failing on this node.
     failing: bool,
+    /// Number of tasks with the group's spec that the node has rejected recently.
+    rejections: u8,
     /// Whether the node could not get the image of the group a short time ago.
     pub(super) lacks_image: bool,
     tie: u32,
@@ -148,8 +151,9 @@ impl Candidate {
 
     /// Returns the sort key of the node; the smallest is the best.
     pub(super) fn rank(&self) -> u128 {
-        (u128::from(self.failing) << 96)
-            | (u128::from(self.of_service.saturating_sub(self.leaving)) << 64)
+        (u128::from(self.failing) << 104)
+            | (u128::from(self.of_service.saturating_sub(self.leaving)) << 72)
+            | (u128::from(self.rejections) << 64)
             | (u128::from(self.active.saturating_sub(self.leaving)) << 32)
             | u128::from(self.tie)
     }
@@ -197,6 +201,7 @@ impl Cluster {
                 candidate.of_service = 0;
                 candidate.leaving = 0;
                 candidate.failing = false;
+                candidate.rejections = 0;
                 candidate.lacks_image = false;
             }
         }
@@ -210,7 +215,12 @@ impl Cluster {
                 continue;
             };
             candidate.of_service = count.active;
-            candidate.failing = super::keeps_failing(&count.failures, spec_version, now);
+            let recent = super::recent_failures(&count.failures, spec_version, now);
+            candidate.failing = recent.clone().count() == super::FAILURES;
+            candidate.rejections = recent
+                .filter_map(|id| store.task(id))
+                .map(|task| u8::from(task.status.state == TaskState::Rejected))
+                .sum();
             self.touched.push(index);
             let mut failures = count.failures.iter().rev();
             let failure = failures.find(|(at, version, id)| {
@@ -311,6 +321,7 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
         of_service: 0,
         leaving: 0,
         failing: false,
+        rejections: 0,
         lacks_image: false,
         tie: 0,
     }
