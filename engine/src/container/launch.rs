@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::environment::Environment;
 use super::instance::Container;
-use super::lifecycle::NOT_EXECUTABLE;
 use super::record::{MountKind, MountRecord, Record};
 use super::{files, log_source, signal, spec_input};
 use crate::engine::Inner;
@@ -38,11 +37,27 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of resolved users in the cache.
 const USERS_KEPT: usize = 1_000;
 
+/// Exit statuses of a start whose program is missing or cannot be executed.
+const NOT_EXECUTABLE: [i32; 2] = [126, 127];
+
 /// Reason why a start failed, and the exit status that Docker reports for the failure.
 #[derive(Debug)]
 pub(crate) struct LaunchError {
     pub(crate) failure: Failure,
     pub(crate) exit_code: i32,
+    /// Whether the restart policy tries again. A taken port is no such cause: the container would take the
+    /// port as soon as its present user restarts.
+    pub(crate) may_pass: bool,
+}
+
+impl LaunchError {
+    /// Reports a mount whose source is not there, such as a file server that boots more slowly than this host.
+    fn of_mount(failure: Failure) -> Self {
+        Self {
+            may_pass: true,
+            ..failure.into()
+        }
+    }
 }
 
 impl From<Failure> for LaunchError {
@@ -50,6 +65,7 @@ impl From<Failure> for LaunchError {
         Self {
             failure,
             exit_code: 128,
+            may_pass: false,
         }
     }
 }
@@ -58,7 +74,8 @@ impl From<ShimError> for LaunchError {
     fn from(error: ShimError) -> Self {
         let exit_code = error.exit_code();
         // As in dockerd, a program that cannot be run is reported as an invalid request.
-        let kind = if NOT_EXECUTABLE.contains(&exit_code) {
+        let is_broken = NOT_EXECUTABLE.contains(&exit_code);
+        let kind = if is_broken {
             ErrorKind::InvalidArgument
         } else {
             ErrorKind::Internal
@@ -73,6 +90,8 @@ impl From<ShimError> for LaunchError {
         Self {
             failure: Failure::new(kind, message),
             exit_code,
+            // Somebody may repair the program.
+            may_pass: is_broken,
         }
     }
 }
@@ -120,7 +139,7 @@ pub(crate) struct Disk {
 pub(crate) fn prepare_disk(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
-) -> Result<Disk, Failure> {
+) -> Result<Disk, LaunchError> {
     let record = container.record().clone();
     // Remove the folder of an earlier run, in case the cleanup after that run did not finish.
     super::remove::remove_folder(&inner.shim_folder(&record.id));
@@ -147,8 +166,11 @@ pub(crate) fn prepare_disk(
 
     for mount in &record.mounts {
         let source = match mount.kind {
-            MountKind::Volume => volume_source(inner, &record.id, mount)?,
-            MountKind::Bind => bind_source(mount, inner.id_map(&record.host_config))?,
+            MountKind::Volume => {
+                volume_source(inner, &record.id, mount).map_err(LaunchError::of_mount)?
+            }
+            MountKind::Bind => bind_source(mount, inner.id_map(&record.host_config))
+                .map_err(LaunchError::of_mount)?,
             MountKind::Tmpfs => PathBuf::new(),
             MountKind::Image => {
                 let mounted = inner.snapshots.describe(&mount.snapshot)?;
@@ -183,7 +205,8 @@ pub(crate) fn prepare_disk(
                 "the secret or config for {} was lost when this machine restarted: create the \
                  container again",
                 file.target
-            )));
+            ))
+            .into());
         }
         disk.files.push((source, file.target.clone()));
     }

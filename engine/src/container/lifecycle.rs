@@ -25,8 +25,6 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// A run of at least this duration resets the restart delay to [`FIRST_DELAY`].
 const GOOD_RUN: Duration = Duration::from_secs(10);
-/// Exit statuses of a start whose program is missing or cannot be executed.
-pub const NOT_EXECUTABLE: [i32; 2] = [126, 127];
 
 /// Phase of a container's life, with the names that Docker uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -119,8 +117,8 @@ pub enum Input {
         exit_code: i32,
         error: String,
         at: Timestamp,
-        /// Whether a user gets the error; otherwise the restart policy tried the start.
-        by_user: bool,
+        /// Whether the failure counts as a crash: the restart policy tried the start, and the cause may pass.
+        may_retry: bool,
     },
     /// The container's processes were frozen.
     Paused,
@@ -264,12 +262,12 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
                 exit_code,
                 error,
                 at,
-                by_user,
+                may_retry,
             },
         ) => {
             next.exit_code = exit_code;
             next.error = error;
-            launch_failed(&mut next, wishes, at, by_user)
+            launch_failed(&mut next, wishes, at, may_retry)
         }
         (Phase::Running, Input::Paused) => {
             next.phase = Phase::Paused;
@@ -339,7 +337,7 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     }
 }
 
-fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, by_user: bool) -> Commands {
+fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, may_retry: bool) -> Commands {
     if next.phase == Phase::Restarting {
         next.finished_at = at;
     }
@@ -353,11 +351,7 @@ fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, by_user: b
         // Do not save the record, because the removal deletes it.
         return Commands::from([NOTIFY, Command::Remove]);
     }
-    // A program that cannot be executed counts as one that crashes, because somebody may repair it.
-    if !by_user
-        && NOT_EXECUTABLE.contains(&next.exit_code)
-        && let Some(delay) = plan_restart(next, wishes.restart, at, Duration::ZERO)
-    {
+    if may_retry && let Some(delay) = plan_restart(next, wishes.restart, at, Duration::ZERO) {
         return Commands::from([Command::Persist, Command::RestartAfter(delay), NOTIFY]);
     }
     Commands::from([Command::Persist, NOTIFY])
@@ -463,18 +457,18 @@ mod tests {
             exit_code,
             error: "nope".to_owned(),
             at: Timestamp::from_seconds(5),
-            by_user: true,
+            may_retry: false,
         }
     }
 
     #[test]
-    fn the_policy_tries_a_program_again_that_cannot_be_executed() {
-        let after = |state: &State, restart: &RestartPolicy, exit_code, by_user| {
+    fn the_policy_repeats_a_start_whose_failure_may_pass() {
+        let after = |state: &State, restart: &RestartPolicy, may_retry| {
             let failed = Input::LaunchFailed {
-                exit_code,
+                exit_code: 127,
                 error: "nope".to_owned(),
                 at: Timestamp::from_seconds(5),
-                by_user,
+                may_retry,
             };
             run(state, restart, failed)
         };
@@ -486,17 +480,16 @@ mod tests {
             ..State::default()
         };
 
-        let (state, commands) = after(&waiting, &always, 127, false);
+        let (state, commands) = after(&waiting, &always, true);
         assert_eq!((state.phase, state.restart_count), (Phase::Restarting, 3));
         assert_eq!((state.exit_code, state.error.as_str()), (127, "nope"));
         assert!(commands.contains(&Command::RestartAfter(Duration::from_millis(400))));
 
         let (stopped, _) = run(&waiting, &always, Input::StopAsked);
         for (state, _) in [
-            after(&waiting, &always, 127, true),
-            after(&waiting, &always, 128, false),
-            after(&waiting, &policy("on-failure", 2), 127, false),
-            after(&stopped, &always, 127, false),
+            after(&waiting, &always, false),
+            after(&waiting, &policy("on-failure", 2), true),
+            after(&stopped, &always, true),
         ] {
             assert_eq!(state.phase, Phase::Exited);
         }
@@ -729,11 +722,11 @@ mod tests {
                 at,
                 by_user
             }),
-            (at.clone(), any::<bool>()).prop_map(|(at, by_user)| Input::LaunchFailed {
+            (at.clone(), any::<bool>()).prop_map(|(at, may_retry)| Input::LaunchFailed {
                 exit_code: 127,
                 error: "e".to_owned(),
                 at,
-                by_user
+                may_retry
             }),
             Just(Input::Paused),
             Just(Input::Resumed),

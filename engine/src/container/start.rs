@@ -104,7 +104,7 @@ async fn failed(inner: &Arc<Inner>, container: &Arc<Container>, error: &LaunchEr
         exit_code: error.exit_code,
         error: error.failure.message.clone(),
         at: inner.now(),
-        by_user: by == Starter::User,
+        may_retry: error.may_pass && by != Starter::User,
     };
     if let Err(refusal) = transition::apply(inner, container, input).await {
         tracing::error!(container = %container.id, %refusal, "cannot record the failed start");

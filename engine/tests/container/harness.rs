@@ -55,6 +55,7 @@ const TESTS: &[(&str, Test)] = tests![
     life::restart_policies_restart,
     life::a_policy_restarts_a_script_that_was_broken_for_a_while,
     mounts::mounts_are_there,
+    mounts::a_policy_waits_for_a_volume_that_cannot_be_mounted,
     mounts::secrets_are_in_memory,
     life::force_removes_the_running,
     mounts::images_are_mounted,

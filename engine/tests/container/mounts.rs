@@ -67,6 +67,36 @@ pub(crate) async fn mounts_are_there(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn a_policy_waits_for_a_volume_that_cannot_be_mounted(host: Host) -> Host {
+    let [server, away] = ["server", "away"].map(|name| host.folder.path().join(name));
+    std::fs::create_dir(&server).unwrap();
+    let mount = serde_json::json!({
+        "Type": "volume",
+        "Source": "remote",
+        "Target": "/remote",
+        "VolumeOptions": {"DriverConfig": {"Options": {"type": "none", "o": "bind", "device": server}}},
+    });
+    let options = host_config(|host| {
+        host.restart_policy.name = "always".to_owned();
+        host.mounts = Some(vec![serde_json::from_value(mount).unwrap()]);
+    });
+    let script = "test -e /remote/back && exec sleep 1000";
+    let id = host.create("", &["sh", "-c", script], options).await;
+    host.engine.containers().start(&id).await.unwrap();
+
+    std::fs::rename(&server, &away).unwrap();
+    host.until("the cause is shown", async || {
+        let state = host.inspect(&id).await.state;
+        state.restarting && state.error.contains("failed to mount local volume")
+    })
+    .await;
+    std::fs::write(away.join("back"), "").unwrap();
+    std::fs::rename(&away, &server).unwrap();
+    host.until_status(&id, "running").await;
+    assert_eq!(host.inspect(&id).await.state.error, "");
+    host
+}
+
 pub(crate) async fn secrets_are_in_memory(host: Host) -> Host {
     let mut wanted = request(
         &[
