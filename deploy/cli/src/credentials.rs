@@ -161,6 +161,13 @@ impl Logins {
         Ok(ConfigFile::read(&self.path)?.proxies(host))
     }
 
+    /// Returns the keys that detach from a container: those of the flag, else `detachKeys` of the
+    /// configuration file. A broken file does not keep anybody from a container.
+    pub(crate) fn detach_keys(&self, flag: Option<&str>) -> Option<String> {
+        let stored = || Some(ConfigFile::read(&self.path).ok()?.detach_keys()?.to_owned());
+        flag.map(str::to_owned).or_else(stored)
+    }
+
     /// Returns the filters of a prune command: its flags, and `pruneFilters` of the configuration file.
     pub(crate) fn prune_filters(&self, flags: &[String]) -> anyhow::Result<Vec<String>> {
         let has_until = flags.iter().any(|flag| flag.starts_with("until="));

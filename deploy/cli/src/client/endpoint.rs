@@ -27,9 +27,9 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// Parses `unix:///path`, `tcp://host:port`, `http://host:port`, `ssh://user@host:port/path` or
-    /// a bare absolute path. With `tls`, a TCP address uses TLS. Other addresses ignore `tls`, as
-    /// docker does.
+    /// Parses `unix:///path`, `tcp://host:port`, `http://host:port`, `ssh://user@host:port/path`,
+    /// `host:port` or an absolute path. With `tls`, a TCP address uses TLS. Other addresses ignore
+    /// `tls`, as docker does.
     pub(crate) fn parse(text: &str, tls: Option<&tls::Settings>) -> anyhow::Result<Self> {
         let invalid = || {
             format!(
@@ -54,6 +54,7 @@ impl Endpoint {
         let address = text
             .strip_prefix("tcp://")
             .or_else(|| text.strip_prefix("http://"))
+            .or((text.contains(':') && !text.contains('/')).then_some(text))
             .with_context(invalid)?;
         match tls {
             None => {
@@ -162,6 +163,7 @@ mod tests {
             ("/run/x.sock", "unix:///run/x.sock"),
             ("tcp://10.0.0.1:2375/", "tcp://10.0.0.1:2375"),
             ("tcp://node", "tcp://node:2375"),
+            ("node:2376", "tcp://node:2376"),
             ("tcp://[::1]", "tcp://[::1]:2375"),
             (
                 "ssh://me@node:2222/run/x.sock",

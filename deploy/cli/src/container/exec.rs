@@ -64,8 +64,8 @@ impl ExecArgs {
             return Err(fail(1, "the input device is not a TTY"));
         }
 
-        let detach_keys =
-            terminal::detach_keys(self.detach_keys.as_deref()).map_err(anyhow::Error::msg)?;
+        let keys = context.logins.detach_keys(self.detach_keys.as_deref());
+        let detach_keys = terminal::detach_keys(keys.as_deref()).map_err(anyhow::Error::msg)?;
         let mut body = json!({
             "AttachStdin": stdin,
             "AttachStdout": !self.detach,
@@ -78,7 +78,7 @@ impl ExecArgs {
         });
         set_some(&mut body, "User", self.user.clone());
         set_some(&mut body, "WorkingDir", self.workdir.clone());
-        set_some(&mut body, "DetachKeys", self.detach_keys.clone());
+        set_some(&mut body, "DetachKeys", keys);
         let created = context
             .client
             .post(format!("/containers/{}/exec", escape(container)))

@@ -227,8 +227,8 @@ impl RunArgs {
             return Err(fail(125, "the input device is not a TTY"));
         }
 
-        let detach_keys =
-            terminal::detach_keys(self.detach_keys.as_deref()).map_err(|why| fail(125, why))?;
+        let keys = context.logins.detach_keys(self.detach_keys.as_deref());
+        let detach_keys = terminal::detach_keys(keys.as_deref()).map_err(|why| fail(125, why))?;
         let mut proxy = (self.sig_proxy && !self.options.tty && !self.detach)
             .then(SignalProxy::install)
             .transpose()?;
@@ -245,7 +245,7 @@ impl RunArgs {
             return self.in_background(context, &id).await;
         }
 
-        let hijacked = attach_to(context, &id, attached, self.detach_keys.as_deref(), false)
+        let hijacked = attach_to(context, &id, attached, keys.as_deref(), false)
             .await
             .map_err(|error| before_start(error, 125))?;
         let condition = if self.options.rm {
@@ -438,8 +438,8 @@ impl AttachArgs {
             return Err(fail(1, "the input device is not a TTY"));
         }
 
-        let detach_keys =
-            terminal::detach_keys(self.detach_keys.as_deref()).map_err(anyhow::Error::msg)?;
+        let keys = context.logins.detach_keys(self.detach_keys.as_deref());
+        let detach_keys = terminal::detach_keys(keys.as_deref()).map_err(anyhow::Error::msg)?;
         let proxy = (self.sig_proxy && !tty)
             .then(SignalProxy::install)
             .transpose()?;
@@ -451,7 +451,7 @@ impl AttachArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, self.detach_keys.as_deref(), false).await?;
+        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
         foreground(
             context,
             id,
@@ -532,8 +532,8 @@ impl StartArgs {
         let id = container.text("Id");
         let tty = container.truth("Config.Tty");
         let stdin = self.interactive && container.truth("Config.OpenStdin");
-        let detach_keys =
-            terminal::detach_keys(self.detach_keys.as_deref()).map_err(anyhow::Error::msg)?;
+        let keys = context.logins.detach_keys(self.detach_keys.as_deref());
+        let detach_keys = terminal::detach_keys(keys.as_deref()).map_err(anyhow::Error::msg)?;
         let proxy = (!tty).then(SignalProxy::install).transpose()?;
         let attached = Attached {
             stdin,
@@ -541,7 +541,7 @@ impl StartArgs {
             stderr: true,
         };
 
-        let hijacked = attach_to(context, id, attached, self.detach_keys.as_deref(), false).await?;
+        let hijacked = attach_to(context, id, attached, keys.as_deref(), false).await?;
         let condition = if container.truth("HostConfig.AutoRemove") {
             "removed"
         } else {

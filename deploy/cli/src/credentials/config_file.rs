@@ -1,6 +1,5 @@
-//! Docker's configuration file `config.json`. Only the logins and the current context are read and
-//! changed. All other
-//! content belongs to other programs and is kept.
+//! Docker's configuration file `config.json`. Only the logins and the current context are changed. All
+//! other content belongs to the user or to other programs and is kept.
 
 use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
@@ -66,6 +65,10 @@ impl ConfigFile {
 
     pub(super) fn prune_filters(&self) -> Vec<String> {
         self.0.texts("pruneFilters")
+    }
+
+    pub(super) fn detach_keys(&self) -> Option<&str> {
+        Some(self.0.text("detachKeys")).filter(|keys| !keys.is_empty())
     }
 
     /// Returns the proxies for the daemon at `host`, or the default ones.

@@ -130,7 +130,7 @@ fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
 }
 
 /// Each line prints what it prints with docker. `$s` is the program, `$i` the image, and the folder is empty.
-const HABITS: [(&str, &str); 10] = [
+const HABITS: [(&str, &str); 11] = [
     ("echo hi | timeout 60 $s run --rm -i -a stdout $i cat", "hi"),
     (
         "$s -D -l error run --rm -v $PWD:/x -v $PWD:/x $i echo once",
@@ -141,6 +141,12 @@ const HABITS: [(&str, &str); 10] = [
         "export DOCKER_CONFIG=$PWD; echo '{\"pruneFilters\":[\"until=1h\"]}' >config.json; \
          $s create --name young $i true >id && $s container prune -f >id && $s rm young",
         "young",
+    ),
+    (
+        "export DOCKER_CONFIG=$PWD; echo '{\"detachKeys\":\"x,y\"}' >config.json; \
+         $s run -dit --name left $i cat >id && printf xy | \
+         timeout 60 script -qec \"$s attach left\" out >id && $s rm -f left",
+        "left",
     ),
     (
         "$s run -d --name cc $i sleep 1000 >id && $s logs --since '' cc",
