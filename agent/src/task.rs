@@ -53,7 +53,13 @@ pub(crate) async fn run<C: Controller>(
         wanted.borrow().desired,
         task.status.container.clone(),
     );
-    if task.status.error == UNHEALTHY && !life.state.is_terminal() {
+    if life.state.is_terminal() {
+        life.error.clone_from(&task.status.error);
+        // Only managers may call a task orphaned.
+        if life.state == TaskState::Orphaned {
+            life.state = TaskState::Shutdown;
+        }
+    } else if task.status.error == UNHEALTHY {
         // An earlier agent has taken the task out of service, and could not finish its stop.
         life.finish(Operation::Wait, Outcome::Unhealthy);
     }
@@ -73,7 +79,8 @@ pub(crate) async fn run<C: Controller>(
             remove(&mut controller, task.id, &mut retry, &shared).await;
             return;
         }
-        if now_wanted.believed < life.state && life.state > task.status.state {
+        // After the restore of a backup, the cluster knows even less than this actor was told at its start.
+        if now_wanted.believed < life.state {
             report(&life, &controller, task.id, &shared);
         }
 

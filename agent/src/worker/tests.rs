@@ -387,6 +387,19 @@ async fn a_manager_that_is_behind_is_told_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_cluster_learns_of_a_task_that_ended_before_the_agent_started() {
+    for state in [TaskState::Shutdown, TaskState::Orphaned] {
+        let mut bench = Bench::new();
+        bench.send(true, vec![task(state, TaskState::Shutdown)], vec![]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        let restored = task(TaskState::Running, TaskState::Running);
+        bench.send(true, vec![restored], vec![]);
+        bench.reported(ONE, TaskState::Shutdown).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_tasks_on_a_network_wait_for_it() {
     let mut bench = Bench::new();
     bench.engine.networks_blocked.send_replace(true);
