@@ -138,7 +138,7 @@ async fn take(
         })
         .await;
 
-    let (digest, status) = match found {
+    let (digest, is_same) = match found {
         Found::Own => {
             operation.shared.images.tell_transfer("pull", reference);
             let warning = "WARNING: the registry cannot be reached: keeping the image that was \
@@ -150,13 +150,23 @@ async fn take(
         }
         Found::Current(digest) => {
             add_name(operation, reference).await?;
-            (digest, "Image is up to date for")
+            (digest, true)
         }
         Found::New(new) => {
             let digest = new.target.digest;
+            let image_of_name = || {
+                let image = operation.shared.images.resolve(&reference.familiar());
+                image.ok().map(|image| image.id)
+            };
+            let before = image_of_name();
             download(operation, reference, *new, reporter).await?;
-            (digest, "Downloaded newer image for")
+            // The name may have meant this image already, with another manifest or none.
+            (digest, before.is_some() && before == image_of_name())
         }
+    };
+    let status = match is_same {
+        true => "Image is up to date for",
+        false => "Downloaded newer image for",
     };
     operation.shared.images.tell_transfer("pull", reference);
     let lines = [

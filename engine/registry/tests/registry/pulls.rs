@@ -87,6 +87,26 @@ async fn a_pull_says_what_dockerd_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_is_only_packed_differently_is_not_newer() {
+    let server = Server::start().await;
+    let (node, name) = (Node::new(), server.name("app:1"));
+    let archive = tar(&[("f", b"1")]);
+    let plain = TestLayer {
+        unpacked: Digest::of(&archive),
+        packed: archive.clone().into(),
+    };
+    for (layer, status) in [
+        (packed(&archive), "Downloaded newer image"),
+        (plain, "Image is up to date"),
+        (layer("f", b"2"), "Downloaded newer image"),
+    ] {
+        server.image("app", "1", "amd64", &[layer]);
+        let told = lines(&node.pull(&name).await.unwrap());
+        assert_eq!(told.last(), Some(&format!("Status: {status} for {name}")));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_form_of_a_layer_is_unpacked() {
     let server = Server::start().await;
     let archives: Vec<_> = (0..5).map(|n| tar(&[("f", &noise(n, 70_000))])).collect();
