@@ -25,6 +25,8 @@ struct Reader {
     options: LogOptions,
     ready: VecDeque<LogFrame>,
     over: bool,
+    /// Number of records that `tail` still allows; `None` without `tail`, and with `follow`.
+    left: Option<usize>,
     /// Whether the stream still has to contain an end mark.
     owes_end_mark: bool,
     changes: Option<FolderWatch>,
@@ -69,6 +71,7 @@ pub(crate) async fn open(
     let reader = Reader {
         owes_end_mark: options.follow && options.marks_end,
         cursor: Some(cursor),
+        left: options.tail.filter(|_| !options.follow),
         options,
         ready: VecDeque::new(),
         over: false,
@@ -150,7 +153,12 @@ impl Reader {
         Ok((batch, has_passed_start))
     }
 
-    fn take(&mut self, frames: Vec<LogFrame>) {
+    fn take(&mut self, mut frames: Vec<LogFrame>) {
+        // A read also returns records that were written after the tail was found.
+        if let Some(left) = &mut self.left {
+            frames.truncate(*left);
+            *left -= frames.len();
+        }
         for frame in frames {
             match log_reader::select(&frame, &self.options) {
                 Some(true) => self.ready.push_back(frame),

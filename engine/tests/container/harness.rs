@@ -97,6 +97,7 @@ const TESTS: &[(&str, Test)] = tests![
     options::names_of_any_bytes_are_copied,
     options::addresses_outside_of_the_subnet_are_refused,
     logging::packed_files_are_read,
+    logging::a_tail_ends_where_the_log_ended,
     logging::services_get_what_logs_shows,
     logging::the_journal_gets_messages_and_fields,
     logging::a_service_that_is_not_there_fails_the_start,

@@ -95,6 +95,31 @@ pub(crate) async fn packed_files_are_read(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn a_tail_ends_where_the_log_ended(host: Host) -> Host {
+    let containers = host.engine.containers();
+    for kind in ["json-file", "local"] {
+        let script = "echo 1; echo 2; echo 3";
+        let id = host
+            .create("", &["sh", "-c", script], with(kind, &[]))
+            .await;
+        let run = async || {
+            let ended = containers.begin_wait(&id, WaitCondition::NextExit).unwrap();
+            containers.start(&id).await.unwrap();
+            ended.await;
+        };
+        run().await;
+        let tail = LogOptions {
+            tail: Some(2),
+            ..LogOptions::default()
+        };
+        let stream = containers.logs(&id, tail).await.unwrap();
+        run().await;
+        let lines: Vec<_> = stream.map(|frame| frame.unwrap().data).collect().await;
+        assert_eq!(lines, ["2\n", "3\n"], "{kind}");
+    }
+    host
+}
+
 pub(crate) async fn services_get_what_logs_shows(host: Host) -> Host {
     let path = host.folder.path().join("syslog.sock");
     let service = UnixDatagram::bind(&path).unwrap();
