@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
+use shoal_kit::ca_client::CaError;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::Failure;
@@ -171,6 +172,7 @@ impl<E: Executor> Agent<E> {
         let mut round = Round::new();
         // The log says once that the node has lost the managers, and once that it has found one again.
         let mut is_told = false;
+        let mut is_removed = false;
         let mut backoff = Backoff::new(
             Duration::from_millis(50),
             Duration::from_secs(4),
@@ -196,6 +198,7 @@ impl<E: Executor> Agent<E> {
                     let ended = session::run(channel, context).await;
                     if ended.as_ref().is_err_and(SessionError::is_removal) {
                         worker.forget_all();
+                        is_removed = true;
                     }
 
                     ended.map_err(|error| session::describe(&error))
@@ -204,7 +207,11 @@ impl<E: Executor> Agent<E> {
             };
             self.current_manager.send_replace(None);
             let had_session = self.info.borrow().connected;
-            let reason = ended.err().unwrap_or_default();
+            let mut reason = ended.err().unwrap_or_default();
+            // No removal is taken back, and the silence of another manager must not hide it.
+            if is_removed && !reason.is_empty() {
+                reason = CaError::NodeRemoved.to_string();
+            }
             self.info.send_modify(|info| {
                 info.connected = false;
                 info.error.clone_from(&reason);
