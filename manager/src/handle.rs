@@ -32,6 +32,8 @@ pub struct MemberStatus {
     pub leader: bool,
     /// Whether the manager has responded to the leader recently.
     pub reachable: bool,
+    /// Whether the manager is new and has no vote yet, so that it cannot replace another one.
+    pub joining: bool,
     /// Highest level that the manager supports; `None` if it was not asked or did not answer.
     pub level: Option<u32>,
 }
@@ -118,6 +120,7 @@ impl ManagerHandle {
                 addr: member.addr.parse().ok()?,
                 leader: member.leader,
                 reachable: member.reachable,
+                joining: member.joining,
                 level: None,
             })
         });
@@ -150,6 +153,7 @@ impl ManagerHandle {
             addr: member.addr,
             leader: true,
             reachable: true,
+            joining: false,
             level: None,
         })
     }

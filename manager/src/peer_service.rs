@@ -566,6 +566,7 @@ impl Inner {
             node_id: member.node_id.to_string(),
             leader: view.leader == Some(id),
             reachable: reachable.contains(&id),
+            joining: !view.has_committed_vote(id),
         });
         list.collect()
     }

@@ -36,7 +36,7 @@ use crate::peers::Peers;
 use crate::raft::database::{self, OpenDatabase};
 use crate::raft::log_store::{LogStore, OpenError};
 use crate::raft::network::Network;
-use crate::raft::pace::{Pace, Timing};
+use crate::raft::pace::{Pace, Timing, transfer_time};
 use crate::raft::pulse::Pulses;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::StateCell;
@@ -117,6 +117,13 @@ impl View {
             return false;
         };
         config.contains(&id)
+    }
+
+    /// Returns whether the change of members that gave this member its vote is complete.
+    pub fn has_committed_vote(&self, id: u64) -> bool {
+        // During a change, the first set has the former voters.
+        let voters = self.committed.membership().get_joint_config().first();
+        voters.is_some_and(|voters| voters.contains(&id))
     }
 
     pub fn member(&self, id: u64) -> Option<&RaftMember> {
@@ -377,7 +384,9 @@ impl RaftNode {
         let raft = self
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;
-        let written = tokio::time::timeout(timeout, raft.client_write(Batch::new(body)));
+        let batch = Batch::new(body);
+        let timeout = timeout + transfer_time(batch.encoded_len());
+        let written = tokio::time::timeout(timeout, raft.client_write(batch));
         match unless_stopped(&raft, written).await? {
             Err(_) => Err(ProposeError::Unknown(format!(
                 "no majority of the managers confirmed the entry within {} s",

@@ -43,6 +43,13 @@ const RESCALING: Duration = Duration::from_secs(10);
 /// Number of measured delays that are kept, and the time after which they are forgotten.
 const SAMPLES: usize = 8;
 const MEMORY: Duration = Duration::from_secs(60);
+/// Lowest speed of the network between managers, in bytes per second, for which the time limits allow.
+const SLOWEST: usize = 64 << 10;
+
+/// Returns the time that a large message gets in addition to its usual limit.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_secs((bytes / SLOWEST) as u64)
+}
 
 /// Timing of heartbeats and elections in a fast local network.
 #[derive(Debug, Clone)]

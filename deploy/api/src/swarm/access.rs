@@ -87,10 +87,11 @@ impl Cluster {
     pub(crate) async fn managers(&self) -> BTreeMap<NodeId, ManagerStatus> {
         let members = self.manager.members().await;
         let statuses = members.into_iter().map(|member| {
-            let reachability = if member.reachable {
-                "reachable"
-            } else {
-                "unreachable"
+            // People and scripts wait for `reachable` before they stop another manager.
+            let reachability = match (member.reachable, member.joining) {
+                (false, _) => "unreachable",
+                (true, true) => "unknown",
+                (true, false) => "reachable",
             };
             let status = ManagerStatus {
                 leader: member.leader,

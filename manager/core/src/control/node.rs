@@ -75,9 +75,16 @@ fn check_demotion(store: &Store, node: &Node, context: Context<'_>) -> Result<()
         .map(|other| other.id)
         .collect();
     if others.is_empty() {
-        return Err(Failure::invalid(
-            "attempting to demote the last manager of the swarm",
-        ));
+        let is_promoted =
+            |other: &Arc<Node>| other.id != node.id && other.spec.role == NodeRole::Manager;
+        let hint = if store.nodes().any(is_promoted) {
+            ": the others have no vote yet; wait until `node ls` shows one as Reachable"
+        } else {
+            ""
+        };
+        return Err(Failure::invalid(format!(
+            "attempting to demote the last manager of the swarm{hint}"
+        )));
     }
 
     let reachable = others
