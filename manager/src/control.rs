@@ -25,6 +25,7 @@ use crate::ca::service::token_digest;
 use crate::inner::Inner;
 use crate::peers::Lane;
 use crate::raft::node::{FULL_DISK, ProposeError};
+use crate::raft::pace::transfer_time;
 use crate::raft::types::{BatchBody, Outcome, RequestMark};
 
 /// Time that a request waits for a leader with a majority.
@@ -39,6 +40,8 @@ const CONFLICTS: usize = 20;
 /// Number of rotated tokens to remember.
 const RETIRED_TOKENS: usize = 64;
 
+const NOT_LEADER: &str = "this manager is not the leader";
+
 /// A request that one manager forwards to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
@@ -51,6 +54,8 @@ enum Try {
     Done(Result<ControlResponse, Failure>),
     /// The request has to be sent again, possibly to another leader. Contains the reason.
     Again(String),
+    /// The same, but this attempt may still take effect.
+    Unsure(String),
 }
 
 /// The response to a forwarded request.
@@ -142,6 +147,7 @@ impl Inner {
         let forwarded = Forwarded { id, request };
         let mut encoded = None;
         let mut reason = String::new();
+        let mut is_unsure = false;
         let deadline = Instant::now() + DEADLINE;
         loop {
             let tried = if self.raft.leading().is_some() {
@@ -150,17 +156,23 @@ impl Inner {
                 let body = encoded.get_or_insert_with(|| bytes_of(&forwarded)).clone();
                 self.while_same_leader(self.control_there(body))
                     .await
-                    .unwrap_or_else(Try::Again)
+                    .unwrap_or_else(Try::Unsure)
             };
+            is_unsure |= matches!(tried, Try::Unsure(_));
             reason = match tried {
                 Try::Done(result) => return result,
-                Try::Again(latest) => more_useful(reason, latest),
+                Try::Again(latest) | Try::Unsure(latest) => more_useful(reason, latest),
             };
             if self.stop.is_cancelled() {
                 return Err(no_manager());
             }
             if Instant::now() >= deadline {
-                return Err(no_leader(&reason));
+                let mut failure = no_leader(&reason);
+                if is_unsure {
+                    failure.message +=
+                        "; the change may still take effect: check before you repeat it";
+                }
+                return Err(failure);
             }
 
             self.wait_for_leader_change(Duration::from_millis(25)).await;
@@ -189,7 +201,7 @@ impl Inner {
     /// Executes a request that another manager forwarded.
     pub(crate) async fn control_for_peer(&self, forwarded: Forwarded) -> Answer {
         if self.raft.leading().is_none() {
-            return Answer::NotLeader("this manager is not the leader".to_owned());
+            return Answer::NotLeader(NOT_LEADER.to_owned());
         }
 
         match self.control_here(&forwarded).await {
@@ -197,7 +209,7 @@ impl Inner {
                 result,
                 index: self.raft.cell().load().index(),
             },
-            Try::Again(reason) => Answer::NotLeader(reason),
+            Try::Again(reason) | Try::Unsure(reason) => Answer::NotLeader(reason),
         }
     }
 
@@ -206,13 +218,10 @@ impl Inner {
             let failure = self.raft.view().failure;
             return Try::Again(failure.unwrap_or_else(|| "no leader is elected".to_owned()));
         };
-        match tokio::time::timeout(
-            TRY + Duration::from_secs(1),
-            client.control(ControlMessage { body }),
-        )
-        .await
-        {
-            Err(_) => Try::Again("the leader does not answer".to_owned()),
+        // The request travels to the leader, and from there to the followers.
+        let limit = TRY + Duration::from_secs(1) + transfer_time(body.len()) * 2;
+        match tokio::time::timeout(limit, client.control(ControlMessage { body })).await {
+            Err(_) => Try::Unsure("the leader does not answer".to_owned()),
             Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => Try::Done(Err(
                 Failure::new(ErrorKind::PermissionDenied, status.message()),
             )),
@@ -224,7 +233,8 @@ impl Inner {
                     let _ = tokio::time::timeout(CATCH_UP, self.raft.cell().wait_for(index)).await;
                     Try::Done(result)
                 }
-                Ok(Answer::NotLeader(reason)) => Try::Again(reason),
+                Ok(Answer::NotLeader(reason)) if reason == NOT_LEADER => Try::Again(reason),
+                Ok(Answer::NotLeader(reason)) => Try::Unsure(reason),
                 Err(error) => Try::Done(Err(Failure::internal(&error))),
             },
         }
@@ -302,9 +312,8 @@ impl Inner {
                 Ok(Outcome::Fenced) | Err(ProposeError::NotLeader) => {
                     return Try::Again("the leader changed".to_owned());
                 }
-                Err(ProposeError::Unknown(reason) | ProposeError::Down(reason)) => {
-                    return Try::Again(reason);
-                }
+                Err(ProposeError::Unknown(reason)) => return Try::Unsure(reason),
+                Err(ProposeError::Down(reason)) => return Try::Again(reason),
             }
         }
 
@@ -327,10 +336,7 @@ impl Inner {
                         () = self.stop.cancelled() => return Err(no_manager()),
                         waited = tokio::time::timeout_at(deadline, applied) => waited,
                     };
-                    match waited {
-                        Ok(()) => return Ok(()),
-                        Err(_) => "this manager lags behind".to_owned(),
-                    }
+                    return waited.map_err(|_| lags_behind());
                 }
                 Err(reason) => reason,
             };
@@ -381,6 +387,12 @@ fn bytes_of(forwarded: &Forwarded) -> prost::bytes::Bytes {
 /// Returns the error for a manager that was demoted, has left the cluster or is stopping.
 fn no_manager() -> Failure {
     Failure::unavailable("this node is not a swarm manager any more: ask another one")
+}
+
+fn lags_behind() -> Failure {
+    Failure::unavailable(
+        "this manager has not received the latest state from the leader yet: try again, or ask another manager",
+    )
 }
 
 /// Selects the reason to report of two failed attempts. On a full disk, the raft core starts again and again, and

@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
 use crate::peers::{Lane, Peers};
-use crate::raft::pace::Pace;
+use crate::raft::pace::{Pace, transfer_time};
 use crate::raft::snapshot_file::{OpeningReader, SnapshotFile};
 use crate::raft::types::{RaftMember, TypeConfig, Vote};
 
@@ -172,6 +172,7 @@ impl PeerLink {
             delay_ms: self.pace.round_trip_ms(),
             ..RaftMessage::default()
         };
+        let timeout = timeout + transfer_time(message.body.len());
         let action = match method {
             Method::Entries | Method::Heartbeat => RPCTypes::AppendEntries,
             Method::Vote | Method::PreVote => RPCTypes::Vote,
@@ -293,8 +294,8 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     }
 }
 
-/// Size of the pieces of a snapshot in bytes.
-const PIECE: usize = 1 << 20;
+/// Size of the pieces of a snapshot in bytes. A slow network has to carry one within [`SNAPSHOT_STALL`].
+const PIECE: usize = 256 << 10;
 
 /// Sends the decrypted snapshot in pieces. Waits while the receiver is busy.
 async fn send_file(

@@ -49,7 +49,7 @@ impl Transport {
         match self {
             Self::Tcp => {
                 let stream = TcpStream::connect(addr).await?;
-                if let Err(error) = tune(&stream) {
+                if let Err(error) = tune(&stream).and_then(|()| limit_unsent(&stream)) {
                     tracing::debug!(addr, %error, "cannot set socket options");
                 }
                 Ok(Connection::Tcp(stream))
@@ -123,6 +123,12 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
         .with_retries(3);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(Duration::from_secs(15)))
+}
+
+/// Keeps the kernel's queue short. On a slow network, keep-alive messages would otherwise wait behind a large
+/// request for so long that the connection counts as dead.
+fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(16 << 10)
 }
 
 /// An open connection.
