@@ -390,7 +390,7 @@ fn has_form(path: &str, query: &Query, headers: &http::HeaderMap) -> bool {
 /// Returns whether a request is processed to its end even if its client disconnects. Requests that
 /// change something are processed to their end, because an interrupted change, such as a
 /// half-started container, would leave an incomplete state behind. Requests that read or wait end
-/// when the client disconnects.
+/// when the client disconnects, and so do builds.
 fn outlives_client(method: &Method, path: &str) -> bool {
-    !matches!(*method, Method::GET | Method::HEAD) && !path.ends_with("/wait")
+    !matches!(*method, Method::GET | Method::HEAD) && !path.ends_with("/wait") && path != "/build"
 }

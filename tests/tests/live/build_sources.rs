@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
 use anyhow::ensure;
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::{run, run_with_input};
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::registry::Registry;
 use shoal_tests::wait::until;
 
 /// A daemon, its client, and a folder for the files of builds.
@@ -54,6 +56,8 @@ fn builds_get_files_from_every_source() -> anyhow::Result<()> {
     private_servers_get_their_secrets(&site)?;
     a_classic_build_joins_a_network(&site)?;
     a_classic_copy_needs_only_one_of_its_patterns(&site)?;
+    a_classic_build_keeps_its_base(&site)?;
+    a_quiet_classic_build_ends_with_its_client(&site)?;
     site.lab.down()
 }
 
@@ -215,4 +219,62 @@ fn a_classic_copy_needs_only_one_of_its_patterns(site: &Site) -> anyhow::Result<
         ensure!(copied.trim() == content, "{copied}");
     }
     Ok(())
+}
+
+fn a_classic_build_keeps_its_base(site: &Site) -> anyhow::Result<()> {
+    let _registry = Registry::start_shoal(&site.lab, "m1", "127.0.0.1:5999", &[])?;
+    let base = "127.0.0.1:5999/base:1";
+    let build = |args: &[&str], file: String| {
+        let mut build = site.client.command(&[&["build", "-q", "-"], args].concat());
+        build.env("DOCKER_BUILDKIT", "0");
+        run_with_input(build, file.as_bytes())?.ok()
+    };
+    build(&["-t", base], format!("FROM {NAME}\nRUN echo new >/age\n"))?;
+    site.client.ok(&format!("push {base}"))?;
+
+    // First the node has no such name, then an older image has it.
+    for (before, flags) in [
+        (format!("rmi {base}"), &[][..]),
+        (format!("tag {NAME} {base}"), &["--pull"]),
+    ] {
+        site.client.ok(&before)?;
+        build(flags, format!("FROM {base}\nRUN true\n"))?;
+        let age = site
+            .client
+            .ok(&format!("run --rm --pull never {base} cat /age"))?;
+        ensure!(age.trim() == "new", "{age}");
+    }
+    Ok(())
+}
+
+fn a_quiet_classic_build_ends_with_its_client(site: &Site) -> anyhow::Result<()> {
+    site.write(
+        "endless/Dockerfile",
+        &format!("FROM {NAME}\nRUN sleep 1000\n"),
+    )?;
+    let mut build = site
+        .client
+        .command(&["build", "-q", &format!("{}/endless", site.root)]);
+    let mut build = build.env("DOCKER_BUILDKIT", "0").stderr(Stdio::null()).spawn()?;
+    let socket = site.lab.socket("m1");
+    let until_runs = |wanted: bool| {
+        until(20, &format!("the build runs: {wanted}"), || {
+            let list = [
+                "-H",
+                &socket,
+                "builder",
+                "history",
+                "ls",
+                "--format",
+                "{{.Status}}",
+            ];
+            let states = run(&binary(), &list)?.ok()?;
+            ensure!(states.contains("Running") == wanted, "{states}");
+            Ok(())
+        })
+    };
+    until_runs(true)?;
+    build.kill()?;
+    build.wait()?;
+    until_runs(false).map(drop)
 }

@@ -719,5 +719,6 @@ fn only_changes_outlive_their_client() {
     assert!(outlives_client(&Method::POST, "/containers/a/start"));
     assert!(outlives_client(&Method::DELETE, "/services/a"));
     assert!(!outlives_client(&Method::POST, "/containers/a/wait"));
+    assert!(!outlives_client(&Method::POST, "/build"));
     assert!(!outlives_client(&Method::GET, "/events"));
 }

@@ -26,6 +26,8 @@ pub(super) struct BuildHost {
     services: Arc<Services>,
     job: Arc<Job>,
     mode: ResolveMode,
+    /// Whether base images get their names on this node, as with the classic builder.
+    keeps_bases: bool,
     /// Images that the frontend has asked for, by platform and title. Stages often have the same one.
     images: Mutex<BTreeMap<String, Arc<OnceCell<Found>>>>,
     /// The first failure, with more details than the frontend can carry.
@@ -46,6 +48,7 @@ impl BuildHost {
             services: Arc::clone(services),
             job: Arc::clone(job),
             mode: ResolveMode::parse(mode.unwrap_or_default())?,
+            keeps_bases: options.contains_key(shoal_dockerfile::CLASSIC),
             images: Mutex::default(),
             failure: Mutex::default(),
             warnings: Mutex::default(),
@@ -142,7 +145,13 @@ impl BuildHost {
             platform: platform_of(platform),
             mode: self.mode,
         };
-        image::find(&self.services, &self.job, &request).await
+        let found = image::find(&self.services, &self.job, &request).await?;
+        if self.keeps_bases {
+            found
+                .keep(&self.services, &self.job, request.platform)
+                .await?;
+        }
+        Ok(found)
     }
 
     async fn read(

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
@@ -11,7 +12,7 @@ use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageRecord};
 use shoal_proto::error::Failure;
 use shoal_registry::remote::LayerProgress;
-use shoal_registry::{Credentials, FindRequest, Located, RemoteImage};
+use shoal_registry::{Credentials, FindRequest, Located, PullRequest, RemoteImage};
 
 use super::layout::LayoutImage;
 use crate::cache::Description;
@@ -87,6 +88,31 @@ impl FoundImage {
             Location::Remote(image) => image.layers(),
             Location::Client(image) => image.layers(),
         }
+    }
+
+    /// Pulls an image of a registry, so that this node has it under its name.
+    pub(crate) async fn keep(
+        &self,
+        services: &Services,
+        job: &Job,
+        platform: Platform,
+    ) -> Result<(), Failure> {
+        if !matches!(self.location, Location::Remote(_)) {
+            return Ok(());
+        }
+        let pull = services.registry.pull(PullRequest {
+            name: self.reference.to_string(),
+            platform: Some(platform.or_host()),
+            credentials: credentials(services, job, self.reference.domain()).await,
+            ..PullRequest::default()
+        });
+        let mut messages = pull.await?;
+        while let Some(message) = messages.next().await {
+            if let Some(error) = message.error {
+                return Err(Failure::unavailable(error));
+            }
+        }
+        Ok(())
     }
 
     /// Describes an image in a layout of the client.
