@@ -77,6 +77,8 @@ pub(crate) struct Container {
     pub(crate) is_pristine: AtomicBool,
     /// Whether the container is still to be started together with the daemon.
     pub(crate) boots: AtomicBool,
+    /// Whether a client has begun to wait for the container's exit or removal.
+    pub(crate) is_awaited: AtomicBool,
 }
 
 /// Prevents the automatic removal of a container after its exit, until dropped. The option `--rm`
@@ -165,6 +167,7 @@ impl Container {
             oom_kills: AtomicU64::new(0),
             is_pristine: AtomicBool::new(false),
             boots: AtomicBool::new(false),
+            is_awaited: AtomicBool::new(false),
         })
     }
 

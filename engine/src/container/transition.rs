@@ -2,13 +2,18 @@
 //! commands that the state machine returns.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use shoal_model::RestartPolicy;
 
 use super::instance::Container;
-use super::lifecycle::{self, Command, Commands, Input, Phase, Refusal};
+use super::lifecycle::{self, Command, Commands, Input, Phase, Refusal, State};
 use super::{end, links, network, remove, start};
 use crate::engine::Inner;
+
+/// Time after its start for which a container with `--rm` exists at least, unless a client waits for it.
+const SHORTEST_LIFE: Duration = Duration::from_millis(500);
 
 /// Applies an input to the container's state machine and carries out the resulting commands in
 /// order. Returns the phase that the input led to.
@@ -28,6 +33,7 @@ pub(crate) async fn apply(
         Period::Opening if waits => Period::WaitingForCluster,
         period => period,
     };
+    let has_ended = matches!(input, Input::Ended { .. });
     let (phase, commands) = container.step(input, period)?;
     let mut saved = true;
     for command in commands {
@@ -56,11 +62,31 @@ pub(crate) async fn apply(
                 remove::remove_folder_soon(inner, inner.shim_folder(&container.id)).await;
             }
             Command::Remove => {
+                if has_ended {
+                    await_late_client(inner, container).await;
+                }
                 let _logged_by_finish = remove::finish(inner, container, true).await;
             }
         }
     }
     Ok(phase)
+}
+
+/// Delays the automatic removal of a container that has ended right after its start. Docker's Python SDK asks for
+/// the output and the exit status only after the start, and relies on dockerd being slow.
+async fn await_late_client(inner: &Inner, container: &Container) {
+    let rest = rest_of_life(&container.record().state);
+    let is_awaited = container.is_awaited.load(Ordering::Relaxed);
+    if !rest.is_zero() && !is_awaited && Period::of(inner) == Period::Serving {
+        tokio::time::sleep(rest).await;
+    }
+}
+
+fn rest_of_life(state: &State) -> Duration {
+    if state.stopped_by_user {
+        return Duration::ZERO;
+    }
+    SHORTEST_LIFE.saturating_sub(state.finished_at.since(state.started_at))
 }
 
 /// Period in the life of the engine. An exit before or after [`Period::Serving`] does not count against the
@@ -164,5 +190,21 @@ mod tests {
             .map(drop)
             .unwrap();
         assert!(removes_itself());
+    }
+
+    #[test]
+    fn only_a_short_run_that_ended_by_itself_delays_the_removal() {
+        let rest = |millis, stopped_by_user| {
+            let state = State {
+                finished_at: Timestamp::ZERO.after(Duration::from_millis(millis)),
+                stopped_by_user,
+                ..State::default()
+            };
+            rest_of_life(&state).as_millis()
+        };
+        assert_eq!(
+            [rest(20, false), rest(20, true), rest(900, false)],
+            [480, 0, 0]
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Waiting for a container's exit, and for changes of its phase and health.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 
@@ -13,6 +14,7 @@ use shoal_model::{WaitError, WaitResponse};
 /// Begins to wait for `condition`. The returned future also notices a change that happens before
 /// its first poll.
 pub(crate) fn begin(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
+    container.is_awaited.store(true, Ordering::Relaxed);
     let mut progress = container.progress();
     let (ends, was_dead) = {
         let now = progress.borrow_and_update();
