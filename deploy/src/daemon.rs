@@ -14,6 +14,7 @@ mod metrics;
 mod open_requests;
 mod options;
 mod places;
+mod probes;
 mod pulls;
 mod reload;
 mod roots;

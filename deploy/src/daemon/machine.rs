@@ -22,6 +22,7 @@ use shoal_proto::id::NodeId;
 use super::exchange;
 use super::executor::EngineExecutor;
 use super::places::Attachments;
+use super::probes;
 use super::pulls::HelperLogins;
 use super::tags::EngineTags;
 
@@ -74,6 +75,8 @@ impl Machine for RealMachine {
             stop.clone(),
         ));
         tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
+        let probes = probes::run(engine.clone(), handle.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(probes));
         tracker.spawn(stop.run_until_cancelled_owned(labels));
 
         let overlays = EngineOverlays {

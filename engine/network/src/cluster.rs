@@ -13,7 +13,6 @@ use shoal_proto::id::NetworkId;
 
 use super::addresses::overlap;
 use super::core::Core;
-use super::dns::zone::Zone;
 use super::error::{Collected, Result};
 use super::mesh::INGRESS_PORT;
 use super::overlay::device::Overlay;
@@ -81,6 +80,17 @@ impl Core {
 
         if mesh {
             errors.note(self.sync_mesh_ports());
+        }
+
+        errors.note(self.apply_backends(&changed, mesh));
+        errors.finish()
+    }
+
+    /// Passes the DNS names and backends of the `changed` networks to their sandboxes, and with `mesh`, those
+    /// of the routing mesh to the host.
+    pub(super) fn apply_backends(&self, changed: &BTreeSet<NetworkId>, mesh: bool) -> Result<()> {
+        let mut errors = Collected::default();
+        if mesh {
             errors.note(self.sync_host_rules());
         }
 
@@ -151,14 +161,12 @@ impl Core {
             changed.extend(new.networks.keys());
         }
 
-        for (id, network) in new
+        for (id, _) in new
             .networks
             .iter()
             .filter(|(id, network)| before(id) != Some(network))
         {
             changed.insert(*id);
-            let zone = Zone::of_cluster(network);
-            Arc::make_mut(&mut state.zones).insert(id.to_string(), Arc::new(zone));
             if before(id).is_none() {
                 state.rebuild_zone(&id.to_string());
             }
@@ -175,7 +183,7 @@ impl Core {
             }
         }
 
-        changed.iter().for_each(|id| state.update_serving(*id));
+        changed.iter().for_each(|id| state.update_backends(*id));
         let published = old
             .as_ref()
             .is_none_or(|old| old.published != new.published);

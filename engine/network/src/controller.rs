@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use shoal_engine_sys::netns;
 use shoal_proto::assignment::NetworkRecord;
@@ -23,6 +24,9 @@ use shoal_model::Filters;
 use shoal_model::network::{
     NetworkContainer, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworksPruneReport,
 };
+
+/// Time that tasks get to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Manages the networks of this node. Clones share their state.
 ///
@@ -286,8 +290,8 @@ impl NetworkController {
     }
 
     /// Changes the container's name in DNS and in `network inspect`.
-    pub fn rename(&self, id: &str, name: &str) {
-        self.core.rename(id, name);
+    pub fn rename(&self, id: &str, name: &str, hostname: &str) {
+        self.core.rename(id, name, hostname);
     }
 
     /// Returns the endpoints of a container in the order in which they were connected.
@@ -376,6 +380,25 @@ impl NetworkController {
     /// Changes that fail are repeated by the next periodic comparison with the kernel.
     pub async fn apply_cluster(&self, state: ClusterNetworkState) -> Result<(), Failure> {
         self.run(move |core| core.apply_cluster(state)).await
+    }
+
+    /// Asks tasks on the overlay networks whether they still answer, and keeps traffic away from those that have
+    /// repeatedly failed to. Takes a second. Meant for times in which no manager sends a state.
+    pub async fn probe_tasks(&self) -> Result<(), Failure> {
+        let round = self.run(|core| Ok(core.send_probes())).await;
+        tokio::time::sleep(PROBE_TIMEOUT).await;
+        let round = round?;
+        self.run(move |core| core.finish_probes(round)).await
+    }
+
+    /// Returns whether results of [`Self::probe_tasks`] are in use.
+    pub fn has_probes(&self) -> bool {
+        lock(&self.core.state).tally.round() > 0
+    }
+
+    /// Drops the results of [`Self::probe_tasks`].
+    pub async fn forget_probes(&self) -> Result<(), Failure> {
+        self.run(Core::forget_probes).await
     }
 
     /// Compares the kernel's state with the wanted state now, and repairs differences.

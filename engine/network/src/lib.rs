@@ -43,6 +43,7 @@ mod inspect;
 mod mesh;
 pub mod overlay;
 mod ports;
+mod probe;
 mod relay;
 mod resync;
 pub mod rules;

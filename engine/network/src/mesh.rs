@@ -60,7 +60,7 @@ impl Core {
         self.link_name("shoal_ingress", "ing")
     }
 
-    fn router_path(&self) -> PathBuf {
+    pub(super) fn router_path(&self) -> PathBuf {
         self.netns_folder().join(ROUTER_FILE)
     }
 

@@ -16,7 +16,6 @@ use shoal_proto::error::Failure;
 use super::cluster::Scope;
 use super::core::Core;
 use super::dns::forward::servers_of;
-use super::dns::zone::Zone;
 use super::error::{Collected, NetworkError, Result};
 use super::files;
 use super::mesh::ROUTER_FILE;
@@ -403,11 +402,6 @@ impl Core {
         let ids: Vec<_> = state.networks.keys().cloned().collect();
         ids.iter().for_each(|id| state.rebuild_zone(id));
         let Some(cluster) = cluster else { return };
-        for (id, network) in &cluster.networks {
-            let zone = Zone::of_cluster(network);
-            Arc::make_mut(&mut state.zones).insert(id.to_string(), Arc::new(zone));
-        }
-
         let published = cluster.published.values().flat_map(|record| &record.ports);
         for port in published.filter(|port| port.published != 0) {
             if state.ports.record_mesh(port.protocol, port.published) {
@@ -418,7 +412,7 @@ impl Core {
         let ids: Vec<_> = cluster.networks.keys().copied().collect();
         state.cluster = Some(Arc::new(cluster));
         for id in ids {
-            state.update_serving(id);
+            state.update_backends(id);
             state.rebuild_zone(&id.to_string());
         }
     }

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod endpoint;
+mod mac;
 mod publish;
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use shoal_engine_sys::netlink::link::{self, Mac, Veth};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_proto::error::{ErrorKind, Failure};
 
-use self::endpoint::{add_endpoint, add_plain_endpoint};
+use self::endpoint::{add_endpoint, add_plain_endpoint, dns_names};
 use super::addresses::parse_mac;
 use super::core::Core;
 use super::definition::{Bridge, GATEWAY_NETWORK};
@@ -195,6 +196,7 @@ impl Core {
         let work = || {
             self.create_link(id, &endpoint, &bridge)?;
             self.apply_link_options(id, &endpoint, options)?;
+            self.forget_neighbour(&endpoint);
             lock(&self.state).rebuild_zone(&network_id);
             if !endpoint.info.ports.is_empty() {
                 self.sync_host_rules()?;
@@ -447,6 +449,7 @@ impl Core {
 
         if !endpoint.link.is_empty() {
             errors.note(self.remove_link(&endpoint));
+            self.forget_neighbour(&endpoint);
         }
 
         {
@@ -538,7 +541,7 @@ impl Core {
             .filter(|endpoint| !endpoint.link.is_empty())
         {
             match &endpoint.target {
-                Target::Local(_) if record.own_namespace => {}
+                Target::Local(_) if record.own_namespace => self.retire_mac(endpoint),
                 // On an overlay network, another container may get the same address immediately.
                 // Detach the link from the bridge now, so that it no longer receives packets for
                 // that address.
@@ -596,33 +599,28 @@ impl Core {
     }
 
     /// Changes the container's name in DNS and in `network inspect`.
-    pub(super) fn rename(&self, id: &str, name: &str) {
+    pub(super) fn rename(&self, id: &str, name: &str, hostname: &str) {
         let mut state = lock(&self.state);
         let Some(record) = state.records.get_mut(id) else {
             return;
         };
 
-        let old = std::mem::replace(&mut record.options.name, name.to_owned());
+        name.clone_into(&mut record.options.name);
+        let renamed = record.clone();
         let mut networks = Vec::new();
-        let has_own_name = |target: &Target| {
-            matches!(
-                target,
-                Target::Local(_) | Target::Cluster { task: None, .. }
-            )
-        };
+        for endpoint in &mut record.endpoints {
+            let is_of_task = matches!(endpoint.target, Target::Cluster { task: Some(_), .. });
+            if is_of_task || endpoint.info.dns_names.is_empty() {
+                continue;
+            }
 
-        for endpoint in record
-            .endpoints
-            .iter_mut()
-            .filter(|endpoint| has_own_name(&endpoint.target))
-        {
-            endpoint
-                .info
-                .dns_names
-                .iter_mut()
-                .filter(|known| **known == old)
-                .for_each(|known| name.clone_into(known));
-
+            // The former name stays if it is an alias or the host name, too.
+            let options = EndpointOptions {
+                aliases: endpoint.info.aliases.clone(),
+                hostname: hostname.to_owned(),
+                ..EndpointOptions::default()
+            };
+            endpoint.info.dns_names = dns_names(&renamed, &options);
             networks.push(endpoint.info.network_id.clone());
         }
 

@@ -1,5 +1,6 @@
 //! In-memory state of the controller: networks, sandboxes, endpoints, host ports and DNS names.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
 use super::ports::PortTable;
+use super::probe::{Silent, Tally};
 use super::rules::sandbox::SandboxRules;
 use super::types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, PortPublish, SandboxOptions,
@@ -128,8 +130,11 @@ pub(super) struct State {
     /// State of the cluster's networks; `None` until the agent first sends it.
     pub cluster: Option<Arc<ClusterNetworkState>>,
     /// Backends of the services on each overlay network. Computed from `cluster` by
-    /// [`State::update_serving`].
+    /// [`State::update_backends`].
     pub serving: BTreeMap<NetworkId, Serving>,
+    /// Answers of tasks while no manager could tell their state, and the tasks that get no traffic as a result.
+    pub tally: Tally,
+    pub silent: Silent,
 }
 
 /// Addresses of the endpoints that accept traffic, by service and in ascending order.
@@ -476,12 +481,21 @@ impl State {
         rules
     }
 
-    /// Updates the backends of the services on a network. All sandboxes share the result.
-    pub(super) fn update_serving(&mut self, id: NetworkId) {
-        match self.cluster_network(id).map(serving) {
-            Some(serving) => self.serving.insert(id, serving),
-            None => self.serving.remove(&id),
+    /// Updates the DNS names of an overlay network and the backends of its services. All sandboxes share the
+    /// result.
+    pub(super) fn update_backends(&mut self, id: NetworkId) {
+        let Some(mut network) = self.cluster_network(id).map(Cow::Borrowed) else {
+            self.serving.remove(&id);
+            return;
         };
+        if let Some(silent) = self.silent.get(&id) {
+            Arc::make_mut(&mut network.to_mut().endpoints)
+                .retain(|owner, _| !silent.contains(owner));
+        }
+
+        let (zone, serving) = (Zone::of_cluster(&network), serving(&network));
+        Arc::make_mut(&mut self.zones).insert(id.to_string(), Arc::new(zone));
+        self.serving.insert(id, serving);
     }
 
     /// Returns whether a network has endpoints.

@@ -50,8 +50,8 @@ pub(crate) async fn rename(
 
     name.clone_into(&mut container.record().name);
     inner.containers.release(&old, &container.id);
+    network::rename(inner, container);
     container.store().await;
-    inner.networks.rename(&container.id, name);
     network::rename_attachments(inner, container);
     links::rename(inner, &old, name).await;
     super::tell(

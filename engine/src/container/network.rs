@@ -471,6 +471,22 @@ pub(super) fn fill(settings: &mut EndpointSettings, endpoint: &EndpointInfo) {
     settings.dns_names = (!endpoint.dns_names.is_empty()).then(|| endpoint.dns_names.clone());
 }
 
+/// Passes the container's new name to DNS, and updates the DNS names in its record.
+pub(crate) fn rename(inner: &Inner, container: &Container) {
+    let (name, hostname) = {
+        let record = container.record();
+        (record.name.clone(), record.config.hostname.clone())
+    };
+    inner.networks.rename(&container.id, &name, &hostname);
+    for endpoint in inner.networks.endpoints(&container.id) {
+        let mut record = container.record();
+        let mut all = record.networks.values_mut();
+        if let Some(settings) = all.find(|one| one.endpoint_id == endpoint.endpoint_id) {
+            settings.dns_names = Some(endpoint.dns_names).filter(|names| !names.is_empty());
+        }
+    }
+}
+
 /// Removes the assigned addresses and ports from a container's record. The requested settings stay.
 pub(crate) fn forget(record: &mut Record) {
     record.ports.clear();

@@ -1,12 +1,14 @@
 //! Clusters that lost most of their managers, or all of them.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, ensure};
 use shoal_tests::command::{CommandOutput, run};
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, binary, live};
 use shoal_tests::wait::until;
 
-use crate::service::converged;
+use crate::service::{PAGE, converged, fetch};
 
 /// Runs a command of `shoal` for the daemon of `host`.
 fn shoal(lab: &Lab, host: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
@@ -308,5 +310,77 @@ fn managers_that_a_restore_displaces_keep_their_tasks() -> anyhow::Result<()> {
     scales(&lab, "m1", 2)?;
     let running = lab.ok("m2", "ps -q")?;
     ensure!(running.contains(&container), "{container}: {running}");
+    lab.down()
+}
+
+/// Returns the different pages that six requests get. Fails if one of them does.
+fn pages(mut fetch: impl FnMut() -> anyhow::Result<String>) -> anyhow::Result<BTreeSet<String>> {
+    (0..6).map(|_| fetch()).collect()
+}
+
+#[test]
+fn nodes_without_managers_avoid_tasks_that_have_failed() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("unguided", 1, 2)?;
+    lab.load_image(&["m1", "w1", "w2"])?;
+    lab.ok("m1", "network create -d overlay net")?;
+    let flags = "--mode global --network net -p 8080:80";
+    lab.service("m1", "web", flags, &["sh", "-c", PAGE])?;
+    converged(&lab, "m1", "web", "3/3")?;
+    let client = lab.ok("w1", "ps -q")?;
+    let is_served_by = |tasks: usize| {
+        until(60, &format!("{tasks} tasks get all requests"), || {
+            let names = lab.ok("w1", &format!("exec {client} nslookup -type=a tasks.web."))?;
+            ensure!(names.matches("Address: 10.").count() == tasks, "{names}");
+            let inside = format!("exec {client} timeout 2 wget -q -O - http://web/");
+            let by_name = pages(|| lab.ok("w1", &inside))?;
+            let by_port = pages(|| fetch(&lab, "w1", "http://127.0.0.1:8080/"))?;
+            ensure!(
+                by_name.len() == tasks && by_port == by_name,
+                "{by_name:?} {by_port:?}"
+            );
+            Ok(())
+        })
+    };
+    is_served_by(3)?;
+
+    // The task of the manager does not need its daemon, and stays in service.
+    kill(&lab, &["m1"])?;
+    lab.shoal(&["cut", "w2"])?.ok()?;
+    is_served_by(2)?;
+    lab.shoal(&["mend", "w2"])?.ok()?;
+    is_served_by(3)?;
+    lab.ok("w2", &format!("kill {}", lab.ok("w2", "ps -q")?))?;
+    is_served_by(2)?;
+
+    lab.shoal(&["start", "m1"])?.ok()?;
+    is_served_by(3)?;
+    lab.down()
+}
+
+#[test]
+fn a_slow_network_carries_a_large_config_to_old_and_new_managers() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("slow-line", 2, 1)?;
+    let slow = "tc qdisc add dev eth0 root handle 1: htb default 1; \
+        tc class add dev eth0 parent 1: classid 1:1 htb rate 1500kbit; \
+        ip link set eth0 gso_max_size 1500";
+    lab.on("m1", &["sh", "-ec", slow])?.ok()?;
+    let file = format!("{}/large", lab.dir());
+    std::fs::write(&file, vec![b'x'; 1_000_000])?;
+    lab.ok("m1", &format!("config create large {file}"))?;
+
+    lab.ok("m1", "node promote w1")?;
+    until_shown(&lab, "m1", "w1", "Ready,Reachable")?;
+
+    // The new manager is needed for a majority now.
+    kill(&lab, &["m1"])?;
+    until(60, "the others continue", || {
+        lab.ok("w1", "config rm large").map(drop)
+    })?;
     lab.down()
 }

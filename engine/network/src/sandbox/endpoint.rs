@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::check_id;
-use crate::addresses::{format_mac, mac_of, parse_mac, pick_address};
+use crate::addresses::{format_mac, pick_address};
 use crate::definition::{Bridge, LocalNetwork};
 use crate::error::Result;
 use crate::state::{Endpoint, SandboxRecord, State, Target};
@@ -171,11 +171,8 @@ pub(super) fn add_endpoint(
 
     let interface = interface_name(record, options.interface.as_ref())?;
     let addr = choose_address(state, network, bridge, options.ip)?;
-    let mac = options
-        .mac
-        .as_deref()
-        .filter(|mac| !mac.is_empty())
-        .map_or(Ok(mac_of(addr)), parse_mac)?;
+    let others = state.on_network(&network.id).map(|(_, other)| &other.info);
+    let mac = super::mac::choose(others, addr, options.mac.as_deref())?;
 
     let dns_names = if network.has_names() {
         dns_names(record, options)

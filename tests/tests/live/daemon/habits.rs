@@ -346,3 +346,78 @@ fn shared_mounts_reach_the_host_from_the_disk_of_the_data_root() -> anyhow::Resu
         .ok()?;
     result
 }
+
+#[test]
+fn a_former_name_stays_if_it_is_an_alias_or_the_host_name() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("renamed")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let docker = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    docker("network create net")?;
+    for (old, flag) in [("db", "--network-alias=db"), ("web", "--hostname=web")] {
+        docker(&format!(
+            "run -d --init --network net --name {old} {flag} {NAME} sleep 1000"
+        ))?;
+        docker(&format!("rename {old} new-{old}"))?;
+        for name in [old, &format!("new-{old}")] {
+            docker(&format!("exec new-db nslookup -type=a {name}."))?;
+        }
+        let names = docker(&format!(
+            "inspect -f {{{{.NetworkSettings.Networks.net.DNSNames}}}} new-{old}"
+        ))?;
+        ensure!(names.starts_with(&format!("[new-{old} ")), "{names}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_copied_mac_address_cuts_no_container_off() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("copied")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let docker = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    let run =
+        |name: &str, flag: &str| docker(&format!("run -d --name {name} {flag} {NAME} sleep 1000"));
+    let setting = |name: &str, field: &str| {
+        docker(&format!(
+            "inspect -f {{{{.NetworkSettings.Networks.bridge.{field}}}}} {name}"
+        ))
+    };
+    // One attempt is too short for the kernel to notice an outdated neighbour by itself.
+    let reaches = |from: &str, to: &str| {
+        let addr = setting(to, "IPAddress")?;
+        docker(&format!("exec {from} ping -c 1 -W 4 {addr}")).map(drop)
+    };
+    for name in ["client", "first", "second"] {
+        run(name, "--init")?;
+        reaches("client", name)?;
+    }
+
+    // The copy gets the IP address of the first container, and the MAC address of the second one.
+    let mac = setting("second", "MacAddress")?;
+    docker("rm -f first second")?;
+    run("copy", &format!("--mac-address={mac}"))?;
+    ensure!(setting("copy", "MacAddress")? == mac);
+    run("next", "--init")?;
+    let all_reach_each_other = || {
+        ensure!(setting("copy", "MacAddress")? != setting("next", "MacAddress")?);
+        reaches("client", "copy")?;
+        reaches("client", "next")?;
+        reaches("copy", "next")
+    };
+    all_reach_each_other()?;
+
+    // Now the usual owner of the MAC address is there first.
+    docker("kill copy next")?;
+    run("third", "--init")?;
+    docker("start next copy")?;
+    ensure!(setting("next", "MacAddress")? == mac);
+    reaches("client", "third")?;
+    all_reach_each_other()
+}

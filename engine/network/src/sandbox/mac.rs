@@ -1,0 +1,103 @@
+//! Selects the MAC addresses of endpoints on local networks.
+//!
+//! ## Design notes
+//! An endpoint's MAC address usually follows from its IP address, so the neighbour tables of the other containers
+//! stay valid when the IP address changes hands. Users may choose another one. Tools that recreate a container
+//! do so, too: they copy the MAC address that followed from its former IP address.
+
+use std::net::Ipv4Addr;
+
+use shoal_engine_sys::netlink::link::{self, Mac};
+use shoal_engine_sys::netlink::{NetlinkSocket, neighbour};
+
+use crate::addresses::{format_mac, mac_of, parse_mac};
+use crate::core::Core;
+use crate::error::Result;
+use crate::state::{Endpoint, State, lock};
+use crate::types::EndpointInfo;
+
+/// Returns whether the endpoint has the MAC address that follows from its IP address.
+fn is_derived(info: &EndpointInfo) -> bool {
+    let derived = info.ip.map(|addr| format_mac(mac_of(addr)));
+    derived.is_none_or(|derived| derived == info.mac)
+}
+
+/// Returns the MAC address of a new endpoint with the IP address `addr`, beside the `others` on its network.
+/// Two endpoints get the same one only if both have asked for it.
+pub(super) fn choose<'a>(
+    others: impl Iterator<Item = &'a EndpointInfo>,
+    addr: Ipv4Addr,
+    wanted: Option<&str>,
+) -> Result<Mac> {
+    let (derived, chosen): (Vec<_>, Vec<_>) = others.partition(|info| is_derived(info));
+    let is_among = |mac: Mac, all: &[&EndpointInfo]| {
+        let text = format_mac(mac);
+        all.iter().any(|info| info.mac == text)
+    };
+    if let Some(wanted) = wanted.filter(|text| !text.is_empty()) {
+        let mac = parse_mac(wanted)?;
+        if !is_among(mac, &derived) {
+            return Ok(mac);
+        }
+        tracing::warn!(mac = wanted, %addr, "another container has the requested MAC address; using a free one");
+    }
+
+    let mut mac = mac_of(addr);
+    for _ in 0..u8::MAX {
+        if !is_among(mac, &chosen) {
+            break;
+        }
+        mac[1] = mac[1].wrapping_add(1);
+    }
+
+    Ok(mac)
+}
+
+impl Core {
+    /// Ends the use of an unusual MAC address whose link stays until the kernel has removed its namespace.
+    pub(super) fn retire_mac(&self, endpoint: &Endpoint) {
+        if !is_derived(&endpoint.info) {
+            // The link may be gone already.
+            let _ = lock(&self.route).request(link::take_off(&endpoint.link));
+            self.forget_neighbour(endpoint);
+        }
+    }
+
+    /// Lets the host and the containers on the endpoint's network ask for its MAC address again, unless that is
+    /// the usual one. Has to be called when the endpoint comes and when it goes.
+    pub(super) fn forget_neighbour(&self, endpoint: &Endpoint) {
+        let info = &endpoint.info;
+        let Some(addr) = info.ip.filter(|_| !is_derived(info)) else {
+            return;
+        };
+        // Most tables have no such entry. One that cannot be removed expires within a minute.
+        let forget = |route: &mut NetlinkSocket, name: &str| {
+            if let Ok(Some(found)) = link::find(route, name) {
+                let _ = route.request(neighbour::remove(found.index, addr));
+            }
+        };
+
+        let state = lock(&self.state);
+        let bridge = bridge_link(&state, &info.network_id);
+        let sandboxes: Vec<_> = state
+            .on_network(&info.network_id)
+            .filter_map(|(record, other)| {
+                Some((
+                    state.live.get(&record.id)?.clone(),
+                    other.info.interface.clone(),
+                ))
+            })
+            .collect();
+        drop(state);
+        if let Some(bridge) = bridge {
+            forget(&mut lock(&self.route), &bridge);
+        }
+        for (live, interface) in sandboxes {
+            forget(&mut lock(&live.kernel).route, &interface);
+        }
+    }
+}
+
+fn bridge_link(state: &State, network: &str) -> Option<String> {
+    Some(state.networks.get(network)?.bridge.as_ref()?.link.clone())
+}
