@@ -9,7 +9,8 @@
 //!   container.
 //! - For a running container, the mounts are copied from its mount namespace. The copies keep their
 //!   properties, such as read-only. For a stopped container, the root file system and the volumes
-//!   are mounted as a start would mount them.
+//!   are mounted as a start would mount them. So is a source that was replaced while the container ran, for
+//!   example by `sed -i`.
 //! - Two overlay mounts must not write to one upper directory. Therefore all readers of a stopped
 //!   container share one tree, and a start of the container waits until the last reader has closed
 //!   the tree.
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::MountAttrFlags;
-use shoal_engine_sys::fs::Directory;
+use shoal_engine_sys::fs::{Directory, metadata};
 use shoal_engine_sys::mount_tree::{self, MountTree, Part};
 use shoal_engine_sys::namespace::{self, MountChange};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -165,10 +166,11 @@ fn running(
     let found = mount_tree::copy_from(namespace, destinations.clone()).map_err(&failed)?;
     let parts = destinations.into_iter().zip(found.parts);
     let parts = parts.filter_map(|(destination, mount)| {
-        Some(Part {
-            mount: mount?,
-            destination,
-        })
+        let mut mount = mount?;
+        if mount_tree::is_deleted(mount.as_fd()) {
+            mount = successor(inner, container, &destination, &mount)?;
+        }
+        Some(Part { mount, destination })
     });
 
     let mount = inner.snapshots.describe(&container.id)?;
@@ -180,6 +182,41 @@ fn running(
     MountTree::build(root, &mount.target, parts.collect())
         .map(|tree| Some(Arc::new(tree)))
         .map_err(&failed)
+}
+
+/// Mounts the present source in the place of the `deleted` one. Returns `None` if there is none of the same kind.
+fn successor(
+    inner: &Arc<Inner>,
+    container: &Container,
+    destination: &Path,
+    deleted: &OwnedFd,
+) -> Option<OwnedFd> {
+    let mut mounts = visible_mounts(container).into_iter();
+    let record = mounts.find(|mount| Path::new(&mount.destination) == destination)?;
+    let source = match record.kind {
+        MountKind::Volume => Volumes::new(inner).open(&record, &container.id).ok()?,
+        _ => open_source(Path::new(&record.source)).ok()?,
+    };
+    let is_folder = |handle: &OwnedFd| metadata(handle).map(|found| found.is_dir()).ok();
+    if is_folder(&source)? != is_folder(deleted)? {
+        return None;
+    }
+
+    let tree = mount_tree::clone_mount(source.as_fd(), !record.non_recursive).ok()?;
+    protect(&tree, &record).ok()?;
+    Some(tree)
+}
+
+/// Makes a mount read-only unless it is meant to be writable.
+fn protect(tree: &OwnedFd, record: &MountRecord) -> std::io::Result<()> {
+    if record.writable {
+        return Ok(());
+    }
+    let change = MountChange {
+        set: READ_ONLY,
+        ..MountChange::default()
+    };
+    change.apply(tree)
 }
 
 /// Opens the mount namespace of a container's process. Returns `None` if the process has exited. If
@@ -260,12 +297,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
     };
 
     let mut parts = Vec::new();
-    let mut volumes = Volumes {
-        inner,
-        user: String::new(),
-        mounted: Vec::new(),
-    };
-
+    let mut volumes = Volumes::new(inner);
     let map = inner.id_map(&container.record().host_config);
     for record in visible_mounts(container) {
         let handle = match record.kind {
@@ -284,14 +316,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
             )
             .map_err(&failed)?,
         };
-        if !record.writable {
-            MountChange {
-                set: READ_ONLY,
-                ..MountChange::default()
-            }
-            .apply(&tree)
-            .map_err(&failed)?;
-        }
+        protect(&tree, &record).map_err(&failed)?;
         parts.push(Part {
             mount: tree,
             destination: record.destination.into(),
@@ -342,7 +367,15 @@ struct Volumes<'a> {
 /// from unmounting each other's volumes.
 static NEXT_USER: AtomicU64 = AtomicU64::new(0);
 
-impl Volumes<'_> {
+impl<'a> Volumes<'a> {
+    fn new(inner: &'a Arc<Inner>) -> Self {
+        Self {
+            inner,
+            user: String::new(),
+            mounted: Vec::new(),
+        }
+    }
+
     fn open(&mut self, record: &MountRecord, id: &str) -> Result<OwnedFd, Failure> {
         if self.user.is_empty() {
             self.user = format!("{id} files {}", NEXT_USER.fetch_add(1, Ordering::Relaxed));

@@ -11,7 +11,7 @@
 )]
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Statx, StatxFlags, statx};
@@ -248,6 +248,13 @@ pub fn clone_mount(handle: BorrowedFd<'_>, recursive: bool) -> io::Result<OwnedF
     }
     .apply(&tree)?;
     Ok(tree)
+}
+
+/// Returns whether the file or directory at the root of a detached mount was deleted or replaced. The kernel
+/// refuses to attach such a mount.
+pub fn is_deleted(mount: BorrowedFd<'_>) -> bool {
+    let path = std::fs::read_link(format!("/proc/self/fd/{}", mount.as_raw_fd()));
+    path.is_ok_and(|path| path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)"))
 }
 
 /// Runs `work` on a new thread. The thread's changes of its namespaces end with the thread.

@@ -196,6 +196,40 @@ pub(crate) async fn archives_go_in_and_out(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn replaced_sources_of_mounts_do_not_hinder_copies(host: Host) -> Host {
+    let path = |name: &str| host.folder.path().join(name);
+    std::fs::write(path("edited"), "old").unwrap();
+    std::fs::write(path("gone"), "old").unwrap();
+    std::fs::create_dir(path("built")).unwrap();
+    let bind = |name: &str, mode: &str| format!("{}:/{name}:{mode}", path(name).display());
+    let config = HostConfig {
+        binds: Some(vec![
+            bind("edited", "ro"),
+            bind("gone", "ro"),
+            bind("built", "rw"),
+        ]),
+        ..HostConfig::default()
+    };
+    let id = host.create("web", &["sleep", "100"], config).await;
+    host.engine.containers().start(&id).await.unwrap();
+
+    std::fs::write(path("new"), "new").unwrap();
+    std::fs::rename(path("new"), path("edited")).unwrap();
+    std::fs::remove_file(path("gone")).unwrap();
+    std::fs::remove_dir(path("built")).unwrap();
+    std::fs::create_dir(path("built")).unwrap();
+
+    assert_eq!(host.content(&id, "/edited").await, "new");
+    host.cp_in(&id, "/", &[("other", "text")]).await.unwrap();
+    assert_eq!(host.exec(&id, "cat /other").await, "text");
+    host.cp_in(&id, "/built", &[("page", "text")])
+        .await
+        .unwrap();
+    assert_eq!(std::fs::read(path("built/page")).unwrap(), b"text");
+    assert!(!path("gone").exists(), "a copy creates no source");
+    host
+}
+
 pub(crate) async fn special_files_are_packed_and_not_opened(host: Host) -> Host {
     let make = "busybox mknod /srv/null c 1 3; busybox mkfifo /srv/pipe; \
                 echo x > /srv/set; busybox chmod 6755 /srv/set; \

@@ -127,6 +127,7 @@ const TESTS: &[(&str, Test)] = tests![
     restore::a_stopped_container_stays_stopped,
     restore::a_removal_that_was_begun_is_finished,
     files::archives_go_in_and_out,
+    files::replaced_sources_of_mounts_do_not_hinder_copies,
     files::special_files_are_packed_and_not_opened,
     files::a_racing_container_never_leads_outside,
     files::links_that_stand_still_stay_inside,

@@ -255,7 +255,10 @@ fn a_quiet_classic_build_ends_with_its_client(site: &Site) -> anyhow::Result<()>
     let mut build = site
         .client
         .command(&["build", "-q", &format!("{}/endless", site.root)]);
-    let mut build = build.env("DOCKER_BUILDKIT", "0").stderr(Stdio::null()).spawn()?;
+    let mut build = build
+        .env("DOCKER_BUILDKIT", "0")
+        .stderr(Stdio::null())
+        .spawn()?;
     let socket = site.lab.socket("m1");
     let until_runs = |wanted: bool| {
         until(20, &format!("the build runs: {wanted}"), || {
