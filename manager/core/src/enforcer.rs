@@ -23,6 +23,8 @@ use crate::plan::Due;
 use crate::restart::is_gone;
 use crate::slot::{is_alive, predecessor};
 
+/// Message of a task that had to leave its node. Its error tells why.
+pub(crate) const STOPPED: &str = "stopped by the constraint enforcer";
 /// Tasks become orphaned after their node was unreachable for this time, as in Swarm.
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -88,7 +90,7 @@ fn enforce_on(draft: &mut Draft<'_>, constraints: &mut Constraints, id: NodeId) 
         if let Some(reason) = reason {
             let status = TaskStatus {
                 timestamp: draft.now,
-                message: "stopped by the constraint enforcer".to_owned(),
+                message: STOPPED.to_owned(),
                 error: reason.to_owned(),
                 ..task.status.clone()
             };

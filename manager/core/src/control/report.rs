@@ -12,6 +12,7 @@ use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply};
 use crate::change::{Change, Expect, NodePatch, TaskPatch};
+use crate::enforcer;
 use crate::store::Store;
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
@@ -91,12 +92,18 @@ fn change(store: &Store, report: &Report, now: Timestamp) -> Option<Change> {
 
 fn task_status(store: &Store, node: NodeId, id: TaskId, status: &TaskStatus) -> Option<Change> {
     let task = store.task(id)?;
-    if task.node_id != Some(node) || !may_report(status) || !is_news(&task.status, status) {
+    let mut status = status.clone();
+    // The agent does not know why the managers have stopped the task.
+    if task.status.message == enforcer::STOPPED && status.error.is_empty() {
+        status.message.clone_from(&task.status.message);
+        status.error.clone_from(&task.status.error);
+    }
+    if task.node_id != Some(node) || !may_report(&status) || !is_news(&task.status, &status) {
         return None;
     }
 
     let patch = TaskPatch {
-        status: Some(status.clone()),
+        status: Some(status),
         ..TaskPatch::default()
     };
     Some(Change::Task {

@@ -302,6 +302,13 @@ fn a_changed_label_takes_tasks_off_their_node() {
         [(2, 2)]
     );
     assert_eq!(world.running(web).len(), 2);
+    for task in left {
+        let ended = &world.store.task(task.id).expect("in the history").status;
+        assert_eq!(
+            (ended.state, &ended.error),
+            (TaskState::Shutdown, &task.status.error)
+        );
+    }
 }
 
 #[test]
