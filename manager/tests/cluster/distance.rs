@@ -15,7 +15,7 @@ use tokio::sync::{RwLock, mpsc};
 use tokio::time::Instant;
 
 use crate::disk::copy;
-use crate::harness::{Agent, Cluster, eventually, free_addr, has_secret, write};
+use crate::harness::{Agent, Cluster, PATIENCE, eventually, free_addr, has_secret, write};
 
 /// The network in front of the managers.
 #[derive(Clone, Default)]
@@ -239,10 +239,13 @@ async fn elect_on_slow_disks(millis: u64) {
     cluster.members[leader].kill().await;
     delay.store(millis, Ordering::SeqCst);
     let killed = Instant::now();
-    eventually("a new leader takes writes", async || {
-        write(&cluster.any(), "after").await.ok()
-    })
-    .await;
+    // Each election that fails before the timing has adapted takes several seconds.
+    while let Err(failure) = write(&cluster.any(), "after").await {
+        assert!(killed.elapsed() < PATIENCE * 3, "no new leader: {failure}");
+        if has_secret(&cluster.any().local(), "after") {
+            break;
+        }
+    }
     println!(
         "a write after a kill, {millis} ms a sync: {:?}",
         killed.elapsed()
