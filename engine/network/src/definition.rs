@@ -285,7 +285,9 @@ fn read_ipam(request: &NetworkCreate, requested: &mut RequestedBridge) -> Result
         return if pools.is_empty() {
             Ok(())
         } else {
-            Err(invalid("bridge driver supports only one IPv4 subnet"))
+            Err(invalid(
+                "bridge driver supports only one IPv4 subnet, and none for IPv6",
+            ))
         };
     };
 

@@ -106,16 +106,36 @@ fn generate(inner: &Inner, record: &Record) -> Option<(String, String)> {
     Some((hosts(inner, record, &mode), resolver))
 }
 
+/// Settings that take the address `::1` from a container.
+const NO_IPV6: [&str; 2] = [
+    "net.ipv6.conf.all.disable_ipv6",
+    "net.ipv6.conf.lo.disable_ipv6",
+];
+
+/// Removes the IPv6 addresses from a hosts file, so that programs do not try them for `localhost`.
+fn without_ipv6(hosts: &str) -> String {
+    let lines = hosts.split_inclusive('\n');
+    lines.filter(|line| !line.contains(':')).collect()
+}
+
 fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
     let mut extra = record.host_config.extra_hosts.clone().unwrap_or_default();
     extra.extend(super::links::hosts(inner, record));
     if *mode != Mode::Host {
-        return inner.networks.hosts_file(
+        let text = inner.networks.hosts_file(
             &record.id,
             &record.config.hostname,
             &record.config.domainname,
             &extra,
         );
+        let mut sysctls = record.host_config.sysctls.iter().flatten();
+        let is_off =
+            |(name, value): (&String, &String)| NO_IPV6.contains(&name.as_str()) && value == "1";
+        return if sysctls.any(is_off) {
+            without_ipv6(&text)
+        } else {
+            text
+        };
     }
 
     let mut text = decode(&std::fs::read("/etc/hosts").unwrap_or_default());

@@ -74,7 +74,8 @@ pub fn plan(
         }
     }
     for path in config.volumes.iter().flatten().map(|(path, _)| path) {
-        let destination = absolute(path)?;
+        // As in dockerd, the path of an anonymous volume may be relative to the root.
+        let destination = absolute(&format!("/{path}"))?;
         let taken =
             mounts.iter().any(|mount| mount.destination == destination) || is_tmpfs(&destination);
         if !taken {

@@ -57,6 +57,17 @@ pub(crate) async fn mounts_of_the_user_cover_the_defaults(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn localhost_has_no_ipv6_address_if_ipv6_is_off(host: Host) -> Host {
+    let off = [("net.ipv6.conf.all.disable_ipv6".to_owned(), "1".to_owned())];
+    let options = with(|host| {
+        host.network_mode = "bridge".to_owned();
+        host.sysctls = Some(off.into());
+    });
+    let (code, seen) = host.run(&["grep", "local", "/etc/hosts"], options).await;
+    assert_eq!((code, seen.as_str()), (0, "127.0.0.1\tlocalhost\n"));
+    host
+}
+
 pub(crate) async fn killed_helpers_are_told_at_once(host: Host) -> Host {
     let options = with(|host| {
         host.memory = 20 << 20;

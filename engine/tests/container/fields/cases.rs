@@ -85,7 +85,7 @@ pub(super) fn config_cases() -> Vec<Case> {
         ),
         config("Image", json!("nosuch"), Refused("No such image")),
         config("Volumes", json!({"/data": {}}), Prints("mount", " /data ")),
-        config("Volumes", json!({"data": {}}), Refused("must be absolute")),
+        config("Volumes", json!({"data": {}}), Prints("mount", " /data ")),
         config("WorkingDir", json!("/tmp"), Prints("pwd", "/tmp")),
         config("Entrypoint", json!(["echo", "entry"]), Prints("", "entry")),
         config(
