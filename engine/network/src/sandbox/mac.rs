@@ -29,14 +29,16 @@ pub(super) fn choose<'a>(
     addr: Ipv4Addr,
     wanted: Option<&str>,
 ) -> Result<Mac> {
-    let (derived, chosen): (Vec<_>, Vec<_>) = others.partition(|info| is_derived(info));
-    let is_among = |mac: Mac, all: &[&EndpointInfo]| {
+    let others: Vec<_> = others.collect();
+    // `derived` selects whether the owner has the address because of its IP address, or has asked for it.
+    let is_taken = |mac: Mac, derived: bool| {
         let text = format_mac(mac);
-        all.iter().any(|info| info.mac == text)
+        let mut owners = others.iter().filter(|info| info.mac == text);
+        owners.any(|info| is_derived(info) == derived)
     };
     if let Some(wanted) = wanted.filter(|text| !text.is_empty()) {
         let mac = parse_mac(wanted)?;
-        if !is_among(mac, &derived) {
+        if !is_taken(mac, true) {
             return Ok(mac);
         }
         tracing::warn!(mac = wanted, %addr, "another container has the requested MAC address; using a free one");
@@ -44,7 +46,7 @@ pub(super) fn choose<'a>(
 
     let mut mac = mac_of(addr);
     for _ in 0..u8::MAX {
-        if !is_among(mac, &chosen) {
+        if !is_taken(mac, false) {
             break;
         }
         mac[1] = mac[1].wrapping_add(1);
