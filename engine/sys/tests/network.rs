@@ -6,8 +6,10 @@
 )]
 
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::os::fd::AsFd;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link::{self, Veth, Vxlan};
@@ -683,7 +685,6 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
             ("bridge", mac, 1400, 77, true)
         );
 
-        use std::os::fd::AsFd;
         let veth = Veth {
             name: "v0",
             master: bridge.index,
@@ -793,4 +794,76 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
     );
 
     assert_eq!(neighbour::list(&mut socket, vxlan.index).unwrap(), []);
+}
+
+/// Gives a link of the current namespace an address, and returns a socket at this address.
+fn socket_on(name: &str, addr: &str) -> UdpSocket {
+    let mut route = NetlinkSocket::open(Family::Route).unwrap();
+    let link = link::find(&mut route, name).unwrap().unwrap().index;
+    let address = Address {
+        link,
+        addr: ip(addr),
+        prefix_len: 24,
+    };
+    route.request(link::set_up(link)).unwrap();
+    route.request(address::add(address)).unwrap();
+
+    let socket = UdpSocket::bind((addr, 7)).unwrap();
+    let patience = Duration::from_secs(30);
+    socket.set_read_timeout(Some(patience)).unwrap();
+    socket
+}
+
+#[test]
+fn a_second_sender_with_the_same_mac_does_not_take_the_entry_of_a_port() {
+    if !root() {
+        return;
+    }
+
+    Namespace::create(|| {
+        let mut route = NetlinkSocket::open(Family::Route).unwrap();
+        let create = link::create_bridge("br0", Some([2, 0x42, 10, 0, 0, 1]), 1500, 77);
+        route.request(create).unwrap();
+        let master = link::find(&mut route, "br0").unwrap().unwrap().index;
+        let client = socket_on("br0", "10.0.0.1");
+        let mac = [2, 0x42, 10, 0, 0, 2];
+        let [owner, stale] = ["owner", "stale"].map(|name| {
+            let (namespace, ()) = Namespace::create(|| ()).unwrap();
+            let veth = Veth {
+                name,
+                master,
+                peer_name: "eth0",
+                peer_mac: Some(mac),
+                peer_netns: namespace.as_fd(),
+                mtu: 1500,
+                group: 77,
+            };
+            route.request(link::create_veth(&veth)).unwrap();
+            namespace.enter(|| socket_on("eth0", "10.0.0.2")).unwrap()
+        });
+        let port = link::find(&mut route, "owner").unwrap().unwrap().index;
+        route.request(neighbour::put_port(port, mac)).unwrap();
+
+        // A port forwards only some time after its link has come up.
+        let everyone = UdpSocket::bind("10.0.0.255:7").unwrap();
+        let pause = Duration::from_millis(20);
+        everyone.set_read_timeout(Some(pause)).unwrap();
+        let mut buffer = [0; 8];
+        for (sender, text) in [(&owner, b"new"), (&stale, b"old")] {
+            sender.set_broadcast(true).unwrap();
+            let has_arrived = (0..1500).any(|_| {
+                sender.send_to(text, "10.0.0.255:7").unwrap();
+                everyone.recv(&mut buffer).is_ok() && buffer.starts_with(text)
+            });
+            assert!(has_arrived);
+        }
+
+        route
+            .request(neighbour::put(master, ip("10.0.0.2"), mac))
+            .unwrap();
+        client.send_to(b"hello", "10.0.0.2:7").unwrap();
+        let length = owner.recv(&mut buffer).unwrap();
+        assert_eq!(&buffer[..length], b"hello");
+    })
+    .unwrap();
 }

@@ -122,9 +122,9 @@ impl Core {
             let mac = mac_of(attachment.addr);
             let veth = veth(endpoint, overlay.bridge, mac, &namespace, mtu, self.group);
             overlay.route.request(link::create_veth(&veth))?;
-            // Until now, the address may have belonged to a container on another node. Add a
-            // forwarding entry for the new link, because the bridge could otherwise continue to
-            // send frames for the address to that node.
+            // The address may have belonged to a container on another node. That container may even
+            // still send, for example after a restore. Without a fixed entry for the new link, the
+            // bridge would send frames for the address to that node.
             let port = link::find(&mut overlay.route, &endpoint.link)?
                 .ok_or_else(|| vanished(&endpoint.link))?;
             overlay

@@ -20,6 +20,7 @@ const NUD_PERMANENT: u16 = 0x80;
 const NUD_NOARP: u16 = 0x40;
 const NTF_SELF: u8 = 2;
 const NTF_MASTER: u8 = 4;
+const NTF_STICKY: u8 = 0x40;
 const AF_INET: u8 = 2;
 const AF_BRIDGE: u8 = 7;
 
@@ -88,9 +89,10 @@ pub fn remove_forwarding(link: u32, mac: Mac, peer: IpAddr) -> Request {
 }
 
 /// Returns a request that adds a forwarding entry: the bridge then sends frames for the MAC address
-/// to the given port. The request replaces an entry that the bridge has learned.
+/// to the given port. The request replaces an entry that the bridge has learned. The entry stays with
+/// the port even if frames from this MAC address arrive at another one.
 pub fn put_port(port: u32, mac: Mac) -> Request {
-    let mut head = header(AF_BRIDGE, port, NTF_MASTER);
+    let mut head = header(AF_BRIDGE, port, NTF_MASTER | NTF_STICKY);
     // The kernel would treat a permanent entry as an address of the bridge itself, so the entry
     // gets the state `NOARP`.
     head[8..10].copy_from_slice(&NUD_NOARP.to_ne_bytes());
