@@ -265,3 +265,16 @@ pub(crate) async fn a_power_failure_loses_no_files_of_a_container(host: Host) ->
     .await;
     host
 }
+
+pub(crate) async fn a_background_child_may_write_after_its_exec_has_ended(host: Host) -> Host {
+    let id = host.start("parent", &["sleep", "1000"]).await;
+    let child =
+        "until [ -e /go ]; do sleep 0.05; done; seq 100000 && echo late >&2 && touch /alive";
+    host.exec(&id, &format!("({child}) &")).await;
+    host.exec(&id, "touch /go").await;
+    host.until("the child has survived its output", async || {
+        host.exec(&id, "ls /alive").await == "/alive\n"
+    })
+    .await;
+    host
+}

@@ -81,6 +81,7 @@ const TESTS: &[(&str, Test)] = tests![
     habits::scripts_in_configs_can_be_run,
     habits::exporters_see_the_devices_of_the_host,
     habits::execs_enter_containers_with_cgroups_of_their_own,
+    habits::a_background_child_may_write_after_its_exec_has_ended,
     habits::a_power_failure_loses_no_files_of_a_container,
     fields::every_field_is_heard,
     options::terminals_have_their_size_from_the_start,

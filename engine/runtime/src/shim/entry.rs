@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use shoal_engine_sys::process;
@@ -21,6 +22,10 @@ use super::warnings::{self, say};
 use super::zygote::{self, ShimLaunch};
 use crate::logs::Log;
 use crate::logs::remote::Target;
+
+/// Time for which the shim of an exec that has ended still accepts output, as containerd does. Without a reader,
+/// `SIGPIPE` would end a server that the exec has started in the background, at its first message.
+const BACKGROUND_OUTPUT: Duration = Duration::from_secs(10);
 
 /// Runs a shim process and returns its exit code. `args` are the arguments after the word `shim`:
 /// `run --dir D` for a container, `exec --dir D` for an exec, or `zygote` for the process that
@@ -104,6 +109,9 @@ fn serve(launch: ShimLaunch) -> io::Result<bool> {
         return Ok(false);
     }
     server.run()?;
+    if is_exec {
+        server.into_streams().discard_output(BACKGROUND_OUTPUT);
+    }
     Ok(true)
 }
 

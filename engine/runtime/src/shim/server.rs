@@ -201,6 +201,11 @@ impl Server {
         Ok(())
     }
 
+    /// Closes all connections, and returns the streams, which children of the process may still write to.
+    pub(super) fn into_streams(self) -> Streams {
+        self.streams
+    }
+
     fn now(&self) -> Timestamp {
         SystemClock.now()
     }

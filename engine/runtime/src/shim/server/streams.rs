@@ -4,9 +4,12 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use shoal_engine_sys::pty;
+use shoal_kit::clock::{Clock, SystemClock};
 
 use crate::ChildStreams;
 use crate::logs::json_file::Stream;
@@ -213,6 +216,31 @@ impl Streams {
             Output::Terminal => self.terminal = None,
         }
         None
+    }
+
+    /// Reads and drops output until the streams end, but no longer than `limit`.
+    pub(in crate::shim) fn discard_output(mut self, limit: Duration) {
+        self.stdin = None;
+        let deadline = SystemClock.now().after(limit);
+        let mut buffer = [0; 4096];
+        loop {
+            let outputs = self.open_outputs();
+            let left = deadline.since(SystemClock.now());
+            if outputs.is_empty() || left.is_zero() {
+                return;
+            }
+
+            let mut fds: Vec<_> = outputs
+                .iter()
+                .filter_map(|output| self.output(*output))
+                .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+                .collect();
+            // After a failure, the reads find nothing and the deadline still holds.
+            let _ = rustix::event::poll(&mut fds, Timespec::try_from(left).ok().as_ref());
+            for output in outputs {
+                self.read(output, &mut buffer);
+            }
+        }
     }
 
     fn stdin_side(&self) -> Option<BorrowedFd<'_>> {
