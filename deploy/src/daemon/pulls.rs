@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
-use futures::{FutureExt, StreamExt};
 use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
@@ -241,13 +241,7 @@ impl Pulls {
             is_for_task: true,
             ..request
         };
-        let mut messages = self.engine.registry().pull(request).await?;
-        while let Some(message) = messages.next().await {
-            if let Some(error) = message.error {
-                return Err(Failure::unavailable(error));
-            }
-        }
-        Ok(())
+        self.engine.registry().pull_quietly(request).await
     }
 }
 

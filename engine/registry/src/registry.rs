@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures::StreamExt;
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore, ImportRequest, ProgressStream};
@@ -183,6 +184,20 @@ impl Registry {
     /// Fails if the name is invalid, or the registry cannot be reached or has no such image.
     pub async fn pull(&self, request: PullRequest) -> Result<ProgressStream, Failure> {
         pull::pull(Arc::clone(&self.0), request).await
+    }
+
+    /// Pulls an image to the end, for callers that show no progress.
+    ///
+    /// # Errors
+    /// Fails like [`Self::pull`], and if a layer cannot be fetched or stored.
+    pub async fn pull_quietly(&self, request: PullRequest) -> Result<(), Failure> {
+        let mut messages = self.pull(request).await?;
+        while let Some(message) = messages.next().await {
+            if let Some(error) = message.error {
+                return Err(Failure::unavailable(error));
+            }
+        }
+        Ok(())
     }
 
     /// Finds an image without a pull, with its configuration.

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
@@ -100,19 +99,13 @@ impl FoundImage {
         if !matches!(self.location, Location::Remote(_)) {
             return Ok(());
         }
-        let pull = services.registry.pull(PullRequest {
+        let request = PullRequest {
             name: self.reference.to_string(),
             platform: Some(platform.or_host()),
             credentials: credentials(services, job, self.reference.domain()).await,
             ..PullRequest::default()
-        });
-        let mut messages = pull.await?;
-        while let Some(message) = messages.next().await {
-            if let Some(error) = message.error {
-                return Err(Failure::unavailable(error));
-            }
-        }
-        Ok(())
+        };
+        services.registry.pull_quietly(request).await
     }
 
     /// Describes an image in a layout of the client.
