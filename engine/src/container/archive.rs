@@ -117,6 +117,7 @@ pub(crate) async fn archive(
     let named = named.to_owned();
     let (files, path, stat, handle) = blocking(move || {
         let (stat, handle) = find(&files, &path, &named)?;
+        files.check_mounted(path.absolute())?;
         Ok((files, path, stat, handle))
     })
     .await?;
@@ -181,6 +182,7 @@ pub(crate) async fn extract(
         {
             return Err(Failure::invalid("extraction point is not a directory"));
         }
+        files.check_mounted(&target)?;
         check_writable(&record, &target)?;
         let owner = if options.copy_uid_gid {
             owner(files.root(), &record)?

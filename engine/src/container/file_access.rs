@@ -10,7 +10,8 @@
 //! - For a running container, the mounts are copied from its mount namespace. The copies keep their
 //!   properties, such as read-only. For a stopped container, the root file system and the volumes
 //!   are mounted as a start would mount them. So is a source that was replaced while the container ran, for
-//!   example by `sed -i`.
+//!   example by `sed -i`. A deleted source without a successor cannot be mounted, so copies to and from it are
+//!   refused.
 //! - Two overlay mounts must not write to one upper directory. Therefore all readers of a stopped
 //!   container share one tree, and a start of the container waits until the last reader has closed
 //!   the tree.
@@ -48,6 +49,8 @@ const READ_ONLY: u64 = MountAttrFlags::MOUNT_ATTR_RDONLY.bits() as u64;
 #[derive(Debug)]
 pub(crate) struct ContainerFiles {
     tree: Arc<MountTree>,
+    /// Destinations of the mounts that the tree lacks, because their sources were deleted.
+    lost: Vec<PathBuf>,
     /// Lock that delays a start of the container. The field is declared after `tree`, so that the
     /// tree is unmounted before the lock is released.
     _running_or_not: OwnedRwLockReadGuard<()>,
@@ -57,6 +60,17 @@ impl ContainerFiles {
     /// Returns the root directory with volumes and bind mounts.
     pub(crate) fn root(&self) -> &Directory {
         self.tree.root()
+    }
+
+    /// Fails if the tree has something else at the absolute `path` than the container sees there.
+    pub(crate) fn check_mounted(&self, path: &Path) -> Result<(), Failure> {
+        match self.lost.iter().find(|lost| path.starts_with(lost)) {
+            Some(lost) => Err(Failure::conflict(format!(
+                "the source of the mount at {} was deleted on the host: create it again, and restart the container",
+                lost.display()
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the root file system without any mounts in it.
@@ -85,12 +99,13 @@ pub(crate) async fn open(
         let subject = Arc::clone(container);
         let opened = tokio::task::spawn_blocking(move || match phase.has_process() {
             true => running(&engine, &subject, pid),
-            false => stopped(&engine, &subject).map(Some),
+            false => stopped(&engine, &subject).map(|tree| Some((tree, Vec::new()))),
         });
         match opened.await.map_err(|error| Failure::internal(&error))?? {
-            Some(tree) => {
+            Some((tree, lost)) => {
                 return Ok(ContainerFiles {
                     tree,
+                    lost,
                     _running_or_not: guard,
                 });
             }
@@ -135,12 +150,15 @@ fn visible_mounts(container: &Container) -> Vec<MountRecord> {
         .collect()
 }
 
+/// A tree, and the destinations of the mounts that it lacks.
+type Opened = (Arc<MountTree>, Vec<PathBuf>);
+
 /// Copies the mounts of a running container into a tree. Returns `None` if its process has exited.
 fn running(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     pid: u32,
-) -> Result<Option<Arc<MountTree>>, Failure> {
+) -> Result<Option<Opened>, Failure> {
     let failed = failed(container);
     let Some(namespace) = mounts_of(&container.id, pid) else {
         return Ok(None);
@@ -164,14 +182,20 @@ fn running(
     );
 
     let found = mount_tree::copy_from(namespace, destinations.clone()).map_err(&failed)?;
-    let parts = destinations.into_iter().zip(found.parts);
-    let parts = parts.filter_map(|(destination, mount)| {
-        let mut mount = mount?;
-        if mount_tree::is_deleted(mount.as_fd()) {
-            mount = successor(inner, container, &destination, &mount)?;
+    let (mut parts, mut lost) = (Vec::new(), Vec::new());
+    for (destination, mount) in destinations.into_iter().zip(found.parts) {
+        let mount = match mount {
+            Some(mount) if mount_tree::is_deleted(mount.as_fd()) => {
+                successor(inner, container, &destination, &mount)
+            }
+            Some(mount) => Some(mount),
+            None => continue,
+        };
+        match mount {
+            Some(mount) => parts.push(Part { mount, destination }),
+            None => lost.push(destination),
         }
-        Some(Part { mount, destination })
-    });
+    }
 
     let mount = inner.snapshots.describe(&container.id)?;
     let root = match mount.kind {
@@ -179,8 +203,8 @@ fn running(
         RootfsKind::Directory => directory_mount(&mount.target).map_err(&failed)?,
     };
 
-    MountTree::build(root, &mount.target, parts.collect())
-        .map(|tree| Some(Arc::new(tree)))
+    MountTree::build(root, &mount.target, parts)
+        .map(|tree| Some((Arc::new(tree), lost)))
         .map_err(&failed)
 }
 

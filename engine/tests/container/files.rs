@@ -201,12 +201,14 @@ pub(crate) async fn replaced_sources_of_mounts_do_not_hinder_copies(host: Host) 
     std::fs::write(path("edited"), "old").unwrap();
     std::fs::write(path("gone"), "old").unwrap();
     std::fs::create_dir(path("built")).unwrap();
+    std::fs::create_dir(path("cleaned")).unwrap();
     let bind = |name: &str, mode: &str| format!("{}:/{name}:{mode}", path(name).display());
     let config = HostConfig {
         binds: Some(vec![
             bind("edited", "ro"),
             bind("gone", "ro"),
             bind("built", "rw"),
+            bind("cleaned", "rw"),
         ]),
         ..HostConfig::default()
     };
@@ -216,6 +218,7 @@ pub(crate) async fn replaced_sources_of_mounts_do_not_hinder_copies(host: Host) 
     std::fs::write(path("new"), "new").unwrap();
     std::fs::rename(path("new"), path("edited")).unwrap();
     std::fs::remove_file(path("gone")).unwrap();
+    std::fs::remove_dir(path("cleaned")).unwrap();
     std::fs::remove_dir(path("built")).unwrap();
     std::fs::create_dir(path("built")).unwrap();
 
@@ -226,6 +229,12 @@ pub(crate) async fn replaced_sources_of_mounts_do_not_hinder_copies(host: Host) 
         .await
         .unwrap();
     assert_eq!(std::fs::read(path("built/page")).unwrap(), b"text");
+
+    let written = host.cp_in(&id, "/cleaned", &[("page", "text")]).await;
+    let read = host.cp_out(&id, "/gone").await;
+    for refusal in [written.unwrap_err(), read.unwrap_err()] {
+        assert!(refusal.message.contains("was deleted"), "{refusal}");
+    }
     assert!(!path("gone").exists(), "a copy creates no source");
     host
 }
