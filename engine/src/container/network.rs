@@ -338,10 +338,11 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
         got = inner.teardowns.patiently(attach).await?;
     }
 
-    // Of several networks, the one with the default route decides the default address of the ports.
-    let later = match networks.len() > 1 {
-        true => std::mem::take(&mut publish),
-        false => Vec::new(),
+    // Of several networks, the one with the default route decides the default address of the ports. Without
+    // a network, the ports wait for one.
+    let later = match networks.len() {
+        1 => Vec::new(),
+        _ => std::mem::take(&mut publish),
     };
     for name in networks {
         let ports = std::mem::take(&mut publish);

@@ -148,6 +148,7 @@ const TESTS: &[(&str, Test)] = tests![
     remap::the_hosts_namespaces_need_the_hosts_users,
     remap::namespaces_are_shared_and_survive,
     neighbour::ports_lead_in_over_version_6,
+    neighbour::ports_wait_for_the_first_network,
     neighbour::what_is_published_on_loopback_is_for_this_host_alone,
     companion::names_resolve_without_the_daemon,
     companion::published_ports_have_sockets,

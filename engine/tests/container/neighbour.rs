@@ -240,3 +240,24 @@ pub(crate) async fn a_killed_daemon_leaves_its_subnet_to_others(mut host: Host) 
     host.engine.networks().remove("lan").await.unwrap();
     host
 }
+
+pub(crate) async fn ports_wait_for_the_first_network(host: Host) -> Host {
+    let binding = PortBinding {
+        host_port: "8083".to_owned(),
+        ..PortBinding::default()
+    };
+    let wanted = HostConfig {
+        network_mode: "bridge".to_owned(),
+        port_bindings: Some(BTreeMap::from([("80/tcp".to_owned(), Some(vec![binding]))])),
+        ..HostConfig::default()
+    };
+    let id = host.create("", &["httpd", "-f", "-p", "80"], wanted).await;
+    let networks = host.engine.networks();
+    networks.disconnect("bridge", &id, false).await.unwrap();
+    host.engine.containers().start(&id).await.unwrap();
+
+    networks.connect("bridge", &id, None).await.unwrap();
+    host.until("the port is published", async || reaches("127.0.0.1:8083"))
+        .await;
+    host
+}
