@@ -297,10 +297,15 @@ impl Inner {
                 .is_some_and(|(since, grace)| now >= since + grace);
             let view = self.raft.view();
             let patience = |node: NodeId, manager: u64| {
-                // A former leader may hold the sessions of other nodes until it notices that it is cut off.
-                let is_own = view.member(manager).is_some_and(|its| its.node_id == node);
-                let held = (!is_own).then(|| self.raft.pace.unconfirmed());
-                let grace = grace + held.unwrap_or_default();
+                let pace = &self.raft.pace;
+                let held = match view.member(manager) {
+                    Some(its) if its.node_id == node => Duration::ZERO,
+                    // A former leader may hold the sessions of other nodes until it notices that it is cut off.
+                    Some(_) => pace.unconfirmed(),
+                    // A removed manager may not have heard of its demotion, and waits for the leader.
+                    None => pace.unconfirmed().max(pace.silence()),
+                };
+                let grace = grace + held;
                 let restarting = store.node(node).is_some_and(|node| node.status.restarting);
                 if restarting { grace.max(RETURN) } else { grace }
             };

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::ca::service::removed;
 use crate::dispatcher::session::{self, Session};
-use crate::dispatcher::{OUTBOUND, SessionHandle};
+use crate::dispatcher::{OUTBOUND, SessionHandle, standing};
 use crate::inner::Inner;
 
 /// Time limit for the first message of an agent.
@@ -98,6 +98,11 @@ impl DispatcherRpc for DispatcherService {
         let (info, node, _) = self.0.caller(&request)?;
         if self.0.stop.is_cancelled() {
             return Err(Status::unavailable("this manager is stopping"));
+        }
+
+        // A manager that the group has removed would let the agent wait for a leader in vain.
+        if standing::is_leaving(&self.0) && self.0.raft.contact().is_some() {
+            return Err(standing::leaving());
         }
 
         self.check_node(node).await?;

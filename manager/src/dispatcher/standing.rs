@@ -6,15 +6,35 @@
 //! no sessions, and it must not conclude from its own isolation that nodes are down. After the
 //! contact is restored and the manager is up to date, its former nodes get time to connect again.
 //! They may still be trying other managers, or they may be booting like this manager.
+//!
+//! A demoted manager holds no sessions either. Nobody tells it when the group has removed it: it would notice
+//! only the silence of the leader, which by then takes the nodes of its sessions for down.
 
 use std::time::Duration;
 
+use shoal_proto::spec::NodeRole;
 use tokio::time::Instant;
+use tonic::Status;
+
+use crate::inner::Inner;
 
 /// Longest time that nodes get to connect again to a manager that was isolated or has just started.
 pub(crate) const RETURN: Duration = Duration::from_secs(10);
 /// Number of heartbeat periods without a message after which a node counts as down.
 pub(crate) const MISSED: f64 = 2.5;
+
+/// Returns whether the group is about to remove this manager, or has done so. It never removes its last voter.
+pub(super) fn is_leaving(inner: &Inner) -> bool {
+    let store = inner.store();
+    let node = store.node(inner.node_id());
+    node.is_some_and(|node| node.spec.role == NodeRole::Worker)
+        && !inner.raft.view().is_only_voter(inner.raft.id())
+}
+
+/// Returns the answer for the agents of a manager that [`is_leaving`].
+pub(super) fn leaving() -> Status {
+    Status::unavailable("this manager was demoted")
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Standing {

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::dispatcher::doubt::Doubt;
 use crate::dispatcher::session::{report_ready, submit};
-use crate::dispatcher::standing::{MISSED, RETURN};
+use crate::dispatcher::standing::{MISSED, RETURN, is_leaving, leaving};
 use crate::dispatcher::{Ended, Sessions};
 use crate::inner::Inner;
 
@@ -131,7 +131,7 @@ fn due(
 }
 
 /// Records whether this manager has contact with a leader. Closes the manager's sessions if the
-/// contact was lost for too long.
+/// contact was lost for too long, or if the manager was demoted.
 async fn keep_standing(inner: &Inner, period: Duration) {
     let dispatcher = &inner.dispatcher;
     let contact = inner.raft.contact();
@@ -144,6 +144,10 @@ async fn keep_standing(inner: &Inner, period: Duration) {
         }
 
         return;
+    }
+    if is_leaving(inner) {
+        dispatcher.standing().lose(contact);
+        return dispatcher.close_all(&leaving());
     }
     if dispatcher.standing().judging().is_none() && inner.is_current().await.is_ok() {
         dispatcher.standing().regain(Instant::now(), period);

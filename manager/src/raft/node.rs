@@ -138,7 +138,7 @@ impl View {
             .collect()
     }
 
-    pub(super) fn is_only_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_only_voter(&self, id: u64) -> bool {
         self.membership
             .membership()
             .voter_ids()

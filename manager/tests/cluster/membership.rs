@@ -162,6 +162,27 @@ async fn a_demoted_leader_hands_over() {
     cluster.shutdown().await;
 }
 
+/// Otherwise the next leader takes their nodes for down before the agents look for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demoted_manager_sends_its_agents_away() {
+    let cluster = Cluster::new(3).await;
+    let identity = cluster.worker().await;
+    let demoted = &cluster.members[cluster.leader().await].options;
+    let addr = demoted.advertise_addr.to_string();
+    let agent = Agent::connect(&identity, &addr).await.unwrap();
+    cluster
+        .wait_node(identity.node_id(), NodeState::Ready)
+        .await;
+
+    let id = demoted.identity.node_id();
+    set_role(&cluster, id, NodeRole::Worker).await.unwrap();
+    let status = agent.wait("closed", |s| s.closed.clone()).await;
+    assert!(status.message().contains("demoted"), "{status}");
+    let refused = Agent::connect(&identity, &addr).await.err().unwrap();
+    assert!(refused.message().contains("demoted"), "{refused}");
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_manager_is_not_demoted() {
     let cluster = Cluster::new(1).await;
