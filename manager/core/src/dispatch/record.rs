@@ -223,17 +223,21 @@ fn hostname(task: &Task, node: &Node) -> Option<String> {
 }
 
 pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> AssignmentItem {
+    let node = store.node(attachment.node_id);
+    // Containers on other nodes may have the same aliases, and take over.
+    let aliases = match node.is_some_and(|node| is_reachable(node)) {
+        true => attachment.aliases.clone(),
+        false => Vec::new(),
+    };
     AssignmentItem::Endpoint(EndpointRecord {
         network: attachment.network,
         owner: EndpointOwner::Attachment(attachment.id),
         addr: attachment.addr.addr(),
         node: attachment.node_id,
-        node_addr: store
-            .node(attachment.node_id)
-            .and_then(|node| data_address(node)),
+        node_addr: node.and_then(|node| data_address(node)),
         service: None,
         name: attachment.name.clone(),
-        aliases: attachment.aliases.clone(),
+        aliases,
         serving: false,
         former_ports: Vec::new(),
     })

@@ -6,7 +6,7 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet, Endp
 use shoal_proto::control::{AttachmentWish, ControlRequest};
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::{AttachmentId, NetworkId, NodeId};
-use shoal_proto::object::Attachment;
+use shoal_proto::object::{Attachment, NodeState};
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
 
 use crate::change::{ApplyError, Change, ObjectKey};
@@ -345,5 +345,27 @@ fn a_node_is_told_of_its_attachments_and_of_the_others_on_its_networks() {
         AssignmentKey::Attachment(near.id),
     ] {
         assert!(first.remove.contains(&key), "{key:?}");
+    }
+}
+
+#[test]
+fn aliases_lead_only_to_containers_on_nodes_that_are_up() {
+    let (mut world, _) = world();
+    let wish = AttachmentWish {
+        aliases: vec!["db".into()],
+        ..joining("app", "c")
+    };
+    world.attach(1, wish).expect("attached");
+    world.attach(2, joining("app", "d")).expect("attached");
+    let mut hub = Hub::new(world.store.clone());
+    drop(hub.attach(NodeId::from_bits(2)));
+
+    for (state, aliases) in [(NodeState::Down, &[][..]), (NodeState::Ready, &["db"])] {
+        world.change_node(1, |node| node.status.state = state);
+        let told = messages(&mut hub, &world);
+        let [AssignmentItem::Endpoint(record)] = told[0].1.put.as_slice() else {
+            panic!("one endpoint: {told:?}")
+        };
+        assert_eq!(record.aliases, aliases);
     }
 }
