@@ -298,6 +298,7 @@ impl Containers {
     /// which takes longer.
     pub async fn inspect(&self, id: &str, size: bool) -> Result<ContainerInspect, Failure> {
         let container = self.inner.containers.find(id)?;
+        stop::await_restart(&container).await;
         let mut inspected = inspect::inspect(&self.inner, &container);
         if size {
             let written = inspect::writable_size(&self.inner, &container).await;

@@ -56,6 +56,8 @@ pub(crate) struct Container {
     pub(crate) waiting_clients: Mutex<Vec<WaitingClient>>,
     pub(crate) execs: Mutex<BTreeSet<String>>,
     pub(crate) health: Mutex<HealthState>,
+    /// Each restart that a client has asked for holds a read lock from its stop to the end of its start.
+    pub(crate) restarts: tokio::sync::RwLock<()>,
     restart_timer: Mutex<Option<CancellationToken>>,
     starting: Mutex<Option<StartTokens>>,
     /// Number of [`NoStart`] values that forbid a start.
@@ -157,6 +159,7 @@ impl Container {
             waiting_clients: Mutex::default(),
             execs: Mutex::default(),
             health: Mutex::default(),
+            restarts: tokio::sync::RwLock::default(),
             restart_timer: Mutex::new(None),
             starting: Mutex::new(None),
             refused: AtomicU32::new(0),

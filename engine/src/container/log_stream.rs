@@ -1,4 +1,5 @@
-//! Streams a container's log. With `follow`, the stream continues with new records.
+//! Streams a container's log. With `follow`, the stream continues with new records until the container
+//! exits, even if it is restarted. Compose and log collectors open another stream at each start.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use super::api::{LogFrame, LogOptions, LogStream};
 use super::file_watch::FolderWatch;
 use super::instance::{Container, Progress};
+use super::lifecycle::Phase;
 use super::log_reader::{self, Batch, LogCursor};
 use super::log_source;
 use crate::engine::Inner;
@@ -31,6 +33,8 @@ struct Reader {
     owes_end_mark: bool,
     changes: Option<FolderWatch>,
     progress: watch::Receiver<Progress>,
+    /// Number of exits before the run that the stream follows; `None` if the container was waiting for its restart.
+    run: Option<u64>,
     inner: Arc<Inner>,
     /// The container owns the sender of `progress`, and must live as long as the receiver.
     _container: Arc<Container>,
@@ -50,6 +54,10 @@ pub(crate) async fn open(
     };
 
     let progress = container.progress();
+    let Progress { phase, ends, .. } = *progress.borrow();
+    // Each of the two phases may be ahead: `progress` changes after the record, and after the event.
+    let is_between_runs = phase == Phase::Restarting && container.phase() == Phase::Restarting;
+
     // Watch the folder before the first read of the log. Otherwise a record that is written between
     // the two steps would be noticed late.
     let changes = match options.follow {
@@ -77,6 +85,7 @@ pub(crate) async fn open(
         over: false,
         changes: changes.ok(),
         progress,
+        run: (!is_between_runs).then_some(ends),
         inner: Arc::clone(inner),
         _container: Arc::clone(container),
     };
@@ -118,7 +127,7 @@ impl Reader {
             // is read, the log is complete.
             let writing = {
                 let progress = self.progress.borrow_and_update();
-                !progress.removed && progress.phase.is_running()
+                !progress.removed && progress.phase.is_running() && self.run == Some(progress.ends)
             };
             let (batch, has_passed_start) = self.read().await?;
             self.take(batch.frames);

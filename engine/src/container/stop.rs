@@ -292,6 +292,7 @@ pub(crate) async fn restart(
 ) -> Result<(), Failure> {
     // The container starts again right after this stop. Therefore the stop must neither remove a
     // container with `--rm` nor release the container's addresses.
+    let _restarting = container.restarts.read().await;
     let kept = container.keep();
     let _keeps_addresses = network::hold(inner, container);
     let stopped = stop(inner, container, options).await;
@@ -303,6 +304,16 @@ pub(crate) async fn restart(
     start::start(inner, container, start::Starter::User).await?;
     super::tell(inner, container, "restart", &[]);
     Ok(())
+}
+
+/// Waits for a short time if the container is between the stop and the start of a [`restart`]. Compose inspects a
+/// container after each `die` event, and ends an attached `up` if it does not run.
+pub(crate) async fn await_restart(container: &Container) {
+    const LONGEST: Duration = Duration::from_secs(5);
+
+    if !container.phase().is_running() {
+        drop(tokio::time::timeout(LONGEST, container.restarts.write()).await);
+    }
 }
 
 /// Freezes the container's processes.

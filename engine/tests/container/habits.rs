@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use futures::StreamExt;
+use shoal_engine::container::{LogOptions, StopOptions};
 use shoal_engine::events::Delivery;
 use shoal_engine::model::network::NetworkCreate;
 use shoal_engine::model::{Filters, HealthConfig, HostConfig, InternalFile};
@@ -276,5 +277,44 @@ pub(crate) async fn a_background_child_may_write_after_its_exec_has_ended(host: 
         host.exec(&id, "ls /alive").await == "/alive\n"
     })
     .await;
+    host
+}
+
+/// Compose opens another stream at each start, and would print the lines twice.
+pub(crate) async fn a_followed_log_ends_with_the_run(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let always = with(|host| host.restart_policy.name = "always".to_owned());
+    let script = "echo run; until rm /go 2>/dev/null; do sleep 0.02; done";
+    let id = host.create("", &["sh", "-c", script], always).await;
+    containers.start(&id).await.unwrap();
+    let follow = LogOptions {
+        follow: true,
+        ..LogOptions::default()
+    };
+    let lines = containers.logs(&id, follow).await.unwrap();
+
+    host.exec(&id, "touch /go").await;
+    let ended = tokio::time::timeout(patience(10), lines.count()).await;
+    assert!(ended.expect("the stream ends") > 0);
+    host
+}
+
+/// Compose would end an attached `up`.
+pub(crate) async fn a_restarted_container_is_never_seen_stopped(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let id = host.start("", &["sleep", "1000"]).await;
+    let at_once = StopOptions {
+        signal: Some("KILL".to_owned()),
+        ..StopOptions::default()
+    };
+    let watching = async {
+        while containers.inspect(&id, false).await.unwrap().state.running {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        restarted = containers.restart(&id, at_once) => restarted.unwrap(),
+        () = watching => panic!("the container was seen stopped"),
+    }
     host
 }

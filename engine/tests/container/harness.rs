@@ -70,6 +70,8 @@ const TESTS: &[(&str, Test)] = tests![
     life::init_is_the_first_process,
     life::prune_takes_the_stopped,
     habits::others_are_known_by_id,
+    habits::a_followed_log_ends_with_the_run,
+    habits::a_restarted_container_is_never_seen_stopped,
     habits::localhost_has_no_ipv6_address_if_ipv6_is_off,
     habits::mounts_of_the_user_cover_the_defaults,
     habits::killed_helpers_are_told_at_once,
