@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::time::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -84,8 +85,8 @@ pub(crate) async fn start_from(
     container.set_restart_timer(None);
     let starting = container.begin_start();
     match run(inner, container, checkpoint, starting.given_up()).await {
-        Ok(shim) => {
-            started(inner, container, &shim, by).await;
+        Ok((shim, at)) => {
+            started(inner, container, &shim, at, by).await;
             Ok(())
         }
         Err(error) => {
@@ -156,14 +157,14 @@ fn may_start(container: &Arc<Container>, phase: Phase, by: Starter) -> Result<()
     }
 }
 
-/// Starts the container's program in a new shim. After an error the caller has to call
-/// [`clean_up`].
+/// Starts the container's program in a new shim. Also returns the time of the start. After an error the
+/// caller has to call [`clean_up`].
 async fn run(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     checkpoint: Option<Restore>,
     given_up: &CancellationToken,
-) -> Result<Shim, LaunchError> {
+) -> Result<(Shim, Timestamp), LaunchError> {
     let restores = checkpoint.is_some();
     let record = container.record().clone();
 
@@ -222,6 +223,8 @@ async fn run(
         .instrument(tracing::debug_span!("connect_clients"));
     connected.await.map_err(LaunchError::from)?;
 
+    // Clients ask for the log since this time, so it must precede the program's first line.
+    let at = inner.now();
     let executed = shim
         .start_unless(given_up)
         .instrument(tracing::debug_span!("execute"));
@@ -231,13 +234,13 @@ async fn run(
         .await
         .map_err(LaunchError::from)?;
     if !restores {
-        return Ok(shim);
+        return Ok((shim, at));
     }
 
     // The process id of a restored process is known only after the restore, so ask the shim again.
     let found = Shim::connect(shim.dir()).await?;
     container.set_shim(Some(found.clone()));
-    Ok(found)
+    Ok((found, at))
 }
 
 /// Copies the shim's time measurements into the metrics.
@@ -254,8 +257,13 @@ fn note_parts(metrics: &Metrics, shim: &Shim) {
     }
 }
 
-async fn started(inner: &Arc<Inner>, container: &Arc<Container>, shim: &Shim, by: Starter) {
-    let at = inner.now();
+async fn started(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    shim: &Shim,
+    at: Timestamp,
+    by: Starter,
+) {
     // Begin the health checks before the container is reported as running, so that no client sees a
     // running container without its health status. If the container exits now, the exit is handled
     // after this start has released the operation lock.

@@ -318,3 +318,18 @@ pub(crate) async fn a_restarted_container_is_never_seen_stopped(host: Host) -> H
     }
     host
 }
+
+pub(crate) async fn the_log_since_the_start_has_the_first_line(host: Host) -> Host {
+    let containers = host.engine.containers();
+    for _ in 0..10 {
+        let id = host.start("", &["echo", "first"]).await;
+        host.until_status(&id, "exited").await;
+        let state = containers.inspect(&id, false).await.unwrap().state;
+        let since = LogOptions {
+            since: Some(Timestamp::parse(&state.started_at).unwrap()),
+            ..LogOptions::default()
+        };
+        assert_eq!(containers.logs(&id, since).await.unwrap().count().await, 1);
+    }
+    host
+}
