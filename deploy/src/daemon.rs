@@ -16,6 +16,7 @@ mod options;
 mod places;
 mod probes;
 mod pulls;
+mod reboot;
 mod reload;
 mod roots;
 mod signals;
@@ -209,6 +210,7 @@ async fn open_node(
     if let Some(options) = settings.backups.clone() {
         tokio::spawn(backups::run(options, node.clone(), shutdown.clone()));
     }
+    reboot::await_reports(&node, engine).await;
     let member = node.clone();
     let stop = shutdown.clone();
     tokio::spawn(async move { access.follow(|| member.registry_access(), stop).await });

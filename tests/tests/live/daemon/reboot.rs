@@ -136,9 +136,12 @@ fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
         })
     };
     runs(&daemon)?;
+    let first = daemon.line("service ps -q db")?;
     daemon.stop()?;
 
     let daemon = host.start("a", &options)?;
+    let state = daemon.line(&format!("inspect -f {{{{.Status.State}}}} {first}"))?;
+    ensure!(state != "running", "the first answer is out of date");
     runs(&daemon)?;
     daemon.stop()
 }
