@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::id::NodeId;
+use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Node, Task, TaskStatus};
 use shoal_proto::spec::{ResourceAmount, TaskSpec};
 use shoal_proto::task_state::TaskState;
@@ -164,6 +164,24 @@ pub(crate) fn orphan(draft: &mut Draft<'_>, id: NodeId) {
     };
     for (task, status) in orphans(draft, id, reason) {
         draft.set_status(task, status);
+    }
+}
+
+/// Marks the stopped tasks of lost nodes on these removed networks as orphaned. Otherwise no network could take
+/// the subnet or the routing mesh over. A removed network gives out no addresses, so none is used twice.
+pub(crate) fn orphan_on_networks(draft: &mut Draft<'_>, removed: &[NetworkId]) {
+    let reason = "the node of the task is unreachable, and its network was removed";
+    for network in removed {
+        let is_lost = |task: &&Arc<Task>| {
+            let node = task.node_id.map(|id| draft.store.node(id));
+            task.desired_state > TaskState::Running
+                && node.is_some_and(|node| is_gone(node.map(AsRef::as_ref)))
+        };
+        let lost = draft.store.tasks_on_network(*network).filter(is_lost);
+        let lost = lost.map(|task| (task.id, orphan_status(task, reason, draft.now)));
+        for (task, status) in lost.collect::<Vec<_>>() {
+            draft.set_status(task, status);
+        }
     }
 }
 

@@ -80,7 +80,9 @@ pub fn plan_all(store: &Store, dirty: &Dirty, now: Timestamp, ids: &mut dyn IdSo
     enforcer::enforce(&mut draft, &dirty.nodes);
     orchestrate(&mut draft, &mut dirty);
     place(&mut draft, &dirty);
-    reaper::delete_networks(&mut draft, &networks_to_delete(store, &dirty));
+    let removed = networks_to_delete(store, &dirty);
+    enforcer::orphan_on_networks(&mut draft, &removed);
+    reaper::delete_networks(&mut draft, &removed);
     draft.finish()
 }
 

@@ -1,15 +1,18 @@
 //! Cluster networks in the form of the `/networks` routes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 use shoal_engine::model::Filters;
 use shoal_engine::model::network::{Ipam, IpamPool, NetworkCreate, NetworkInspect, NetworkPeer};
 use shoal_manager_core::store::Store;
+use shoal_manager_core::validate::awaits_removal;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::Network;
+use shoal_proto::spec::NetworkSpec;
 use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
@@ -234,6 +237,7 @@ fn tasks(store: &Store, service: shoal_proto::id::ServiceId, network: NetworkId)
 /// Creates a cluster network and returns its id.
 pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<String, ApiError> {
     let spec = convert::network_spec(request)?;
+    await_removal(cluster, &spec).await;
     match cluster
         .control(ControlRequest::CreateNetwork(Box::new(spec)))
         .await?
@@ -241,6 +245,20 @@ pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<
         ControlResponse::Network(network) => Ok(network.id.to_string()),
         other => Err(unexpected(&other)),
     }
+}
+
+/// Waits while a removed network is in the way of the new one, as after `stack rm`. No list shows it
+/// while its tasks stop, so the client cannot wait for it.
+async fn await_removal(cluster: &Cluster, spec: &NetworkSpec) {
+    const LONGEST: Duration = Duration::from_secs(60);
+
+    let manager = cluster.manager();
+    let mut changes = manager.changes();
+    let freed = async {
+        while awaits_removal(spec, &manager.local()) && changes.changed().await.is_ok() {}
+    };
+    // Afterwards, the manager refuses the network with the reason.
+    drop(tokio::time::timeout(LONGEST, freed).await);
 }
 
 pub(crate) async fn remove(cluster: &Cluster, id: NetworkId) -> Result<(), ApiError> {

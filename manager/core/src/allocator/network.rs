@@ -37,15 +37,17 @@ pub(crate) fn allocate_networks(draft: &mut Draft<'_>, networks: &[NetworkId]) {
 fn allocate(store: &Store, network: &Network) -> Result<NetworkAllocation, String> {
     let wanted = network.spec.ipam.iter().find_map(|ipam| ipam.subnet);
     let subnet = match wanted {
-        Some(subnet) => match overlapping(store, subnet.trunc(), Some(network.id)) {
-            None => subnet.trunc(),
-            Some(other) => {
-                return Err(format!(
-                    "network {}: subnet {subnet} overlaps with network {other}",
-                    network.spec.name
-                ));
+        Some(subnet) => {
+            match overlapping(store, subnet.trunc()).find(|other| other.id != network.id) {
+                None => subnet.trunc(),
+                Some(other) => {
+                    return Err(format!(
+                        "network {}: subnet {subnet} overlaps with network {}",
+                        network.spec.name, other.spec.name
+                    ));
+                }
             }
-        },
+        }
         None => find_subnet(store)
             .map_err(|reason| format!("network {}: {reason}", network.spec.name))?,
     };
@@ -59,14 +61,9 @@ fn allocate(store: &Store, network: &Network) -> Result<NetworkAllocation, Strin
     })
 }
 
-/// Returns the name of a network whose subnet overlaps with `subnet`, ignoring the network
-/// `except`.
-pub(crate) fn overlapping(
-    store: &Store,
-    subnet: Ipv4Net,
-    except: Option<NetworkId>,
-) -> Option<String> {
-    let overlaps = |other: &Network| {
+/// Returns the networks whose subnets overlap with `subnet`.
+pub(crate) fn overlapping(store: &Store, subnet: Ipv4Net) -> impl Iterator<Item = &Network> {
+    let overlaps = move |other: &&Network| {
         let taken = other
             .allocation
             .as_ref()
@@ -76,10 +73,7 @@ pub(crate) fn overlapping(
             other.network() <= subnet.broadcast() && subnet.network() <= other.broadcast()
         })
     };
-    store
-        .networks()
-        .find(|other| Some(other.id) != except && overlaps(other))
-        .map(|other| other.spec.name.clone())
+    store.networks().map(AsRef::as_ref).filter(overlaps)
 }
 
 /// Returns the next free subnet of the cluster's address pools. The search continues after the last

@@ -5,12 +5,14 @@ use std::net::Ipv4Addr;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::id::{NetworkId, NodeId};
+use shoal_proto::object::NodeState;
 use shoal_proto::spec::{
     EndpointMode, IpamConfig, NetworkSpec, Protocol, PublishMode, ServiceSpec,
 };
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, on, overlay, port, replicated, with_task};
+use crate::validate::awaits_removal;
 
 fn on_network(name: &str, replicas: u64, network: NetworkId) -> ServiceSpec {
     with_task(replicated(name, replicas), |task| {
@@ -96,6 +98,29 @@ fn subnets_of_users_are_respected_and_do_not_overlap() {
             .starts_with("invalid pool request: Pool overlaps with other one"),
         "{failure}"
     );
+}
+
+#[test]
+fn the_subnet_of_a_removed_network_is_awaited_until_the_last_node_is_down() {
+    let mut world = World::new(1);
+    let spec = with_subnet("net", "10.7.0.0/24");
+    let net = world.create_network(spec.clone());
+    let web = world.create(on_network("web", 1, net));
+    world.settle();
+    assert!(!awaits_removal(&spec, &world.store), "it is not removed");
+
+    world.request(ControlRequest::RemoveService(web)).unwrap();
+    world.request(ControlRequest::RemoveNetwork(net)).unwrap();
+    assert!(awaits_removal(&spec, &world.store));
+
+    let again = ControlRequest::CreateNetwork(Box::new(spec.clone()));
+    let failure = world.request(again.clone()).expect_err("taken");
+    assert!(failure.message.contains("still stopping"), "{failure}");
+
+    world.change_node(1, |node| node.status.state = NodeState::Down);
+    world.settle();
+    assert!(!awaits_removal(&spec, &world.store));
+    world.request(again).expect("free");
 }
 
 #[test]

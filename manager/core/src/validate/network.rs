@@ -154,14 +154,31 @@ fn ipam(ipam: &IpamConfig, store: &Store) -> Result<(), Failure> {
             "auxiliary address {name}={addr} is not in the subnet {subnet}"
         )));
     }
-    if let Some(other) = allocator::overlapping(store, subnet.trunc(), None) {
+    if let Some(other) = allocator::overlapping(store, subnet.trunc()).next() {
+        let remark = match other.pending_delete {
+            true => ", which was removed but has tasks that are still stopping",
+            false => "",
+        };
         return Err(Failure::conflict(format!(
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} \
-             overlaps with network {other}"
+             overlaps with network {}{remark}",
+            other.spec.name,
         )));
     }
 
     Ok(())
+}
+
+/// Returns whether a new network has to wait until the tasks of removed networks have stopped, because
+/// it takes their subnet or their role as ingress network.
+pub fn awaits_removal(spec: &NetworkSpec, store: &Store) -> bool {
+    let subnets = spec.ipam.iter().filter_map(|ipam| ipam.subnet);
+    let ingress = store.ingress_network().filter(|_| spec.ingress);
+    let mut others = subnets
+        .flat_map(|subnet| allocator::overlapping(store, subnet.trunc()))
+        .chain(ingress.map(AsRef::as_ref))
+        .peekable();
+    others.peek().is_some() && others.all(|other| other.pending_delete)
 }
 
 /// Fails if the network cannot be removed. Services whose own removal was requested do not count as
