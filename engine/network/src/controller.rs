@@ -273,6 +273,18 @@ impl NetworkController {
         self.run(move |core| core.detach(&id, &network)).await
     }
 
+    /// Takes a container's links off their bridges. Has to precede [`Self::destroy_sandbox`] if processes stay
+    /// in the namespace. They would get the packets of the next container with the same address.
+    pub async fn unplug(&self, id: &str) {
+        let id = id.to_owned();
+        let unplugged = self.run(move |core| {
+            core.unplug(&id);
+            Ok(())
+        });
+        // The periodic comparison removes the links in any case.
+        drop(unplugged.await);
+    }
+
     /// Disconnects a container from all networks and removes its network namespace. A missing
     /// sandbox is not an error.
     ///

@@ -40,6 +40,9 @@ impl Teardowns {
         let inner = Arc::clone(inner);
         let tracker = inner.tasks.clone();
         tracker.spawn(async move {
+            if is_shared(&inner, &id) {
+                inner.networks.unplug(&id).await;
+            }
             if let Err(failure) = inner.networks.destroy_sandbox(&id).await {
                 tracing::warn!(
                     container = id,
@@ -101,4 +104,12 @@ impl Teardowns {
             .await
             .is_ok();
     }
+}
+
+/// Returns whether another container may keep the network namespace of this one alive.
+fn is_shared(inner: &Inner, id: &str) -> bool {
+    inner.containers.all().iter().any(|other| {
+        let record = other.record();
+        record.host_config.network_mode.strip_prefix("container:") == Some(id)
+    })
 }

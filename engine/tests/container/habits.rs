@@ -333,3 +333,30 @@ pub(crate) async fn the_log_since_the_start_has_the_first_line(host: Host) -> Ho
     }
     host
 }
+
+/// It would get the traffic of the next container with the same address.
+pub(crate) async fn a_sidecar_loses_the_network_with_its_owner(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let on = |mode: &str| with(|host| mode.clone_into(&mut host.network_mode));
+    let owner = host.create("owner", &["sleep", "1000"], on("bridge")).await;
+    containers.start(&owner).await.unwrap();
+    let sidecar = on("container:owner");
+    let sidecar = host.create("", &["sleep", "1000"], sidecar).await;
+    containers.start(&sidecar).await.unwrap();
+    let settings = containers.inspect(&owner, false).await.unwrap();
+    let ping = format!("ping -c 1 -W 1 {}", settings.network_settings.gateway);
+    let reaches = async || {
+        host.exec(&sidecar, &ping)
+            .await
+            .contains("1 packets received")
+    };
+    host.until("the sidecar has a network", reaches).await;
+
+    let at_once = StopOptions {
+        timeout_s: Some(0),
+        ..StopOptions::default()
+    };
+    containers.restart(&owner, at_once).await.unwrap();
+    assert!(!reaches().await);
+    host
+}

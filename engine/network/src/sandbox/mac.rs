@@ -65,6 +65,15 @@ impl Core {
         }
     }
 
+    /// Ends the use of all MAC addresses of a sandbox on local networks. Other exits leave this to the kernel.
+    pub(crate) fn unplug(&self, id: &str) {
+        let record = lock(&self.state).records.get(id).cloned();
+        for endpoint in record.iter().flat_map(|record| &record.endpoints) {
+            // The link may be gone already, or belong to an overlay network.
+            let _ = lock(&self.route).request(link::take_off(&endpoint.link));
+        }
+    }
+
     /// Lets the host and the containers on the endpoint's network ask for its MAC address again, unless that is
     /// the usual one. Has to be called when the endpoint comes and when it goes.
     pub(super) fn forget_neighbour(&self, endpoint: &Endpoint) {
