@@ -2,8 +2,9 @@
 //!
 //! ## Design notes
 //! - The key of a download is the digest of its content. Without an expected digest, the file has to be
-//!   downloaded to know it. The cache keeps what the server has said of the file (`ETag` and `Last-Modified`),
-//!   so that the server need not send an unchanged file again.
+//!   downloaded to know it. The cache keeps the file's `ETag`, so that the server need not send an unchanged
+//!   file again.
+//! - `Last-Modified` cannot serve for that. A server calls a file unchanged that was replaced by an older one.
 
 use std::ffi::OsStr;
 use std::io;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::header::{
     ACCEPT, AUTHORIZATION, CONTENT_DISPOSITION, ETAG, HeaderMap, HeaderName, HeaderValue,
-    IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, USER_AGENT,
+    IF_NONE_MATCH, LAST_MODIFIED, USER_AGENT,
 };
 use reqwest::{Response, StatusCode, Url};
 use serde::{Deserialize, Serialize};
@@ -68,7 +69,6 @@ pub(crate) struct HttpSource {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Validators {
     etag: String,
-    last_modified: String,
     /// Key of the downloaded file.
     key: String,
 }
@@ -176,16 +176,9 @@ impl HttpSource {
             })?;
             headers.insert(AUTHORIZATION, value);
         }
-        let mut add = |name, value: &str| {
-            if let Ok(value) = HeaderValue::from_str(value)
-                && !value.is_empty()
-            {
-                headers.insert(name, value);
-            }
-        };
-        if let Some(known) = known {
-            add(IF_NONE_MATCH, &known.etag);
-            add(IF_MODIFIED_SINCE, &known.last_modified);
+        let tag = known.and_then(|known| HeaderValue::from_str(&known.etag).ok());
+        if let Some(tag) = tag.filter(|tag| !tag.is_empty()) {
+            headers.insert(IF_NONE_MATCH, tag);
         }
 
         let client = context.services.registry.web_client()?;
@@ -334,29 +327,20 @@ impl HttpSource {
         let known = cache.find_noted(&self.request_key());
         let known = known.and_then(|(_, note)| serde_json::from_str::<Validators>(&note).ok());
         let answer = self.request(context, known.as_ref()).await?;
-        let (answer, known) = match (answer, known) {
+        let answer = match (answer, known) {
             (None, Some(known)) => return Ok(known.key),
             (None, None) => return Err(self.failure("the server sends no file")),
-            (Some(answer), known) => (answer, known),
+            (Some(answer), _) => answer,
         };
-        drop(known);
-        let header = |name| {
-            let value = answer
-                .headers()
-                .get(name)
-                .and_then(|value| value.to_str().ok());
-            value.unwrap_or_default().to_owned()
-        };
+        let etag = answer.headers().get(ETAG).and_then(|tag| tag.to_str().ok());
         let mut validators = Validators {
-            etag: header(ETAG),
-            last_modified: header(LAST_MODIFIED),
+            etag: etag.unwrap_or_default().to_owned(),
             key: String::new(),
         };
         let (tree, file_key) = self.receive(context, answer).await?;
         validators.key.clone_from(&file_key);
         let mut keys = vec![key::of_source(file_key.as_bytes())];
-        let can_ask = !validators.etag.is_empty() || !validators.last_modified.is_empty();
-        if can_ask {
+        if !validators.etag.is_empty() {
             keys.push(self.request_key());
         }
         let note = serde_json::to_string(&validators).map_err(|error| Failure::internal(&error))?;

@@ -150,6 +150,23 @@ async fn an_unchanged_file_is_not_sent_again() {
 }
 
 #[tokio::test]
+async fn the_time_of_a_file_does_not_decide_whether_it_has_changed() {
+    let world = World::new();
+    let server = Server::new().await;
+    let source = server.source("/file", &[]);
+    for text in ["new", "old"] {
+        server.set(
+            "/file",
+            "last-modified: Thu, 01 Jan 1970 00:01:00 GMT\r\n",
+            text,
+        );
+        assert_eq!(get(&world, &source).await.unwrap().1, text);
+    }
+    let heads = server.heads.lock().unwrap().concat();
+    assert!(!heads.contains("if-modified-since"), "{heads}");
+}
+
+#[tokio::test]
 async fn a_checksum_is_verified_and_saves_the_request() {
     let world = World::new();
     let server = Server::new().await;
