@@ -168,7 +168,8 @@ pub(crate) fn orphan(draft: &mut Draft<'_>, id: NodeId) {
 }
 
 /// Marks the stopped tasks of lost nodes on these removed networks as orphaned. Otherwise no network could take
-/// the subnet or the routing mesh over. A removed network gives out no addresses, so none is used twice.
+/// the subnet or the routing mesh over. As after `node rm`, this also frees the addresses of these tasks on other
+/// networks, although their containers may still run.
 pub(crate) fn orphan_on_networks(draft: &mut Draft<'_>, removed: &[NetworkId]) {
     let reason = "the node of the task is unreachable, and its network was removed";
     for network in removed {
