@@ -209,8 +209,7 @@ impl Core {
 
     fn default_mtu(&self) -> Result<u32> {
         let mut route = lock(&self.route);
-        let routes = address::list_routes(&mut route)?;
-        let Some(default) = routes.iter().find(|route| route.prefix_len == 0) else {
+        let Some(default) = address::find_default_route(&mut route)? else {
             return Ok(LARGEST_DEFAULT_MTU);
         };
 

@@ -13,6 +13,8 @@ const RTM_GETADDR: u16 = 22;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
 const RTM_GETROUTE: u16 = 26;
+const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+const RTM_F_FIB_MATCH: u32 = 0x2000;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_BROADCAST: u16 = 4;
@@ -185,52 +187,101 @@ pub const fn default_route(gateway: Ipv4Addr, link: u32) -> Route {
 
 /// Returns all IPv4 routes of the main table in the network namespace of the socket.
 pub fn list_routes(socket: &mut NetlinkSocket) -> Result<Vec<Route>, NetlinkError> {
-    let request = Request::new(RTM_GETROUTE, 0, "list routes").body(&[
-        AF_INET,
-        0,
-        0,
-        0,
-        RT_TABLE_MAIN,
-        0,
-        0,
-        RTN_UNICAST,
-        0,
-        0,
-        0,
-        0,
-    ]);
-    let addr = |value: &[u8]| value.first_chunk::<4>().map(|b| Ipv4Addr::from(*b));
-    let parse = |body: &[u8]| {
-        let (head, rest) = body.split_at_checked(12)?;
-        let mut route = Route {
-            destination: Ipv4Addr::UNSPECIFIED,
-            prefix_len: head[1],
-            gateway: None,
-            link: 0,
-        };
-
-        let mut table = u32::from(head[4]);
-        for (kind, value) in attributes(rest) {
-            match kind {
-                RTA_DST => route.destination = addr(value)?,
-                RTA_GATEWAY => route.gateway = addr(value),
-                RTA_OIF => route.link = u32_of(value),
-                RTA_TABLE => table = u32_of(value),
-                _ => {}
-            }
-        }
-
-        (table == u32::from(RT_TABLE_MAIN) && head[7] == RTN_UNICAST).then_some(route)
-    };
-
+    let request = Request::new(RTM_GETROUTE, 0, "list routes")
+        .body(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, 0, 0, RTN_UNICAST])
+        .body(&0u32.to_ne_bytes());
     let listed = match socket.dump(&request) {
         // The kernel creates the table with its first route.
         Err(error) if error.missing() => Vec::new(),
         listed => listed?,
     };
 
-    Ok(listed
-        .iter()
-        .filter_map(|message| parse(&message.body))
-        .collect())
+    let routes = listed.iter().map(|message| main_route(&message.body));
+    Ok(routes.flatten().collect())
+}
+
+/// Returns the default route of the main table.
+///
+/// Listing all routes takes time in proportion to their number. So this first asks which route leads to an
+/// address that is reserved for documentation. No packet is sent.
+pub fn find_default_route(socket: &mut NetlinkSocket) -> Result<Option<Route>, NetlinkError> {
+    let request = Request::new(RTM_GETROUTE, 0, "find the default route")
+        .body(&[AF_INET, 32, 0, 0, 0, 0, 0, 0])
+        .body(&(RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE).to_ne_bytes())
+        .attr(RTA_DST, &[203, 0, 113, 1]);
+    let is_default = |route: &Route| route.prefix_len == 0;
+    let found = match socket.get(&request) {
+        Err(error) if error.errno() == libc::ENETUNREACH => return Ok(None),
+        answer => answer.ok().and_then(|message| main_route(&message.body)),
+    };
+    match found.filter(is_default) {
+        Some(route) => Ok(Some(route)),
+        // A closer route or another table has taken the address, as with a VPN.
+        None => Ok(list_routes(socket)?.into_iter().find(is_default)),
+    }
+}
+
+/// Reads the kernel's description of a route. Returns only unicast routes of the main table.
+fn main_route(body: &[u8]) -> Option<Route> {
+    let addr = |value: &[u8]| value.first_chunk::<4>().map(|b| Ipv4Addr::from(*b));
+    let (head, rest) = body.split_at_checked(12)?;
+    let mut route = Route {
+        destination: Ipv4Addr::UNSPECIFIED,
+        prefix_len: head[1],
+        gateway: None,
+        link: 0,
+    };
+
+    let mut table = u32::from(head[4]);
+    for (kind, value) in attributes(rest) {
+        match kind {
+            RTA_DST => route.destination = addr(value)?,
+            RTA_GATEWAY => route.gateway = addr(value),
+            RTA_OIF => route.link = u32_of(value),
+            RTA_TABLE => table = u32_of(value),
+            _ => {}
+        }
+    }
+
+    (table == u32::from(RT_TABLE_MAIN) && head[7] == RTN_UNICAST).then_some(route)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Family, link};
+    use super::*;
+    use crate::netns::Namespace;
+
+    #[test]
+    fn the_default_route_is_found_also_behind_the_routes_of_a_vpn() {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("SKIPPED: needs root");
+            return;
+        }
+        let open = || NetlinkSocket::open(Family::Route).unwrap();
+        let (_namespace, mut socket) = Namespace::create(open).unwrap();
+        let bridge = link::create_bridge("uplink", None, 1400, 1);
+        socket.request(bridge).unwrap();
+        let link = link::find(&mut socket, "uplink").unwrap().unwrap().index;
+        let own = Address {
+            link,
+            addr: Ipv4Addr::new(10, 0, 0, 2),
+            prefix_len: 24,
+        };
+        socket.request(add(own)).unwrap();
+        assert_eq!(find_default_route(&mut socket).unwrap(), None);
+
+        let default = default_route(Ipv4Addr::new(10, 0, 0, 1), link);
+        let upper_half = Route {
+            destination: Ipv4Addr::new(128, 0, 0, 0),
+            prefix_len: 1,
+            ..default_route(Ipv4Addr::new(10, 0, 0, 9), link)
+        };
+        for route in [default, upper_half] {
+            socket.request(put_route(route)).unwrap();
+            assert_eq!(find_default_route(&mut socket).unwrap(), Some(default));
+        }
+        socket.request(remove_route(default)).unwrap();
+        assert_eq!(find_default_route(&mut socket).unwrap(), None);
+    }
 }
