@@ -114,12 +114,17 @@ impl Networks {
         match self.inner.containers.find(container) {
             Ok(found) => network::disconnect(&self.inner, &found, network, force).await,
             // Remove the endpoint of a container that no longer exists.
-            Err(failure) if force && failure.kind == ErrorKind::NotFound => self
-                .inner
-                .networks
-                .detach(container, network)
-                .await
-                .map(|_| ()),
+            Err(failure) if force && failure.kind == ErrorKind::NotFound => {
+                match self.inner.networks.detach(container, network).await {
+                    Err(failure) if failure.kind == ErrorKind::NotFound => {
+                        Err(Failure::not_found(format!(
+                            "endpoint {container} not found on this node: disconnect a container on its own \
+                             node, or remove a lost node with `docker node rm`"
+                        )))
+                    }
+                    result => result.map(drop),
+                }
+            }
             Err(failure) => Err(failure),
         }
     }

@@ -222,6 +222,33 @@ fn options_and_filters_of_overlay_networks_mean_what_they_mean_to_dockerd() -> a
 }
 
 #[test]
+fn a_new_network_waits_for_the_subnet_of_a_removed_one_and_shows_it_at_once() -> anyhow::Result<()>
+{
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-again", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let create = "network create -d overlay --subnet 172.30.7.0/24 fixed";
+    lab.ok("m1", create)?;
+    // As the first process, `sleep` ignores SIGTERM. So the task keeps the subnet for two seconds.
+    let service = "service create -d --name slow --network fixed --stop-grace-period 2s";
+    lab.ok("m1", &format!("{service} {NAME} sleep 1000"))?;
+    converged(&lab, "m1", "slow", "1/1")?;
+    lab.ok("m1", "service rm slow")?;
+    lab.ok("m1", "network rm fixed")?;
+    let id = lab.ok("m1", create)?;
+    let network = lab.get("m1", &format!("/networks/{id}"))?;
+    let subnet = &network["IPAM"]["Config"][0]["Subnet"];
+    ensure!(subnet == "172.30.7.0/24", "{network}");
+
+    let refusal = lab.docker("m1", &["network", "disconnect", "-f", "fixed", "far"])?;
+    let refusal = refusal.refused()?;
+    ensure!(refusal.contains("endpoint far not found"), "{refusal}");
+    lab.down()
+}
+
+#[test]
 fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

@@ -242,7 +242,12 @@ pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<
         .control(ControlRequest::CreateNetwork(Box::new(spec)))
         .await?
     {
-        ControlResponse::Network(network) => Ok(network.id.to_string()),
+        ControlResponse::Network(network) => {
+            if network.spec.driver == "overlay" {
+                await_subnet(cluster, network.id).await;
+            }
+            Ok(network.id.to_string())
+        }
         other => Err(unexpected(&other)),
     }
 }
@@ -250,15 +255,23 @@ pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<
 /// Waits while a removed network is in the way of the new one, as after `stack rm`. No list shows it
 /// while its tasks stop, so the client cannot wait for it.
 async fn await_removal(cluster: &Cluster, spec: &NetworkSpec) {
-    const LONGEST: Duration = Duration::from_secs(60);
+    // Afterwards, the manager refuses the network with the reason.
+    let longest = Duration::from_secs(60);
+    wait_while(cluster, longest, |store| awaits_removal(spec, store)).await;
+}
 
+/// Waits until a new network has its subnet, which scripts read right after the creation.
+async fn await_subnet(cluster: &Cluster, id: NetworkId) {
+    let is_pending = |store: &Store| store.network(id).is_none_or(|new| new.allocation.is_none());
+    // While the address pools are used up, the network stays without a subnet.
+    wait_while(cluster, Duration::from_secs(2), is_pending).await;
+}
+
+async fn wait_while(cluster: &Cluster, longest: Duration, is_pending: impl Fn(&Store) -> bool) {
     let manager = cluster.manager();
     let mut changes = manager.changes();
-    let freed = async {
-        while awaits_removal(spec, &manager.local()) && changes.changed().await.is_ok() {}
-    };
-    // Afterwards, the manager refuses the network with the reason.
-    drop(tokio::time::timeout(LONGEST, freed).await);
+    let done = async { while is_pending(&manager.local()) && changes.changed().await.is_ok() {} };
+    drop(tokio::time::timeout(longest, done).await);
 }
 
 pub(crate) async fn remove(cluster: &Cluster, id: NetworkId) -> Result<(), ApiError> {
