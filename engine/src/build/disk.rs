@@ -121,7 +121,10 @@ impl StepFiles {
             }
         }
         let network_files = match network::mode(record) {
-            Mode::Shared(other) => inner.containers.find(&other)?.folder.clone(),
+            Mode::Shared(other) => {
+                let other = inner.containers.find(&other)?;
+                network::owner(inner, &other).folder.clone()
+            }
             Mode::Own(_) | Mode::Host => self.folder.clone(),
         };
         for path in ENGINE_FILES {

@@ -3,7 +3,7 @@
 
 mod attachment;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -202,6 +202,7 @@ pub(crate) async fn namespace(
                     phase.as_str()
                 )));
             }
+            let other = owner(inner, &other);
             if mode(&other.record()) == Mode::Host {
                 return Ok(None);
             }
@@ -298,16 +299,21 @@ fn other_user_namespace(what: &str, id: &str) -> Failure {
 }
 
 /// Returns the container that owns the network namespace used by `container`. This is `container`
-/// itself unless it shares another container's network.
+/// itself unless it shares the network of another container, which may in turn share that of a third.
 pub(crate) fn owner(inner: &Arc<Inner>, container: &Arc<Container>) -> Arc<Container> {
-    let mode = mode(&container.record());
-    match mode {
-        Mode::Shared(other) => inner
-            .containers
-            .find(&other)
-            .unwrap_or_else(|_| Arc::clone(container)),
-        _ => Arc::clone(container),
+    let mut owner = Arc::clone(container);
+    // Containers that refer to each other by name can form a ring.
+    let mut seen = BTreeSet::new();
+    loop {
+        let Mode::Shared(other) = mode(&owner.record()) else {
+            break;
+        };
+        match inner.containers.find(&other) {
+            Ok(next) if seen.insert(other) => owner = next,
+            _ => break,
+        }
     }
+    owner
 }
 
 /// Connects a container's sandbox to its networks, publishes its ports, and stores the assigned

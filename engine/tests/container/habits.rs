@@ -360,3 +360,20 @@ pub(crate) async fn a_sidecar_loses_the_network_with_its_owner(host: Host) -> Ho
     assert!(!reaches().await);
     host
 }
+
+pub(crate) async fn a_sidecar_of_a_sidecar_shares_the_same_network(host: Host) -> Host {
+    let look = "readlink /proc/self/ns/net; cat /etc/hosts /etc/hostname";
+    for first in ["bridge", "host"] {
+        let (mut mode, mut views) = (first.to_owned(), Vec::new());
+        for _ in 0..3 {
+            let on = with(|host| host.network_mode = mode);
+            let id = host.create("", &["sleep", "1000"], on).await;
+            host.engine.containers().start(&id).await.unwrap();
+            views.push(host.exec(&id, look).await);
+            mode = format!("container:{id}");
+        }
+        assert!(views[0].contains("localhost"), "{views:?}");
+        assert!(views.iter().all(|view| *view == views[0]), "{views:?}");
+    }
+    host
+}

@@ -71,6 +71,7 @@ const TESTS: &[(&str, Test)] = tests![
     life::prune_takes_the_stopped,
     habits::others_are_known_by_id,
     habits::a_sidecar_loses_the_network_with_its_owner,
+    habits::a_sidecar_of_a_sidecar_shares_the_same_network,
     habits::the_log_since_the_start_has_the_first_line,
     habits::a_followed_log_ends_with_the_run,
     habits::a_restarted_container_is_never_seen_stopped,
