@@ -18,6 +18,8 @@ use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::id::NodeId;
+use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;
 
@@ -240,10 +242,26 @@ impl Inner {
         }
     }
 
+    /// Returns the nodes whose managers are reachable. Before a demotion, they have to prove it.
+    async fn reachable_for(&self, request: &ControlRequest) -> Vec<NodeId> {
+        let mut members = self.reachable();
+        if let ControlRequest::UpdateNode { id, spec, .. } = request
+            && spec.role == NodeRole::Worker
+            && self
+                .store()
+                .node(*id)
+                .is_some_and(|node| node.spec.role == NodeRole::Manager)
+        {
+            members = self.raft.roll_call(members).await;
+        }
+        self.nodes_of(&members)
+    }
+
     async fn control_here(&self, forwarded: &Forwarded) -> Try {
         let id = u128::from_be_bytes(forwarded.id);
         let mut refusal = None;
         let mut confirmed = false;
+        let reachable = self.reachable_for(&forwarded.request).await;
         for _ in 0..CONFLICTS {
             let Some(term) = self.raft.leading() else {
                 return Try::Again("the leader changed".to_owned());
@@ -253,7 +271,6 @@ impl Inner {
                 return Try::Done(mark_to_reply(mark).resolve(&state.store));
             }
 
-            let reachable = self.reachable_nodes();
             let voters = self.voting_nodes();
             let context = Context {
                 now: self.now(),

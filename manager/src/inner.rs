@@ -267,13 +267,11 @@ impl Inner {
         reachable
     }
 
-    /// Returns the nodes of the managers that responded to this leader recently, including its own.
-    pub(crate) fn reachable_nodes(&self) -> Vec<NodeId> {
+    /// Returns the nodes of the managers with these raft ids.
+    pub(crate) fn nodes_of(&self, members: &[u64]) -> Vec<NodeId> {
         let view = self.raft.view();
-        self.reachable()
-            .into_iter()
-            .filter_map(|id| view.member(id).map(|member| member.node_id))
-            .collect()
+        let members = members.iter().filter_map(|id| view.member(*id));
+        members.map(|member| member.node_id).collect()
     }
 
     /// Returns the nodes whose managers have a vote.

@@ -407,6 +407,7 @@ impl Inner {
         }
         if !force {
             self.guard_removal(id)
+                .await
                 .map_err(|failure| Status::failed_precondition(failure.message))?;
         }
 
@@ -431,7 +432,8 @@ impl Inner {
     }
 
     /// Fails if the group would lose its majority without the member `id`.
-    fn guard_removal(&self, id: u64) -> Result<(), Failure> {
+    async fn guard_removal(&self, id: u64) -> Result<(), Failure> {
+        let reachable = self.raft.roll_call(self.reachable()).await;
         let view = self.raft.view();
         let voters: Vec<u64> = view.membership.membership().voter_ids().collect();
         if voters == [id] {
@@ -441,7 +443,6 @@ impl Inner {
         }
 
         let left = voters.iter().filter(|voter| **voter != id).count();
-        let reachable = self.reachable();
         let alive = voters
             .iter()
             .filter(|voter| **voter != id && reachable.contains(voter))
@@ -469,7 +470,7 @@ impl Inner {
                     ));
                 }
                 if !force {
-                    self.guard_removal(self.raft.id())?;
+                    self.guard_removal(self.raft.id()).await?;
                 }
 
                 self.step_down().await?;

@@ -28,6 +28,8 @@ use crate::raft::types::RaftMember;
 pub(super) const PULSES: u32 = 7;
 /// Pause before a follower opens the stream again.
 const RETRY: Duration = Duration::from_secs(5);
+/// Longest wait for the answers to a roll call.
+const ROLL_CALL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 struct State {
@@ -94,6 +96,22 @@ impl RaftNode {
         self.pace.is_local()
             && self.have_answered(&others, heartbeat)
             && self.pulses.send(&others, pulse)
+    }
+
+    /// Sends a heartbeat, and returns those of the members that answer it. A member that has just failed still
+    /// counts as reachable for some seconds, which is too vague for a change that could cost the majority.
+    pub(crate) async fn roll_call(&self, mut members: Vec<u64>) -> Vec<u64> {
+        let begin = Instant::now();
+        if let Ok(raft) = self.raft() {
+            let _ = raft.trigger().heartbeat().await;
+        }
+
+        let is_present = |id: &u64| *id == self.id() || self.have_answered(&[*id], begin);
+        while !members.iter().all(is_present) && begin.elapsed() < ROLL_CALL {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        members.retain(is_present);
+        members
     }
 
     /// Returns whether all of these members have answered a message that was sent at `since` or later.

@@ -195,6 +195,20 @@ async fn the_last_manager_is_not_demoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_healthy_manager_is_demoted_right_after_the_loss_of_another() {
+    let mut cluster = Cluster::new(3).await;
+    let (leader, lost) = (cluster.leader().await, cluster.follower().await);
+    let healthy = &cluster.members[3 - leader - lost];
+    let healthy = healthy.options.identity.node_id();
+    cluster.members[lost].kill().await;
+    let demoted = set_role(&cluster, healthy, NodeRole::Worker).await;
+    let refused = demoted.unwrap_err();
+    assert!(refused.message.contains("loss of quorum"), "{refused}");
+    write(&cluster.any(), "still-working").await.unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_leave_in_order_and_never_without_a_majority() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
