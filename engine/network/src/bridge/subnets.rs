@@ -66,8 +66,12 @@ impl Core {
     }
 
     /// Returns whether the default bridge can keep its subnet. While the bridge did not exist, another
-    /// program may have taken the subnet.
+    /// program may have taken the subnet. Administrators also set address pools to move the bridge.
     pub(super) fn keeps_subnet(&self, bridge: &Bridge) -> Result<bool> {
+        let pools = &self.options.local.pools;
+        if !pools.is_empty() && !pools.iter().any(|pool| pool.base.contains(&bridge.subnet)) {
+            return Ok(false);
+        }
         if link::find(&mut lock(&self.route), &bridge.link)?.is_some() {
             return Ok(true);
         }

@@ -76,6 +76,14 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
     })?;
     let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
     ensure!(addr == "192.168.200.2", "{addr}");
+
+    daemon.ok(&["rm", "-f", "web"])?;
+    daemon.stop()?;
+    let pool = ["--default-address-pool", "base=172.30.128.0/17,size=24"];
+    let daemon = host.start("a", &pool)?;
+    serve(&daemon, "8080")?;
+    let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
+    ensure!(addr == "172.30.128.2", "{addr}");
     Ok(())
 }
 
