@@ -44,6 +44,7 @@ impl Core {
         }
 
         self.ensure_default_bridge()?;
+        self.leave_taken_subnets()?;
         for problem in self.ensure_bridges()? {
             tracing::warn!(
                 problem,
@@ -51,7 +52,18 @@ impl Core {
             );
         }
 
+        for (name, bridge) in self.named_bridges() {
+            self.warn_of_rival(&name, &bridge);
+        }
         Ok(())
+    }
+
+    /// Returns all bridges with the names of their networks.
+    fn named_bridges(&self) -> Vec<(String, Bridge)> {
+        lock(&self.state)
+            .bridges()
+            .map(|(network, bridge)| (network.name.clone(), bridge.clone()))
+            .collect()
     }
 
     fn plain(&self, name: &str, driver: Driver) -> LocalNetwork {
@@ -246,9 +258,11 @@ impl Core {
         network.labels = request.labels.unwrap_or_default();
         let ipam_options = request.ipam.and_then(|ipam| ipam.options);
         let id = self.define(network, requested, ipam_options, None)?;
+        let bridge = lock(&self.state).network(&id)?.bridge.clone();
+        let warning = bridge.and_then(|bridge| self.warn_of_rival(&request.name, &bridge));
         Ok(NetworkCreateResponse {
             id,
-            warning: String::new(),
+            warning: warning.unwrap_or_default(),
         })
     }
 
@@ -435,14 +449,9 @@ impl Core {
 
     /// Creates or repairs all bridges. Returns a message for each bridge that failed.
     pub(super) fn ensure_bridges(&self) -> Result<Vec<String>> {
-        let bridges: Vec<_> = lock(&self.state)
-            .bridges()
-            .map(|(network, bridge)| (network.name.clone(), bridge.clone()))
-            .collect();
-
         let mut problems = Vec::new();
         let mut is_changed = false;
-        for (name, bridge) in bridges {
+        for (name, bridge) in self.named_bridges() {
             match self.ensure_bridge(&bridge) {
                 Ok(changed) => is_changed |= changed,
                 Err(error) => {

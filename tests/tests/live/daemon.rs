@@ -8,6 +8,7 @@ mod habits;
 mod host;
 mod reboot;
 mod released;
+mod subnets;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -12,7 +12,7 @@ use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_model::options::AddressPool;
 
 use super::BRIDGE_ALIAS;
-use crate::addresses::{default_pools, overlap, pick_subnet};
+use crate::addresses::{default_pools, first_host, overlap, pick_subnet};
 use crate::core::Core;
 use crate::definition::Bridge;
 use crate::error::{NetworkError, Result};
@@ -106,6 +106,63 @@ impl Core {
                 &self.used_subnets(except_link, false)?,
             )?)
         })
+    }
+
+    /// Gives new subnets to the networks whose subnet a link of another program has taken while their bridge did
+    /// not exist. A published port would otherwise lead to a container of that program. A subnet that the user
+    /// chose stays.
+    pub(super) fn leave_taken_subnets(&self) -> Result<()> {
+        let routes = address::list_routes(&mut lock(&self.route))?;
+        let taken: Vec<_> = routes
+            .iter()
+            .filter(|route| route.prefix_len > 1 && route.gateway.is_none())
+            .filter_map(|route| Ipv4Net::new(route.destination, route.prefix_len).ok())
+            .collect();
+        let networks: Vec<_> = lock(&self.state).networks.values().cloned().collect();
+        for mut network in networks.into_iter().filter(|one| !one.is_predefined()) {
+            let Some(bridge) = &mut network.bridge else {
+                continue;
+            };
+            if bridge.subnet_given
+                || link::find(&mut lock(&self.route), &bridge.link)?.is_some()
+                || !taken.iter().any(|other| bridge.subnet.contains(other))
+            {
+                continue;
+            }
+            let Ok(subnet) = self.free_subnet(None) else {
+                continue;
+            };
+
+            tracing::warn!(
+                network = network.name,
+                former = %bridge.subnet,
+                %subnet,
+                "a network has got a new subnet, because another link of the host has taken its own"
+            );
+            (bridge.subnet, bridge.range) = (subnet, subnet);
+            bridge.gateway = first_host(&subnet);
+            self.insert_network(network)?;
+        }
+        Ok(())
+    }
+
+    /// Logs and returns a warning if the host sends the packets for a network to another link.
+    pub(super) fn warn_of_rival(&self, network: &str, bridge: &Bridge) -> Option<String> {
+        let addr = bridge.range.hosts().find(|addr| *addr != bridge.gateway)?;
+        let mut socket = lock(&self.route);
+        let route = address::route_to(&mut socket, addr).ok()??;
+        let rival = link::find_index(&mut socket, route.link).ok()??.name;
+        if rival == bridge.link || route.prefix_len < bridge.subnet.prefix_len() {
+            return None;
+        }
+
+        let warning = format!(
+            "the host sends packets for {} to {rival}, so published ports of network {network} lead there: \
+             remove that link or its network, or choose another subnet",
+            bridge.subnet
+        );
+        tracing::warn!("{warning}");
+        Some(warning)
     }
 
     /// Shows other daemons on this host that this one runs, until the daemon exits.

@@ -200,24 +200,29 @@ pub fn list_routes(socket: &mut NetlinkSocket) -> Result<Vec<Route>, NetlinkErro
     Ok(routes.flatten().collect())
 }
 
-/// Returns the default route of the main table.
+/// Returns the route that packets to `addr` take, if it is in the main table. No packet is sent.
 ///
-/// Listing all routes takes time in proportion to their number. So this first asks which route leads to an
-/// address that is reserved for documentation. No packet is sent.
-pub fn find_default_route(socket: &mut NetlinkSocket) -> Result<Option<Route>, NetlinkError> {
-    let request = Request::new(RTM_GETROUTE, 0, "find the default route")
+/// # Errors
+/// Fails with `ENETUNREACH` if there is no route.
+pub fn route_to(socket: &mut NetlinkSocket, addr: Ipv4Addr) -> Result<Option<Route>, NetlinkError> {
+    let request = Request::new(RTM_GETROUTE, 0, format!("find the route to {addr}"))
         .body(&[AF_INET, 32, 0, 0, 0, 0, 0, 0])
         .body(&(RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE).to_ne_bytes())
-        .attr(RTA_DST, &[203, 0, 113, 1]);
+        .attr(RTA_DST, &addr.octets());
+    Ok(main_route(&socket.get(&request)?.body))
+}
+
+/// Returns the default route of the main table.
+///
+/// Listing all routes takes time in proportion to their number. So this first asks for the route to an
+/// address that is reserved for documentation.
+pub fn find_default_route(socket: &mut NetlinkSocket) -> Result<Option<Route>, NetlinkError> {
     let is_default = |route: &Route| route.prefix_len == 0;
-    let found = match socket.get(&request) {
-        Err(error) if error.errno() == libc::ENETUNREACH => return Ok(None),
-        answer => answer.ok().and_then(|message| main_route(&message.body)),
-    };
-    match found.filter(is_default) {
-        Some(route) => Ok(Some(route)),
+    match route_to(socket, Ipv4Addr::new(203, 0, 113, 1)) {
+        Ok(Some(route)) if is_default(&route) => Ok(Some(route)),
+        Err(error) if error.errno() == libc::ENETUNREACH => Ok(None),
         // A closer route or another table has taken the address, as with a VPN.
-        None => Ok(list_routes(socket)?.into_iter().find(is_default)),
+        _ => Ok(list_routes(socket)?.into_iter().find(is_default)),
     }
 }
 
