@@ -53,9 +53,7 @@ async fn carry_out(
     // As in dockerd, the commit goes on if the container cannot be paused because it is not running
     // or is already paused.
     let paused = request.pause && stop::pause(inner, container).await.is_ok();
-    let images = inner.images.clone();
-    let made = tokio::task::spawn_blocking(move || images.commit(&new)).await;
-    let made = made.unwrap_or_else(|error| Err(Failure::internal(&error)));
+    let made = store(inner, container, new).await;
     let told = made.map(|(id, name)| {
         let id_text = id.to_string();
         let more = [
@@ -78,29 +76,38 @@ async fn carry_out(
     told
 }
 
+/// Packs the container's changes into the new image. A removal of the container waits for this.
+async fn store(
+    inner: &Inner,
+    container: &Container,
+    new: NewImageRequest,
+) -> Result<(Digest, String), Failure> {
+    let _reading = container.file_access.read().await;
+    check_phase(container)?;
+    let images = inner.images.clone();
+    let made = tokio::task::spawn_blocking(move || images.commit(&new)).await;
+    made.unwrap_or_else(|error| Err(Failure::internal(&error)))
+}
+
+fn check_phase(container: &Container) -> Result<(), Failure> {
+    let state = match container.phase() {
+        Phase::Dead => "Dead",
+        Phase::Removing => "being removed",
+        _ => return Ok(()),
+    };
+    Err(Failure::conflict(format!(
+        "You cannot commit container {} which is {state}",
+        container.id
+    )))
+}
+
 fn plan(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     request: &CommitRequest,
 ) -> Result<NewImageRequest, Failure> {
+    check_phase(container)?;
     let record = container.record().clone();
-    match record.state.phase {
-        Phase::Dead => {
-            return Err(Failure::conflict(format!(
-                "You cannot commit container {} which is Dead",
-                container.id
-            )));
-        }
-        Phase::Removing => {
-            let message = format!(
-                "You cannot commit container {} which is being removed",
-                container.id
-            );
-            return Err(Failure::conflict(message));
-        }
-        _ => {}
-    }
-
     let mut config = ImageConfig::from(request.config.as_ref().unwrap_or(&record.config));
     inner.images.check_commit(
         &request.repository,

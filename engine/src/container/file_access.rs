@@ -45,13 +45,13 @@ const STATE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Mount attribute that makes a mount read-only.
 const READ_ONLY: u64 = MountAttrFlags::MOUNT_ATTR_RDONLY.bits() as u64;
 
-/// Access to a container's files. A start of the container waits until this value is dropped.
+/// Access to a container's files. A start or a removal of the container waits until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ContainerFiles {
     tree: Arc<MountTree>,
     /// Destinations of the mounts that the tree lacks, because their sources were deleted.
     lost: Vec<PathBuf>,
-    /// Lock that delays a start of the container. The field is declared after `tree`, so that the
+    /// Lock that delays a start and a removal. The field is declared after `tree`, so that the
     /// tree is unmounted before the lock is released.
     _running_or_not: OwnedRwLockReadGuard<()>,
 }

@@ -64,6 +64,7 @@ pub(crate) struct Container {
     refused: AtomicU32,
     /// Lock that keeps the root file system from being mounted twice. Operations such as
     /// `docker cp` hold a read lock while they have it mounted, and a start holds the write lock.
+    /// A removal waits for the readers too.
     pub(crate) file_access: Arc<tokio::sync::RwLock<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
     pub(crate) opened_files: Mutex<Weak<MountTree>>,

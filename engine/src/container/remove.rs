@@ -107,6 +107,8 @@ pub(crate) fn finish<'a>(
             .await
             .map_err(|refused| refusal(container, refused.phase))?;
         streams::drop_waiting(container);
+        // A copy or a commit would silently miss the deleted files. No new one begins in this phase.
+        drop(container.file_access.write().await);
 
         if let Err(failure) = delete(inner, container, with_volumes).await {
             let error = failure.message.clone();

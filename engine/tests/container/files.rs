@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use shoal_engine::container::{CommitRequest, ExtractOptions};
+use shoal_engine::container::{CommitRequest, ExtractOptions, RemoveOptions};
 use shoal_engine::image::ByteStream;
 use shoal_engine::model::{ContainerConfig, HostConfig};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -472,6 +472,22 @@ pub(crate) async fn a_start_waits_for_who_looks_at_its_files(host: Host) -> Host
         host.exec(&id, "wc -c < /srv/large").await.trim(),
         large.len().to_string()
     );
+    host
+}
+
+pub(crate) async fn a_removal_waits_for_a_copy(host: Host) -> Host {
+    let id = host.create("", &["true"], HostConfig::default()).await;
+    let large = "x".repeat(8 << 20);
+    let files = ["a", "b", "c", "d"].map(|name| (name, large.as_str()));
+    host.cp_in(&id, "/srv", &files).await.unwrap();
+    let containers = host.engine.containers();
+    let (_, stream) = containers.archive(&id, "/srv").await.unwrap();
+    let mut removal = Box::pin(containers.remove(&id, RemoveOptions::default()));
+    let early = tokio::time::timeout(Duration::from_millis(300), &mut removal).await;
+    assert!(early.is_err(), "the files were deleted during the copy");
+    let copied = unpacked(stream).await;
+    assert!(copied["srv/d"].2 == large);
+    removal.await.unwrap();
     host
 }
 
