@@ -47,7 +47,7 @@ pub trait Executor: Send + Sync + 'static {
     /// Returns the tasks that have a container on this node, whatever the container's state.
     fn known_tasks(&self) -> impl Future<Output = Result<Vec<TaskId>, Failure>> + Send;
 
-    /// Removes the container of a task that the cluster has deleted.
+    /// Stops and removes the container of a task that the cluster has deleted.
     fn remove_leftover(&self, task: TaskId) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Returns whether this node has an image. If so, prepares to send it to other nodes, because a

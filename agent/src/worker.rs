@@ -216,7 +216,7 @@ impl<E: Executor> Worker<E> {
         let assigned: std::collections::HashSet<TaskId> =
             self.assignments().tasks().map(|task| task.id).collect();
         let executor = Arc::clone(&self.executor);
-        self.tracker.spawn(async move {
+        let sweep = async move {
             let known = match executor.known_tasks().await {
                 Ok(known) => known,
                 Err(failure) => {
@@ -228,14 +228,19 @@ impl<E: Executor> Worker<E> {
                     return;
                 }
             };
-            for task in known.into_iter().filter(|task| !assigned.contains(task)) {
+            let deleted = known.into_iter().filter(|task| !assigned.contains(task));
+            // Each container may take its whole grace period.
+            let removals = deleted.map(async |task| {
                 tracing::info!(%task, "removing the container of a deleted task");
                 if let Err(failure) = executor.remove_leftover(task).await {
                     tracing::warn!(%task, error = failure.message, "cannot remove the container of \
                      a deleted task");
                 }
-            }
-        });
+            });
+            futures::future::join_all(removals).await;
+        };
+        let abandon = self.abandon.clone();
+        self.tracker.spawn(abandon.run_until_cancelled_owned(sweep));
     }
 
     /// Waits until the actors have ended after a shutdown. An actor that takes too long, for

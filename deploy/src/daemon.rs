@@ -14,6 +14,7 @@ mod metrics;
 mod open_requests;
 mod options;
 mod places;
+mod predecessors;
 mod probes;
 mod pulls;
 mod reboot;

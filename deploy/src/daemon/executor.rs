@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use super::container_spec::{NetworkNames, create_request};
 use super::open_requests;
 use super::places::{Held, HeldPlaces};
+use super::predecessors;
 use super::pulls::Pulls;
 
 /// Maximum time between a health check that failed because the container exited, and the engine's
@@ -252,10 +253,13 @@ impl Executor for EngineExecutor {
     }
 
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        match self.task_container(task) {
-            Some(container) => remove(&self.shared.engine, &container.id).await,
-            None => Ok(()),
-        }
+        let Some(container) = self.task_container(task) else {
+            return Ok(());
+        };
+        // The task gets its stop signal and its grace period. If that fails, the removal kills it.
+        let containers = self.shared.engine.containers();
+        drop(containers.stop(&container.id, StopOptions::default()).await);
+        remove(&self.shared.engine, &container.id).await
     }
 
     async fn logs(&self, task: TaskId, options: LogOptions) -> Result<LogItems, Failure> {
@@ -521,7 +525,8 @@ impl Controller for TaskController {
         let pulls = &self.shared.pulls;
         pulls
             .ensure(&container.image, &container.registry_auth)
-            .await
+            .await?;
+        predecessors::wait(&self.shared.engine, &self.task).await
     }
 
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {

@@ -475,6 +475,52 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_deleted_task_stops_in_order_before_its_namesake_gets_the_volume() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("again", 1, 1)?;
+    lab.load_image(&["w1"])?;
+    let flags = "--stop-grace-period 30s --constraint node.role==worker --mount src=data,dst=/data";
+    let script = "trap 'sleep 2; echo clean >> /data/log; exit' TERM; echo start >> /data/log; \
+        while :; do sleep 0.1; done";
+    let log_is = |expected: &str| {
+        until(60, "the log of the tasks", || {
+            let log = lab.ok(
+                "w1",
+                &format!("run --rm -v data:/data {} cat /data/log", image::NAME),
+            )?;
+            ensure!(log == expected, "{log}");
+            Ok(())
+        })
+    };
+    lab.ok("m1", "network create -d overlay back")?;
+    lab.service(
+        "m1",
+        "db",
+        &format!("{flags} --network back"),
+        &["sh", "-c", script],
+    )?;
+    log_is("start")?;
+
+    // The cluster deletes the tasks of a lost node together with their network.
+    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
+    lab.ok("m1", "service rm db")?;
+    lab.ok("m1", "network rm back")?;
+    until(60, "the task is deleted", || {
+        let tasks = lab.get("m1", "/tasks")?;
+        ensure!(tasks == serde_json::json!([]), "{tasks}");
+        let state = lab.ok("m1", "node inspect -f {{.Status.State}} w1")?;
+        ensure!(state == "down", "{state}");
+        Ok(())
+    })?;
+    lab.service("m1", "db", flags, &["sh", "-c", script])?;
+    lab.shoal(&["start", "w1"])?.ok()?;
+    log_is("start\nclean\nstart")?;
+    lab.down()
+}
+
+#[test]
 fn requests_may_leave_out_the_log_driver_and_capital_letters() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
