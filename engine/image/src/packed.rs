@@ -257,6 +257,13 @@ pub(super) fn packed(
     if let Some(platform) = platform.filter(|wanted| !wanted.fits(&image.document.platform())) {
         return Err(no_platform(&reference.familiar(), platform));
     }
+    // The image may be removed while it is being packed.
+    let layers = image.record.layers.iter();
+    let layers: Vec<_> = layers.filter_map(|layer| inner.layers.pin(layer)).collect();
+    let config = inner.content.pin(&image.id());
+    if config.is_none() && !inner.catalog.load().images.contains_key(&image.id()) {
+        return Err(missing());
+    }
     let pack = || compress::pack(inner, &catalog, image, on_layer);
     let (manifest, pins) = pack().or_else(|failure| {
         // Another copy may have restored the damaged layer.
@@ -276,7 +283,7 @@ pub(super) fn packed(
     let mut catalog = Catalog::clone(&catalog);
     catalog.manifests.read(&inner.content, &manifest);
     let packed = collect(inner, &catalog, &image.id(), &[manifest])?;
-    drop(pins);
+    drop((pins, config, layers));
     Ok(packed)
 }
 

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 use shoal_image::oci::{INDEX, MANIFEST};
+use shoal_image::packed::Scope;
+use shoal_image::reference::Reference;
 use shoal_image::{ByteStream, ImportRequest};
 
 use super::node::{Node, layer, lines, noise, tar};
@@ -95,6 +97,29 @@ async fn an_image_of_this_node_is_packed_once() {
         "{told:?}"
     );
     assert_eq!(server.stored("other", "1").unwrap().1, first);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_may_be_removed_while_it_is_packed() {
+    let node = Node::new();
+    let name = "localhost/app:1";
+    import(&node, name, &noise(2, 1000)).await;
+    let reference = Reference::parse(name).unwrap();
+    let runtime = tokio::runtime::Handle::current();
+    let remove = |_, _| {
+        let removal = node.images.remove(name, Default::default());
+        runtime.block_on(removal).unwrap();
+    };
+    let pack = || {
+        node.images
+            .packed_with(&reference, None, Scope::Stored, &remove)
+    };
+    let packed = tokio::task::block_in_place(pack).unwrap();
+    assert!(node.images.inspect(name).is_err());
+    assert_eq!(packed.blobs.len(), 2);
+    for blob in &packed.blobs {
+        node.images.packed_size(&blob.descriptor.digest).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
