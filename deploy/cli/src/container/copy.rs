@@ -106,21 +106,7 @@ impl CopyArgs {
         source.path = path;
         source.is_directory = stat.number("mode") & DIRECTORY != 0;
 
-        // `metadata` follows symbolic links. It fails for a dangling link, which then counts as
-        // absent.
-        let destination = match std::fs::metadata(&local_path) {
-            Ok(found) => Destination {
-                path: local_path.clone(),
-                exists: true,
-                is_directory: found.is_dir(),
-            },
-            Err(_) => Destination {
-                path: local_path.clone(),
-                exists: false,
-                is_directory: false,
-            },
-        };
-
+        let destination = plan::local_destination(&local_path)?;
         let plan = plan::plan(&source, &destination)?;
         let bytes = unpack::unpack(response.into_body(), plan).await?;
         self.report(bytes, &local_path);

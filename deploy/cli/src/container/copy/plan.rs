@@ -119,6 +119,32 @@ pub(super) fn local(path: &str, follow: bool) -> anyhow::Result<CopySource> {
     })
 }
 
+/// Describes the destination with this absolute path. The copy goes to the target of a symbolic link, even if the
+/// target does not exist yet.
+pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
+    const MOST_LINKS: usize = 40;
+
+    let mut real = PathBuf::from(path);
+    for _ in 0..MOST_LINKS {
+        let Ok(target) = std::fs::read_link(&real) else {
+            let found = std::fs::metadata(&real).ok();
+            return Ok(Destination {
+                path: real.display().to_string(),
+                exists: found.is_some(),
+                is_directory: found.is_some_and(|found| found.is_dir()),
+            });
+        };
+        real.set_file_name(target);
+        // A `..` behind a link to a directory cannot be resolved from the text of the path.
+        if let (Some(Ok(parent)), Some(name)) =
+            (real.parent().map(Path::canonicalize), real.file_name())
+        {
+            real = parent.join(name);
+        }
+    }
+    Err(fail(1, format!("too many symlinks in {path}")))
+}
+
 fn missing(path: &str, error: &std::io::Error) -> anyhow::Error {
     match error.kind() {
         std::io::ErrorKind::NotFound => fail(1, format!("lstat {path}: no such file or directory")),
@@ -242,5 +268,27 @@ mod tests {
             directory_and_base("a/b/"),
             ("/a".to_owned(), "b".to_owned())
         );
+    }
+
+    #[test]
+    fn a_local_destination_is_the_target_of_its_links() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        std::fs::create_dir(root.join("sub")).unwrap();
+        std::fs::write(root.join("real"), "old").unwrap();
+        for (link, target) in [
+            ("sub/up", "../real"),
+            ("two", "sub/up"),
+            ("dangling", "new"),
+            ("ring", "ring"),
+        ] {
+            std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+        }
+        let path = |name: &str| root.join(name).display().to_string();
+        for (name, real, exists) in [("two", "real", true), ("dangling", "new", false)] {
+            let found = local_destination(&path(name)).unwrap();
+            assert_eq!((found.path, found.exists), (path(real), exists));
+        }
+        local_destination(&path("ring")).unwrap_err();
     }
 }
