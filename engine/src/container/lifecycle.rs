@@ -289,7 +289,13 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
             next.phase = Phase::Exited;
             next.stopped_by_user = true;
             next.restart_at = Timestamp::ZERO;
-            Commands::from([Command::CancelRestart, Command::Persist, NOTIFY])
+            // After the last `die`, Compose saw that the container would restart. It waits for another one.
+            Commands::from([
+                Command::CancelRestart,
+                Command::Persist,
+                Command::AnnounceExit,
+                NOTIFY,
+            ])
         }
         (
             Phase::Running | Phase::Paused,
@@ -687,7 +693,15 @@ mod tests {
         let (state, _) = run(&running(1), &always, end(1, Timestamp::from_seconds(2)));
         let (state, commands) = run(&state, &always, Input::StopAsked);
         assert_eq!(state.phase, Phase::Exited);
-        assert_eq!(commands, [Command::CancelRestart, Command::Persist, NOTIFY]);
+        assert_eq!(
+            commands,
+            [
+                Command::CancelRestart,
+                Command::Persist,
+                Command::AnnounceExit,
+                NOTIFY
+            ]
+        );
     }
 
     #[test]
