@@ -270,6 +270,21 @@ impl Containers {
         Ok(wait::begin(&self.inner.containers.find(id)?, condition))
     }
 
+    /// Deletes the secrets and configs of a container that has no process. It cannot start again then.
+    pub async fn discard_secrets(&self, id: &str) -> Result<(), Failure> {
+        let container = self.inner.containers.find(id)?;
+        if container.record().files.is_empty() {
+            return Ok(());
+        }
+        let _turn = container.operation.lock().await;
+        if container.phase().has_process() {
+            return Ok(());
+        }
+        let folder = self.inner.files_folder(&container.id);
+        let removed = tokio::task::spawn_blocking(move || files::remove(&folder)).await;
+        removed.map_err(|error| Failure::internal(&error))
+    }
+
     /// Subscribes to changes of the container's phase and health.
     pub fn watch_state(&self, id: &str) -> Result<StateWatch, Failure> {
         let container = self.inner.containers.find(id)?;

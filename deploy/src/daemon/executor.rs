@@ -597,8 +597,14 @@ impl Controller for TaskController {
             return;
         };
         let running = |phase: Phase, _| phase.is_running().then_some(());
-        while state.until(running).await.is_some() {
-            let container = &found.id;
+        let container = &found.id;
+        loop {
+            // The container stays for its log. Its secrets may since have been withdrawn.
+            let containers = self.shared.engine.containers();
+            drop(containers.discard_secrets(container).await);
+            if state.until(running).await.is_none() {
+                return;
+            }
             tracing::warn!(container, "stopping the container of a finished task");
             if let Err(failure) = self.stop().await {
                 tracing::warn!(container, %failure, "cannot stop the container, will try again");

@@ -202,8 +202,8 @@ pub(crate) fn prepare_disk(
         let source = secrets.join(&file.name);
         if !source.exists() {
             return Err(Failure::conflict(format!(
-                "the secret or config for {} was lost when this machine restarted: create the \
-                 container again",
+                "the secret or config for {} was lost when this machine restarted, or deleted when \
+                 its task ended: create the container again",
                 file.target
             ))
             .into());

@@ -271,6 +271,16 @@ fn secrets_and_configs_reach_only_their_tasks() -> anyhow::Result<()> {
     );
     let refused = lab.docker("m1", &["secret", "rm", "password"])?.refused()?;
     ensure!(refused.contains("in use"), "{refused}");
+
+    lab.ok(
+        "m1",
+        "service update --secret-rm password --config-rm page s",
+    )?;
+    until(20, "the finished task has no secret any more", || {
+        let refused = lab.docker("w1", &["start", &container])?.refused()?;
+        ensure!(refused.contains("deleted when its task ended"), "{refused}");
+        Ok(())
+    })?;
     lab.ok("m1", "service rm s")?;
     until(20, "the secret can be removed", || {
         lab.ok("m1", "secret rm password").map(drop)
