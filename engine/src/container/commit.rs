@@ -82,7 +82,7 @@ async fn store(
     container: &Container,
     new: NewImageRequest,
 ) -> Result<(Digest, String), Failure> {
-    let _reading = container.file_access.read().await;
+    let _reading = container.file_users.read().await;
     check_phase(container)?;
     let images = inner.images.clone();
     let made = tokio::task::spawn_blocking(move || images.commit(&new)).await;

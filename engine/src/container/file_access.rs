@@ -51,9 +51,9 @@ pub(crate) struct ContainerFiles {
     tree: Arc<MountTree>,
     /// Destinations of the mounts that the tree lacks, because their sources were deleted.
     lost: Vec<PathBuf>,
-    /// Lock that delays a start and a removal. The field is declared after `tree`, so that the
-    /// tree is unmounted before the lock is released.
-    _running_or_not: OwnedRwLockReadGuard<()>,
+    /// Locks that delay a start and a removal. The field is declared after `tree`, so that the
+    /// tree is unmounted before the locks are released.
+    _locks: [OwnedRwLockReadGuard<()>; 2],
 }
 
 impl ContainerFiles {
@@ -84,7 +84,10 @@ pub(crate) async fn open(
     container: &Arc<Container>,
 ) -> Result<ContainerFiles, Failure> {
     loop {
-        let guard = Arc::clone(&container.file_access).read_owned().await;
+        let locks = [
+            Arc::clone(&container.file_access).read_owned().await,
+            Arc::clone(&container.file_users).read_owned().await,
+        ];
         let (phase, pid) = {
             let record = container.record();
             (record.state.phase, record.state.pid)
@@ -106,12 +109,12 @@ pub(crate) async fn open(
                 return Ok(ContainerFiles {
                     tree,
                     lost,
-                    _running_or_not: guard,
+                    _locks: locks,
                 });
             }
             // The process has exited since the container's state was read. Wait until the engine
             // has recorded the exit, and then try again.
-            None => drop(guard),
+            None => drop(locks),
         }
         tokio::time::timeout(STATE_UPDATE_TIMEOUT, container.ended())
             .await

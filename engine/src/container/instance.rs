@@ -64,8 +64,10 @@ pub(crate) struct Container {
     refused: AtomicU32,
     /// Lock that keeps the root file system from being mounted twice. Operations such as
     /// `docker cp` hold a read lock while they have it mounted, and a start holds the write lock.
-    /// A removal waits for the readers too.
     pub(crate) file_access: Arc<tokio::sync::RwLock<()>>,
+    /// Copies and commits hold a read lock, and must not wait for `operation` meanwhile. A removal waits for
+    /// them. It cannot use `file_access`: a start holds that lock while it waits for `operation`.
+    pub(crate) file_users: Arc<tokio::sync::RwLock<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
     pub(crate) opened_files: Mutex<Weak<MountTree>>,
     /// Number of [`Keep`] values that prevent the automatic removal of the container after its
@@ -165,6 +167,7 @@ impl Container {
             starting: Mutex::new(None),
             refused: AtomicU32::new(0),
             file_access: Arc::default(),
+            file_users: Arc::default(),
             opened_files: Mutex::default(),
             kept: AtomicU32::new(0),
             oom_told: AtomicU64::new(0),

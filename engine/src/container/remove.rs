@@ -108,7 +108,7 @@ pub(crate) fn finish<'a>(
             .map_err(|refused| refusal(container, refused.phase))?;
         streams::drop_waiting(container);
         // A copy or a commit would silently miss the deleted files. No new one begins in this phase.
-        drop(container.file_access.write().await);
+        drop(container.file_users.write().await);
 
         if let Err(failure) = delete(inner, container, with_volumes).await {
             let error = failure.message.clone();

@@ -482,12 +482,18 @@ pub(crate) async fn a_removal_waits_for_a_copy(host: Host) -> Host {
     host.cp_in(&id, "/srv", &files).await.unwrap();
     let containers = host.engine.containers();
     let (_, stream) = containers.archive(&id, "/srv").await.unwrap();
+    // A start that waits for the same copy must not block the removal.
+    let mut start = Box::pin(containers.start(&id));
+    let early = tokio::time::timeout(Duration::from_millis(50), &mut start).await;
+    assert!(early.is_err(), "two mounts of one root");
     let mut removal = Box::pin(containers.remove(&id, RemoveOptions::default()));
     let early = tokio::time::timeout(Duration::from_millis(300), &mut removal).await;
     assert!(early.is_err(), "the files were deleted during the copy");
     let copied = unpacked(stream).await;
     assert!(copied["srv/d"].2 == large);
-    removal.await.unwrap();
+    let (removed, started) = tokio::join!(removal, start);
+    removed.unwrap();
+    assert_eq!(started.unwrap_err().kind, ErrorKind::Conflict);
     host
 }
 
