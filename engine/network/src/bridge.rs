@@ -165,6 +165,10 @@ impl Core {
             (bridge.range, bridge.route_via) = (former.range, former.route_via);
         }
 
+        if let Some(former) = former.filter(|former| former.subnet != bridge.subnet) {
+            tracing::info!(former = %former.subnet, subnet = %bridge.subnet, "the default bridge has got a new subnet");
+        }
+
         network.driver = Driver::Bridge;
         network.options = default_bridge_options(&bridge);
         network.bridge = Some(bridge);

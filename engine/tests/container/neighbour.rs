@@ -215,12 +215,12 @@ pub(crate) async fn a_killed_daemon_leaves_its_subnet_to_others(mut host: Host) 
         base: "10.98.0.0/24".parse().unwrap(),
         size: 24,
     }];
-    let host = host.reopen().await;
     ip("link add other0 type bridge");
     ip("link set dev other0 group 77 alias shoal");
     ip("addr add 10.98.0.1/24 dev other0");
     ip("link set other0 up");
     let other_daemon = NetlinkSocket::open_at(Family::Route, 77).unwrap();
+    let host = host.reopen().await;
     let create = async || {
         let lan = NetworkCreate {
             name: "lan".to_owned(),
