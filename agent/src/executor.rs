@@ -135,6 +135,15 @@ pub trait Controller: Send + 'static {
     /// Prepares the mounts and the container, so that the container can start at once.
     fn prepare(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 
+    /// Waits until the tasks that this one replaces on the node no longer use its data. `is_wanted` tells whether
+    /// the cluster wants a task to go on. The caller may drop the future.
+    fn await_predecessors(
+        &mut self,
+        _is_wanted: &(dyn Fn(TaskId) -> bool + Sync),
+    ) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Starts the container.
     fn start(&mut self) -> impl Future<Output = Result<ContainerStatus, Failure>> + Send;
 

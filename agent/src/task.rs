@@ -1,6 +1,6 @@
 //! The actor of an assigned task. It executes the operations that [`crate::life`] selects.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_kit::backoff::Backoff;
@@ -12,6 +12,7 @@ use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::assignments::Assignments;
 use crate::executor::{Controller, End};
 use crate::life::{Life, Operation, Outcome};
 use crate::reporter::Reporter;
@@ -24,6 +25,18 @@ pub(crate) struct Shared {
     pub(crate) shutdown: CancellationToken,
     /// Generation of the network state that was applied last.
     pub(crate) networks: watch::Receiver<u64>,
+    pub(crate) assignments: Arc<Mutex<Assignments>>,
+}
+
+impl Shared {
+    fn is_wanted(&self, task: TaskId) -> bool {
+        let assignments = self
+            .assignments
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let task = assignments.task(task);
+        task.is_some_and(|task| task.desired_state <= TaskState::Running)
+    }
 }
 
 /// Instructions from the worker to the actor of a task.
@@ -92,10 +105,18 @@ pub(crate) async fn run<C: Controller>(
         // A container can be prepared and started only after the networks of the task have been
         // applied. If the desired state changes during this wait, the loop selects a new operation.
         if matches!(operation, Operation::Prepare | Operation::Start) {
+            let is_possible = async {
+                drop(networks.wait_for(|applied| *applied >= need).await);
+                if operation == Operation::Start {
+                    controller
+                        .await_predecessors(&|other| shared.is_wanted(other))
+                        .await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = shared.shutdown.cancelled() => return,
-                _ = networks.wait_for(|applied| *applied >= need) => {}
+                () = is_possible => {}
                 changed = wanted.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return,

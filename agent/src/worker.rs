@@ -74,6 +74,7 @@ impl<E: Executor> Worker<E> {
             entropy,
             shutdown,
             networks: networks_applied,
+            assignments: Arc::clone(&assignments),
         };
         Self {
             executor,

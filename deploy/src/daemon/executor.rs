@@ -525,8 +525,11 @@ impl Controller for TaskController {
         let pulls = &self.shared.pulls;
         pulls
             .ensure(&container.image, &container.registry_auth)
-            .await?;
-        predecessors::wait(&self.shared.engine, &self.task).await
+            .await
+    }
+
+    async fn await_predecessors(&mut self, is_wanted: &(dyn Fn(TaskId) -> bool + Sync)) {
+        predecessors::wait(&self.shared.engine, &self.task, is_wanted).await;
     }
 
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {

@@ -5,11 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use ipnet::Ipv4Net;
 use shoal_agent::{Agent, AgentHandle};
 use shoal_engine::Engine;
 use shoal_engine::cluster::ClusterNetworks;
+use shoal_engine::container::{RemoveOptions, StopOptions};
 use shoal_engine::network::{ClusterNetworkState, routed_networks};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_manager::ManagerOptions;
@@ -127,13 +128,19 @@ async fn follow_labels(engine: Engine, agent: AgentHandle) {
 
 async fn remove_tasks(engine: &Engine) {
     engine.leave_lost_places(&BTreeSet::new()).await;
-    let options = shoal_engine::container::RemoveOptions {
+    let options = RemoveOptions {
         force: true,
         volumes: true,
         link: false,
     };
-    for container in engine.list_task_containers() {
-        if let Err(failure) = engine.containers().remove(&container.id, options).await {
+    let (containers, tasks) = (engine.containers(), engine.list_task_containers());
+    // Each task gets its stop signal and its grace period. If that fails, the removal kills it.
+    let stops = tasks
+        .iter()
+        .map(|task| containers.stop(&task.id, StopOptions::default()));
+    join_all(stops).await;
+    for container in tasks {
+        if let Err(failure) = containers.remove(&container.id, options).await {
             tracing::warn!(
                 container = container.id,
                 error = failure.message,

@@ -1,43 +1,49 @@
-//! Keeps a service that was removed and created again, as by `stack rm` and `stack deploy`, from running twice on
-//! the same data.
+//! Keeps a task from running on the same data as the task that it replaces. The managers do not wait for the old
+//! task if its node was down, or if its service was removed and created again, as by `stack rm` and `stack deploy`.
 
 use shoal_engine::Engine;
-use shoal_engine::container::{ListOptions, WaitCondition};
-use shoal_engine::model::Filters;
-use shoal_proto::error::Failure;
+use shoal_engine::container::{TaskContainer, WaitCondition};
+use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 use shoal_proto::spec::{Mount, MountKind};
 
-/// If the task writes to a volume or a bind mount, waits until no task of an earlier service with the same name runs
-/// on this node. Names are unique, so that service was removed, and its tasks are being stopped.
-pub(super) async fn wait(engine: &Engine, task: &Task) -> Result<(), Failure> {
+/// If the task writes to a volume or a bind mount, waits until the unwanted tasks on this node with the same
+/// service name and slot have stopped. The old task of a start-first update is still wanted.
+pub(super) async fn wait(
+    engine: &Engine,
+    task: &Task,
+    is_wanted: &(dyn Fn(TaskId) -> bool + Sync),
+) {
     let holds_data = |mount: &Mount| mount.kind != MountKind::Tmpfs && !mount.read_only;
     if !task.spec.container.mounts.iter().any(holds_data) {
-        return Ok(());
+        return;
     }
 
-    let name = format!("com.docker.swarm.service.name={}", task.service_name);
-    let namesakes = ListOptions {
-        filters: Filters::default().with("label", &name),
-        ..ListOptions::default()
+    let name = task.name();
+    let is_predecessor = |other: &TaskContainer| {
+        other.phase.is_running()
+            && other.task != task.id
+            && slot(&other.name) == slot(&name)
+            && !is_wanted(other.task)
     };
     let containers = engine.containers();
-    let own = task.service_id.to_string();
-    for other in containers.list(namesakes).await? {
-        // A plain container can have the same labels, for example from a committed image. Nothing stops it.
-        let is_task = || {
-            engine
-                .list_task_containers()
-                .iter()
-                .any(|one| one.id == other.id)
-        };
-        if other.labels.get("com.docker.swarm.service.id") != Some(&own)
-            && is_task()
-            && let Ok(exit) = containers.begin_wait(&other.id, WaitCondition::NotRunning)
-        {
-            tracing::info!(task = %task.id, container = other.id, "waiting for a task of a removed service to stop");
+    for other in engine
+        .list_task_containers()
+        .into_iter()
+        .filter(is_predecessor)
+    {
+        if let Ok(exit) = containers.begin_wait(&other.id, WaitCondition::NotRunning) {
+            tracing::info!(
+                task = name,
+                old = other.name,
+                "a task waits until its predecessor has stopped"
+            );
             drop(exit.await);
         }
     }
-    Ok(())
+}
+
+/// Returns the name of a task without its id, such as `db.1`.
+fn slot(name: &str) -> Option<&str> {
+    Some(name.rsplit_once('.')?.0)
 }

@@ -485,14 +485,14 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_deleted_task_stops_in_order_before_its_namesake_gets_the_volume() -> anyhow::Result<()> {
+fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
     let lab = Lab::up("again", 1, 1)?;
     lab.load_image(&["w1"])?;
     let flags = "--stop-grace-period 30s --constraint node.role==worker --mount src=data,dst=/data";
-    let script = "trap 'sleep 2; echo clean >> /data/log; exit' TERM; echo start >> /data/log; \
+    let script = "trap 'sleep 1; echo clean >> /data/log; exit' TERM; echo start >> /data/log; \
         while :; do sleep 0.1; done";
     let log_is = |expected: &str| {
         until(60, "the log of the tasks", || {
@@ -527,6 +527,19 @@ fn a_deleted_task_stops_in_order_before_its_namesake_gets_the_volume() -> anyhow
     lab.service("m1", "db", flags, &["sh", "-c", script])?;
     lab.shoal(&["start", "w1"])?.ok()?;
     log_is("start\nclean\nstart")?;
+
+    // The cluster replaces the task of a lost node, and can place the new one only there.
+    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
+    until(60, "the task is replaced", || {
+        let states = lab.ok("m1", "service ps --format {{.CurrentState}} db")?;
+        ensure!(states.contains("Pending"), "{states}");
+        Ok(())
+    })?;
+    lab.shoal(&["start", "w1"])?.ok()?;
+    log_is("start\nclean\nstart\nclean\nstart")?;
+
+    lab.ok("w1", "swarm leave")?;
+    log_is("start\nclean\nstart\nclean\nstart\nclean")?;
     lab.down()
 }
 
