@@ -128,6 +128,16 @@ pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
     for _ in 0..MOST_LINKS {
         let Ok(target) = std::fs::read_link(&real) else {
             let found = std::fs::metadata(&real).ok();
+            // The copy would replace a device such as `/dev/null`.
+            if found
+                .as_ref()
+                .is_some_and(|found| !found.is_dir() && !found.is_file())
+            {
+                let message = format!(
+                    "invalid output path: \"{path}\" must be a directory or a regular file"
+                );
+                return Err(fail(1, message));
+            }
             return Ok(Destination {
                 path: real.display().to_string(),
                 exists: found.is_some(),
@@ -290,5 +300,6 @@ mod tests {
             assert_eq!((found.path, found.exists), (path(real), exists));
         }
         local_destination(&path("ring")).unwrap_err();
+        local_destination("/dev/null").unwrap_err();
     }
 }
