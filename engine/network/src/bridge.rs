@@ -54,12 +54,14 @@ impl Core {
 
         for (name, bridge) in self.named_bridges() {
             self.warn_of_rival(&name, &bridge);
+            // The bridge may be older than the daemon's options. A missing one was reported above.
+            drop(self.route_loopback(&bridge.link, true));
         }
         Ok(())
     }
 
     /// Returns all bridges with the names of their networks.
-    fn named_bridges(&self) -> Vec<(String, Bridge)> {
+    pub(super) fn named_bridges(&self) -> Vec<(String, Bridge)> {
         lock(&self.state)
             .bridges()
             .map(|(network, bridge)| (network.name.clone(), bridge.clone()))
@@ -310,6 +312,8 @@ impl Core {
         if let Err(error) = self
             .ensure_bridge(&bridge)
             .and_then(|_| self.sync_host_rules())
+            // A bridge of the administrator may have needed no other change.
+            .and_then(|()| self.route_loopback(&bridge.link, true))
         {
             let _ = self.forget_network(&id, &bridge);
             return Err(error);
@@ -532,7 +536,7 @@ impl Core {
         Ok(())
     }
 
-    /// Removes the bridge `name` if this daemon created it. Otherwise does nothing.
+    /// Removes the bridge `name` if this daemon created it. Otherwise only ends its routing of loopback addresses.
     fn delete_link(&self, name: &str) -> Result<()> {
         let mut route = lock(&self.route);
         match link::find(&mut route, name)? {
@@ -542,6 +546,7 @@ impl Core {
                     _ => Ok(()),
                 }
             }
+            Some(found) if found.kind == "bridge" => self.route_loopback(name, false),
             _ => Ok(()),
         }
     }

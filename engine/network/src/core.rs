@@ -263,20 +263,29 @@ impl Core {
         Ok(true)
     }
 
-    /// Enables routing of loopback addresses on a link of the host. Ports that are published on 127.0.0.1
-    /// work only with this routing. Disables IPv6 on the link if the daemon has created it.
+    /// Prepares a link of the host for containers. Disables IPv6 on the link if the daemon has created it.
     pub(super) fn link_settings(&self, name: &str, is_own: bool) -> Result<()> {
-        let work = || {
-            if is_own {
-                // Ignore the error, because kernels without IPv6 do not have this setting.
-                let _ = netns::write_setting(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
-            }
-            netns::write_setting(&format!("ipv4/conf/{name}/route_localnet"), "1")
-        };
+        if is_own {
+            // Ignore the error, because kernels without IPv6 do not have this setting.
+            let disable = || netns::write_setting(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
+            drop(self.in_host_namespace(disable)?);
+        }
+        self.route_loopback(name, true)
+    }
 
-        self.in_host_namespace(work)?
+    /// Switches the routing of loopback addresses on a link of the host. Rules for ports that are published on
+    /// 127.0.0.1 need it. Without the daemon's rules it stays off: the link's neighbours would reach all programs
+    /// that listen on 127.0.0.1.
+    pub(super) fn route_loopback(&self, name: &str, is_needed: bool) -> Result<()> {
+        let value = if is_needed && self.options.local.rules {
+            "1"
+        } else {
+            "0"
+        };
+        let write = || netns::write_setting(&format!("ipv4/conf/{name}/route_localnet"), value);
+        self.in_host_namespace(write)?
             .map_err(NetworkError::io(format!(
-                "enable net.ipv4.conf.{name}.route_localnet"
+                "set net.ipv4.conf.{name}.route_localnet"
             )))
     }
 

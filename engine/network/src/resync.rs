@@ -460,6 +460,10 @@ impl Core {
 
     /// Removes the links and the packet filter rules of this daemon from the host.
     fn clear_host(&self, errors: &mut Collected) {
+        // Bridges of the administrator stay, without the protection of the rules. A bridge may be missing.
+        for (_, bridge) in self.named_bridges() {
+            drop(self.route_loopback(&bridge.link, false));
+        }
         errors.note(lock(&self.rules).apply(&Ruleset::default()));
         errors.note(foreign::accept_forwarding(
             &mut lock(&self.rules),

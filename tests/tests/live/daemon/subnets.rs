@@ -1,9 +1,9 @@
-//! Tests of subnets that another program on the host uses too.
+//! Tests of subnets and bridges that another program on the host uses too.
 
 use anyhow::ensure;
 
 use super::host::Host;
-use super::{fetch, live, until};
+use super::{fetch, live, serve, until};
 
 #[test]
 fn a_network_leaves_a_subnet_that_was_taken_while_the_daemon_was_stopped() -> anyhow::Result<()> {
@@ -45,4 +45,39 @@ fn a_network_leaves_a_subnet_that_was_taken_while_the_daemon_was_stopped() -> an
     daemon.ok(&["exec", "web", "sh", "-c", "echo here > /www/index.html"])?;
     until(10, "the page is served", || fetch(&host, "8080").map(drop))?;
     Ok(())
+}
+
+#[test]
+fn a_bridge_of_the_administrator_routes_loopback_only_while_rules_guard_it() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("ownbr")?;
+    let bridges = "for n in 1 2; do ip link add mine$n up type bridge; \
+        ip address add 172.30.$n.1/24 dev mine$n; done";
+    host.run(&["sh", "-ec", bridges])?.ok()?;
+    let routes_loopback = |expected: &str| {
+        let read = "cd /proc/sys/net/ipv4/conf; cat mine1/route_localnet mine2/route_localnet";
+        let found = host.run(&["sh", "-ec", read])?.ok()?;
+        ensure!(found == expected, "{found}");
+        Ok(())
+    };
+    let daemon = host.start("a", &["--bridge", "mine1"])?;
+    daemon.load_image()?;
+    serve(&daemon, "8080")?;
+    until(10, "the page is served", || fetch(&host, "8080").map(drop))?;
+    daemon.line(
+        "network create --subnet 172.30.2.0/24 -o com.docker.network.bridge.name=mine2 two",
+    )?;
+    routes_loopback("1\n1")?;
+    daemon.line("network rm two")?;
+    routes_loopback("1\n0")?;
+    daemon.line("rm -f web")?;
+    daemon.stop()?;
+    routes_loopback("0\n0")?;
+
+    let daemon = host.start("a", &["--bridge", "mine1", "--iptables=false"])?;
+    serve(&daemon, "8080")?;
+    until(10, "the page is relayed", || fetch(&host, "8080").map(drop))?;
+    routes_loopback("0\n0")
 }
