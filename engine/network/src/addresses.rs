@@ -62,13 +62,18 @@ pub fn routed_networks(socket: &mut NetlinkSocket) -> Result<Vec<Ipv4Net>, Netli
         .collect())
 }
 
+/// Returns the prefix length of the subnets that a pool gives out.
+pub(super) fn subnet_size(pool: &AddressPool) -> u8 {
+    pool.size.min(30).max(pool.base.prefix_len())
+}
+
 /// Returns the first subnet of the pools that overlaps with no `used` subnet. If all subnets are in
 /// use, fails with dockerd's error message.
 pub(super) fn pick_subnet(pools: &[AddressPool], used: &[Ipv4Net]) -> Result<Ipv4Net, Failure> {
     let mut taken: Vec<_> = used.iter().map(bounds).collect();
     taken.sort_unstable();
     for pool in pools {
-        let size = pool.size.min(30).max(pool.base.prefix_len());
+        let size = subnet_size(pool);
         let length = 1u64 << (32 - size);
         let (mut first, last) = bounds(&pool.base);
         for (low, high) in &taken {

@@ -12,7 +12,7 @@ use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_model::options::AddressPool;
 
 use super::BRIDGE_ALIAS;
-use crate::addresses::{default_pools, first_host, overlap, pick_subnet};
+use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_size};
 use crate::core::Core;
 use crate::definition::Bridge;
 use crate::error::{NetworkError, Result};
@@ -69,7 +69,10 @@ impl Core {
     /// program may have taken the subnet. Administrators also set address pools to move the bridge.
     pub(super) fn keeps_subnet(&self, bridge: &Bridge) -> Result<bool> {
         let pools = &self.options.local.pools;
-        if !pools.is_empty() && !pools.iter().any(|pool| pool.base.contains(&bridge.subnet)) {
+        let is_from = |pool: &AddressPool| {
+            pool.base.contains(&bridge.subnet) && bridge.subnet.prefix_len() == subnet_size(pool)
+        };
+        if !pools.is_empty() && !pools.iter().any(is_from) {
             return Ok(false);
         }
         if link::find(&mut lock(&self.route), &bridge.link)?.is_some() {

@@ -84,6 +84,12 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
     serve(&daemon, "8080")?;
     let addr = daemon.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"])?;
     ensure!(addr == "172.30.128.2", "{addr}");
+
+    // The bridge fills this pool, and has to shrink.
+    daemon.ok(&["rm", "-f", "web"])?;
+    daemon.stop()?;
+    let pool = ["--default-address-pool", "base=172.30.128.0/24,size=26"];
+    host.start("a", &pool)?.line("network create second")?;
     Ok(())
 }
 
