@@ -61,21 +61,7 @@ pub(crate) async fn run<C: Controller>(
     shared: Shared,
 ) {
     let mut networks = shared.networks.clone();
-    let mut life = Life::assigned(
-        task.status.state,
-        wanted.borrow().desired,
-        task.status.container.clone(),
-    );
-    if life.state.is_terminal() {
-        life.error.clone_from(&task.status.error);
-        // Only managers may call a task orphaned.
-        if life.state == TaskState::Orphaned {
-            life.state = TaskState::Shutdown;
-        }
-    } else if task.status.error == UNHEALTHY {
-        // An earlier agent has taken the task out of service, and could not finish its stop.
-        life.finish(Operation::Wait, Outcome::Unhealthy);
-    }
+    let mut life = first_life(&task, wanted.borrow().desired);
     let mut retry = Backoff::new(
         Duration::from_millis(100),
         Duration::from_secs(10),
@@ -152,6 +138,22 @@ pub(crate) async fn run<C: Controller>(
             return;
         }
     }
+}
+
+/// Returns the life of a task as the cluster knows it.
+fn first_life(task: &Task, desired: TaskState) -> Life {
+    let mut life = Life::assigned(task.status.state, desired, task.status.container.clone());
+    if life.state.is_terminal() {
+        life.error.clone_from(&task.status.error);
+        // Only managers may call a task orphaned.
+        if life.state == TaskState::Orphaned {
+            life.state = TaskState::Shutdown;
+        }
+    } else if task.status.error == UNHEALTHY {
+        // An earlier agent has taken the task out of service, and could not finish its stop.
+        life.finish(Operation::Wait, Outcome::Unhealthy);
+    }
+    life
 }
 
 async fn carry_out<C: Controller>(
