@@ -73,6 +73,13 @@ async fn layers_are_loaded_again_when_they_are_needed() {
     let other = Node::with(options());
     other.pull(&name).await.unwrap();
     assert_eq!(save(&node, &name).await, save(&other, &name).await);
+    // The thread that has written the archive releases the layers after the archive's end.
+    for _ in 0..1000 {
+        if contents(&node) == 4 {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
     assert_eq!(contents(&node), 4, "two images without their layers");
 }
 
