@@ -164,6 +164,7 @@ pub(crate) async fn extract(
     source: ByteStream,
 ) -> Result<(), Failure> {
     let path = AskedPath::new(path)?;
+    let turn = Arc::clone(&container.unpacking).lock_owned().await;
     let files = file_access::open(inner, container).await?;
     container.is_pristine.store(false, Ordering::SeqCst);
     let record = container.record().clone();
@@ -171,6 +172,7 @@ pub(crate) async fn extract(
     let source = Source::new(source);
     let map = inner.snapshots.id_map(&container.id);
     blocking(move || {
+        let _turn = turn;
         let target = path::resolve(files.root(), path.relative())
             .map_err(|error| lookup_failed(&error, &path, &named))?;
         let relative = target.strip_prefix("/").unwrap_or(&target);

@@ -68,6 +68,8 @@ pub(crate) struct Container {
     /// Copies and commits hold a read lock, and must not wait for `operation` meanwhile. A removal waits for
     /// them. It cannot use `file_access`: a start holds that lock while it waits for `operation`.
     pub(crate) file_users: Arc<tokio::sync::RwLock<()>>,
+    /// Held while an archive is unpacked. Two copies of the same files would get in each other's way.
+    pub(crate) unpacking: Arc<tokio::sync::Mutex<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
     pub(crate) opened_files: Mutex<Weak<MountTree>>,
     /// Number of [`Keep`] values that prevent the automatic removal of the container after its
@@ -168,6 +170,7 @@ impl Container {
             refused: AtomicU32::new(0),
             file_access: Arc::default(),
             file_users: Arc::default(),
+            unpacking: Arc::default(),
             opened_files: Mutex::default(),
             kept: AtomicU32::new(0),
             oom_told: AtomicU64::new(0),

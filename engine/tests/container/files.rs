@@ -475,6 +475,16 @@ pub(crate) async fn a_start_waits_for_who_looks_at_its_files(host: Host) -> Host
     host
 }
 
+pub(crate) async fn the_same_files_may_be_copied_twice_at_once(host: Host) -> Host {
+    let id = host.create("", &["true"], HostConfig::default()).await;
+    let names: Vec<_> = (0..300).map(|number| format!("f{number}")).collect();
+    let files: Vec<_> = names.iter().map(|name| (name.as_str(), "text")).collect();
+    let copies = (0..4).map(|_| host.cp_in(&id, "/srv", &files));
+    futures::future::try_join_all(copies).await.unwrap();
+    assert_eq!(host.content(&id, "/srv/f299").await, "text");
+    host
+}
+
 pub(crate) async fn a_removal_waits_for_a_copy(host: Host) -> Host {
     let id = host.create("", &["true"], HostConfig::default()).await;
     let large = "x".repeat(8 << 20);

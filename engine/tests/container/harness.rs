@@ -139,6 +139,7 @@ const TESTS: &[(&str, Test)] = tests![
     files::a_racing_container_never_leads_outside,
     files::links_that_stand_still_stay_inside,
     files::a_start_waits_for_who_looks_at_its_files,
+    files::the_same_files_may_be_copied_twice_at_once,
     files::a_removal_waits_for_a_copy,
     files::a_commit_is_an_image_of_what_changed,
     files::an_export_has_the_root_alone,
