@@ -253,13 +253,10 @@ impl Executor for EngineExecutor {
     }
 
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        let Some(container) = self.task_container(task) else {
-            return Ok(());
-        };
-        // The task gets its stop signal and its grace period. If that fails, the removal kills it.
-        let containers = self.shared.engine.containers();
-        drop(containers.stop(&container.id, StopOptions::default()).await);
-        remove(&self.shared.engine, &container.id).await
+        match self.task_container(task) {
+            Some(container) => stop_and_remove(&self.shared.engine, &container.id).await,
+            None => Ok(()),
+        }
     }
 
     async fn logs(&self, task: TaskId, options: LogOptions) -> Result<LogItems, Failure> {
@@ -318,6 +315,13 @@ async fn remove(engine: &Engine, id: &str) -> Result<(), Failure> {
         Err(failure) if failure.kind == ErrorKind::NotFound => Ok(()),
         other => other,
     }
+}
+
+/// Removes the container of a task after its stop signal and its grace period.
+pub(super) async fn stop_and_remove(engine: &Engine, id: &str) -> Result<(), Failure> {
+    // If the stop fails, the removal kills the container.
+    drop(engine.containers().stop(id, StopOptions::default()).await);
+    remove(engine, id).await
 }
 
 /// Runs one task as a container.

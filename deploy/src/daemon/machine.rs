@@ -10,7 +10,6 @@ use ipnet::Ipv4Net;
 use shoal_agent::{Agent, AgentHandle};
 use shoal_engine::Engine;
 use shoal_engine::cluster::ClusterNetworks;
-use shoal_engine::container::{RemoveOptions, StopOptions};
 use shoal_engine::network::{ClusterNetworkState, routed_networks};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_manager::ManagerOptions;
@@ -128,26 +127,17 @@ async fn follow_labels(engine: Engine, agent: AgentHandle) {
 
 async fn remove_tasks(engine: &Engine) {
     engine.leave_lost_places(&BTreeSet::new()).await;
-    let options = RemoveOptions {
-        force: true,
-        volumes: true,
-        link: false,
-    };
-    let (containers, tasks) = (engine.containers(), engine.list_task_containers());
-    // Each task gets its stop signal and its grace period. If that fails, the removal kills it.
-    let stops = tasks
-        .iter()
-        .map(|task| containers.stop(&task.id, StopOptions::default()));
-    join_all(stops).await;
-    for container in tasks {
-        if let Err(failure) = containers.remove(&container.id, options).await {
+    let tasks = engine.list_task_containers().into_iter();
+    let removals = tasks.map(async |container| {
+        if let Err(failure) = super::executor::stop_and_remove(engine, &container.id).await {
             tracing::warn!(
                 container = container.id,
                 error = failure.message,
                 "cannot remove the container of a task"
             );
         }
-    }
+    });
+    join_all(removals).await;
     let nothing = ClusterNetworkState {
         node_id: NodeId::default(),
         data_path_addr: Ipv4Addr::UNSPECIFIED.into(),
