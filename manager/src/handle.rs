@@ -94,6 +94,13 @@ impl ManagerHandle {
         self.inner.raft.cell().subscribe()
     }
 
+    /// Waits while this manager's snapshot meets a condition, but not longer than `longest`.
+    pub async fn wait_while(&self, longest: Duration, is_pending: impl Fn(&Store) -> bool) {
+        let mut changes = self.changes();
+        let done = async { while is_pending(&self.local()) && changes.changed().await.is_ok() {} };
+        drop(tokio::time::timeout(longest, done).await);
+    }
+
     /// Waits for the next change of the store.
     pub async fn changed(&self) {
         let _ = self.inner.raft.cell().subscribe().changed().await;

@@ -20,10 +20,9 @@ pub(super) async fn await_reports(node: &Node, engine: &Engine) {
     let Some(manager) = node.running_manager().filter(ManagerHandle::is_alone) else {
         return;
     };
-    let mut changes = manager.changes();
-    let reported =
-        async { while is_outdated(&manager, engine) && changes.changed().await.is_ok() {} };
-    drop(tokio::time::timeout(LONGEST, reported).await);
+    manager
+        .wait_while(LONGEST, |_| is_outdated(&manager, engine))
+        .await;
 }
 
 fn is_outdated(manager: &ManagerHandle, engine: &Engine) -> bool {

@@ -257,21 +257,20 @@ pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<
 async fn await_removal(cluster: &Cluster, spec: &NetworkSpec) {
     // Afterwards, the manager refuses the network with the reason.
     let longest = Duration::from_secs(60);
-    wait_while(cluster, longest, |store| awaits_removal(spec, store)).await;
+    cluster
+        .manager()
+        .wait_while(longest, |store| awaits_removal(spec, store))
+        .await;
 }
 
 /// Waits until a new network has its subnet, which scripts read right after the creation.
 async fn await_subnet(cluster: &Cluster, id: NetworkId) {
     let is_pending = |store: &Store| store.network(id).is_none_or(|new| new.allocation.is_none());
     // While the address pools are used up, the network stays without a subnet.
-    wait_while(cluster, Duration::from_secs(2), is_pending).await;
-}
-
-async fn wait_while(cluster: &Cluster, longest: Duration, is_pending: impl Fn(&Store) -> bool) {
-    let manager = cluster.manager();
-    let mut changes = manager.changes();
-    let done = async { while is_pending(&manager.local()) && changes.changed().await.is_ok() {} };
-    drop(tokio::time::timeout(longest, done).await);
+    cluster
+        .manager()
+        .wait_while(Duration::from_secs(2), is_pending)
+        .await;
 }
 
 pub(crate) async fn remove(cluster: &Cluster, id: NetworkId) -> Result<(), ApiError> {
