@@ -81,13 +81,7 @@ pub(crate) fn take_over<F: Future<Output = ()> + Send + 'static>(
         response::set(&mut answer, header::UPGRADE, "tcp");
     }
 
-    let holds_output = !upgrade.is_buffered;
-    upgrade.take_over(move |mut io| {
-        if holds_output {
-            io.hold_output();
-        }
-        session(io)
-    });
+    upgrade.take_over(session);
     answer
 }
 

@@ -258,11 +258,7 @@ async fn respond<C: Send + Sync + 'static>(
 
 /// Serves a connection that a handler has taken over.
 async fn run_session(mut io: ConnectionIo, take_over: TakeOver) {
-    let sent = async {
-        io.write_all(&take_over.head).await?;
-        io.flush().await
-    };
-    match sent.await {
+    match io.send_head(&take_over.head, take_over.reader).await {
         Ok(()) => (take_over.session)(io).await,
         Err(error) => debug!(%error, "API client left before its connection was taken over"),
     }

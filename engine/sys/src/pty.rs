@@ -80,19 +80,7 @@ const DEVPTS_MAGIC: rustix::fs::FsWord = 0x1cd1;
 
 /// Sends one file descriptor over a Unix socket.
 pub fn send_descriptor(socket: impl AsFd, descriptor: impl AsFd) -> io::Result<()> {
-    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    let descriptors = [descriptor.as_fd()];
-    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-    rustix::net::sendmsg(
-        socket,
-        &[io::IoSlice::new(b"terminal")],
-        &mut ancillary,
-        SendFlags::NOSIGNAL,
-    )?;
-
-    Ok(())
+    crate::socket::send_with_descriptor(socket, b"terminal", descriptor).map(drop)
 }
 
 /// Makes a terminal the controlling terminal of the current session, and uses it for the three

@@ -1,11 +1,14 @@
-//! Reserves and opens host ports, and checks whether the peer of a Unix socket has read all data.
+//! Reserves and opens host ports, and sends data that the peer of a Unix socket reads separately.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, OwnedFd};
 
-use rustix::ioctl::{Getter, Opcode, ioctl};
-use rustix::net::{AddressFamily, RecvFlags, Shutdown, SocketFlags, SocketType, ipproto, sockopt};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown,
+    SocketFlags, SocketType, ipproto, sockopt,
+};
 
 /// Transport protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,26 +83,29 @@ pub fn discard_datagrams(socket: impl AsFd) {
     }
 }
 
-/// Request number of `SIOCOUTQ`. The libc crate defines the same number only as `TIOCOUTQ`.
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "the number of a request has 32 bits"
-)]
-const OUTPUT_LEFT: Opcode = libc::TIOCOUTQ as Opcode;
-
-/// Returns whether the peer of a Unix socket has read all data that was written to the socket. When
-/// the peer has read all data, the socket becomes writable.
+/// Sends data on a Unix socket so that the peer's read ends with it, even if more data has arrived by then.
+/// Returns the number of bytes that were sent.
 ///
-/// Works only for Unix sockets. Other sockets report whether data has arrived, not whether it was
-/// read.
-#[expect(unsafe_code, reason = "this request has no safe wrapper")]
-pub fn is_read_by_peer(socket: impl AsFd) -> io::Result<bool> {
-    // SAFETY: this request writes one `int`.
-    let left = unsafe { ioctl(socket, Getter::<OUTPUT_LEFT, libc::c_int>::new()) }?;
-    // After the peer has read all data, the kernel wakes waiting processes while it still counts
-    // one byte, and does not wake them again. A count of one byte therefore also means that all
-    // data has been read.
-    Ok(left <= 1)
+/// The kernel ends a read at data that carries a file descriptor. The descriptor is an empty pipe, which the
+/// kernel closes unless the peer asks for it.
+pub fn send_separately(socket: impl AsFd, data: &[u8]) -> io::Result<usize> {
+    let (empty, _) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
+    send_with_descriptor(socket, data, empty)
+}
+
+/// Sends data and a file descriptor on a Unix socket. Returns the number of bytes that were sent.
+pub(crate) fn send_with_descriptor(
+    socket: impl AsFd,
+    data: &[u8],
+    descriptor: impl AsFd,
+) -> io::Result<usize> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    let descriptors = [descriptor.as_fd()];
+    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let data = [io::IoSlice::new(data)];
+    let sent = rustix::net::sendmsg(socket, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
+    Ok(sent)
 }
 
 /// More datagrams than the kernel keeps for a socket.
@@ -166,16 +172,16 @@ mod tests {
     }
 
     #[test]
-    fn what_the_peer_has_read_is_known() {
+    fn a_read_ends_with_data_that_was_sent_separately() {
         let (mut here, mut there) = std::os::unix::net::UnixStream::pair().unwrap();
-        assert!(is_read_by_peer(&here).unwrap());
-        here.write_all(b"head").unwrap();
-        assert!(!is_read_by_peer(&here).unwrap());
-        there.read_exact(&mut [0; 2]).unwrap();
-        assert!(!is_read_by_peer(&here).unwrap(), "half of it is left");
-        there.read_exact(&mut [0; 2]).unwrap();
-        assert!(is_read_by_peer(&here).unwrap());
-        assert!(is_read_by_peer(std::fs::File::open("/dev/null").unwrap()).is_err());
+        assert_eq!(send_separately(&here, b"head").unwrap(), 4);
+        here.write_all(b"one").unwrap();
+        here.write_all(b"two").unwrap();
+        let mut buffer = [0; 64];
+        for expected in [&b"head"[..], b"onetwo"] {
+            let length = there.read(&mut buffer).unwrap();
+            assert_eq!(&buffer[..length], expected);
+        }
     }
 
     #[test]

@@ -30,6 +30,33 @@ pub(crate) enum BodyLength {
     Chunked,
 }
 
+/// How a client reads a response's head and the raw stream after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum HeadReader {
+    /// Both through the same buffer, as Docker's Go packages do.
+    Buffered,
+    /// Only the head through a buffer, as Docker's SDK for Python does. Output that arrives together with the
+    /// head is lost.
+    Lossy,
+    #[default]
+    Unknown,
+}
+
+impl HeadReader {
+    fn of(headers: &HeaderMap) -> Self {
+        let agent = headers.get(header::USER_AGENT).map(HeaderValue::to_str);
+        let agent = agent.and_then(Result::ok).unwrap_or_default();
+        let names = |words: &[&str]| words.iter().any(|word| agent.contains(word));
+        if names(&["Docker-Client/", "Go-http-client/"]) {
+            Self::Buffered
+        } else if names(&["docker-sdk-python", "docker-py", "ansible"]) {
+            Self::Lossy
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
 /// A function that serves a connection after HTTP has ended on it.
 type Session = Box<dyn FnOnce(ConnectionIo) -> BoxFuture<'static, ()> + Send>;
 
@@ -37,6 +64,7 @@ type Session = Box<dyn FnOnce(ConnectionIo) -> BoxFuture<'static, ()> + Send>;
 pub(crate) struct TakeOver {
     /// Head of the response that announces the take-over to the client.
     pub(crate) head: Bytes,
+    pub(crate) reader: HeadReader,
     pub(crate) session: Session,
 }
 
@@ -55,6 +83,8 @@ struct State {
     head_in_turn: bool,
     /// Whether the handler of the latest request may take the connection over.
     may_take_over: bool,
+    /// Known for a request that may take the connection over.
+    reader: HeadReader,
     /// Length of the latest request's body, until `take_new_request` returns it to the byte stream.
     new_request: Option<BodyLength>,
     session: Option<Session>,
@@ -96,9 +126,6 @@ pub(crate) struct Upgrade {
     /// Whether the client sent an `Upgrade` header. dockerd answers such clients with `101`, others
     /// with `200`.
     pub(crate) is_requested: bool,
-    /// Whether the client is known to read the response's head and the raw stream after it through
-    /// the same buffer.
-    pub(crate) is_buffered: bool,
 }
 
 impl Activity {
@@ -120,6 +147,9 @@ impl Activity {
         state.awaits_body = false;
         state.body_finished = false;
         state.may_take_over = may_take_over;
+        if may_take_over {
+            state.reader = HeadReader::of(request.headers());
+        }
         state.new_request = Some(length);
         drop(state);
 
@@ -132,7 +162,6 @@ impl Activity {
             upgrade: may_take_over.then(|| Upgrade {
                 activity: Arc::clone(self),
                 is_requested,
-                is_buffered: is_go_client(request.headers()),
             }),
         }
     }
@@ -146,7 +175,11 @@ impl Activity {
             return response;
         };
         let head = head_text(&response);
-        state.take_over = Some(TakeOver { head, session });
+        state.take_over = Some(TakeOver {
+            head,
+            reader: state.reader,
+            session,
+        });
         response::empty(StatusCode::SWITCHING_PROTOCOLS)
     }
 
@@ -203,14 +236,6 @@ fn is_raw_stream(method: &Method, path: &str) -> bool {
     let is_attach = path.ends_with("/attach") && path.contains("/containers/");
     let is_exec = path.ends_with("/start") && path.contains("/exec/");
     method == Method::POST && (is_attach || is_exec)
-}
-
-/// Returns whether the client is Docker's CLI or another program that uses Docker's Go packages.
-fn is_go_client(headers: &HeaderMap) -> bool {
-    let agent = headers
-        .get(header::USER_AGENT)
-        .map_or(&b""[..], HeaderValue::as_bytes);
-    agent.starts_with(b"Docker-Client/") || agent.starts_with(b"Go-http-client/")
 }
 
 /// Returns the response's head as dockerd sends it before a raw stream: in HTTP/1.1 and without a

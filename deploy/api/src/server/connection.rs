@@ -29,22 +29,19 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use shoal_engine_sys::socket::is_read_by_peer;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use shoal_engine_sys::socket::send_separately;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
 
-use super::activity::{Activity, BodyLength};
+use super::activity::{Activity, BodyLength, HeadReader};
 use super::head::{ends_with_empty_line, head_length, is_tls, with_encoded_target};
 
 /// Pause between two checks whether a client that has closed its sending side has disconnected.
 const HANG_UP_CHECK: Duration = Duration::from_millis(500);
 
-/// Maximum time that output is held back until the client has read the response's head.
-const HEAD_READ_WITHIN: Duration = Duration::from_millis(500);
-/// Time that output is held back on connections that do not report whether the client has read the
-/// response's head.
-const HEAD_READ_PERHAPS: Duration = Duration::from_millis(10);
+/// Time between the head of a raw stream and its first output, for a client that may lose output otherwise.
+const HEAD_START: Duration = Duration::from_millis(20);
 
 /// The first bytes of a client that speaks HTTP/2.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -59,9 +56,11 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
     /// side, or `None` if this kind of connection cannot tell.
     fn is_gone(&self) -> Option<bool>;
 
-    /// Waits until the client has read everything that was written. Returns `None` if this kind of
-    /// connection cannot tell.
-    fn poll_read_by_peer(&self, task: &mut Context<'_>) -> Poll<Option<()>>;
+    /// Sends data so that the client's read ends with it. Returns the number of bytes that were sent, which
+    /// is 0 if this connection cannot do so.
+    fn send_separately(&self, _: &[u8]) -> usize {
+        0
+    }
 }
 
 impl Transport for UnixStream {
@@ -75,23 +74,8 @@ impl Transport for UnixStream {
         Some(fds[0].revents().intersects(PollFlags::HUP | PollFlags::ERR))
     }
 
-    fn poll_read_by_peer(&self, task: &mut Context<'_>) -> Poll<Option<()>> {
-        loop {
-            if ready!(self.poll_write_ready(task)).is_err() {
-                return Poll::Ready(None);
-            }
-            let look = || {
-                if is_read_by_peer(self)? {
-                    Ok(())
-                } else {
-                    Err(io::ErrorKind::WouldBlock.into())
-                }
-            };
-            match self.try_io(Interest::WRITABLE, look) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => return Poll::Ready(read.ok()),
-            }
-        }
+    fn send_separately(&self, data: &[u8]) -> usize {
+        send_separately(self, data).unwrap_or(0)
     }
 }
 
@@ -99,19 +83,11 @@ impl Transport for TcpStream {
     fn is_gone(&self) -> Option<bool> {
         None
     }
-
-    fn poll_read_by_peer(&self, _: &mut Context<'_>) -> Poll<Option<()>> {
-        Poll::Ready(None)
-    }
 }
 
 impl Transport for tokio_rustls::server::TlsStream<TcpStream> {
     fn is_gone(&self) -> Option<bool> {
         None
-    }
-
-    fn poll_read_by_peer(&self, _: &mut Context<'_>) -> Poll<Option<()>> {
-        Poll::Ready(None)
     }
 }
 
@@ -141,14 +117,6 @@ struct HangUpCheck {
     awaited_body: bool,
 }
 
-/// State of output that is held back until the client has read the response's head.
-struct HeldOutput {
-    limit: Pin<Box<Sleep>>,
-    /// Whether this kind of connection cannot report what the client has read. If so, the output is
-    /// held back for a fixed time.
-    cannot_tell: bool,
-}
-
 /// The byte stream of one connection, between the socket and hyper.
 pub(crate) struct ConnectionIo {
     transport: Box<dyn Transport>,
@@ -169,7 +137,8 @@ pub(crate) struct ConnectionIo {
     /// Whether the end of input was reported to the handler that has taken the connection over.
     end_told: bool,
     hang_up_check: Option<HangUpCheck>,
-    held: Option<HeldOutput>,
+    /// Time until which output is held back, see [`Self::send_head`].
+    held: Option<Pin<Box<Sleep>>>,
 }
 
 impl ConnectionIo {
@@ -213,40 +182,26 @@ impl ConnectionIo {
         self.ahead.extend_from_slice(&rest);
     }
 
-    /// Holds all further output until the client has read the head that was written last. docker-py
-    /// reads the head through a buffer and the stream after it without the buffer, so it loses
-    /// output that arrives together with the head. With dockerd, docker-py loses nothing, because
-    /// dockerd is slower and sends the output later.
-    pub(crate) fn hold_output(&mut self) {
-        self.held = Some(HeldOutput {
-            limit: Box::pin(tokio::time::sleep(HEAD_READ_WITHIN)),
-            cannot_tell: false,
-        });
-    }
-
-    /// Waits until held output may be sent.
-    fn poll_head_taken(&mut self, task: &mut Context<'_>) -> Poll<()> {
-        let Some(held) = &mut self.held else {
-            return Poll::Ready(());
+    /// Sends the head that precedes a raw stream, so that the client does not read output together with it.
+    ///
+    /// A Unix socket guarantees this for its own peer. But the peer may be a proxy or an SSH tunnel, so a
+    /// client that is known to lose output also gets a pause. With dockerd it loses nothing, because dockerd
+    /// is slower and sends the output later.
+    pub(crate) async fn send_head(&mut self, head: &[u8], reader: HeadReader) -> io::Result<()> {
+        let sent = match reader {
+            HeadReader::Buffered => 0,
+            HeadReader::Lossy | HeadReader::Unknown => self.transport.send_separately(head),
         };
-        if !held.cannot_tell {
-            match self.transport.poll_read_by_peer(task) {
-                Poll::Ready(Some(())) => {
-                    self.held = None;
-                    return Poll::Ready(());
-                }
-                Poll::Ready(None) => {
-                    held.cannot_tell = true;
-                    held.limit
-                        .as_mut()
-                        .reset(tokio::time::Instant::now() + HEAD_READ_PERHAPS);
-                }
-                Poll::Pending => {}
-            }
-        }
-        ready!(held.limit.as_mut().poll(task));
-        self.held = None;
-        Poll::Ready(())
+        self.write_all(&head[sent..]).await?;
+        self.flush().await?;
+
+        let pauses = match reader {
+            HeadReader::Buffered => false,
+            HeadReader::Lossy => true,
+            HeadReader::Unknown => sent < head.len(),
+        };
+        self.held = pauses.then(|| Box::pin(tokio::time::sleep(HEAD_START)));
+        Ok(())
     }
 
     /// Updates `input`, the kind of input that hyper reads next.
@@ -468,7 +423,10 @@ impl AsyncWrite for ConnectionIo {
             return Poll::Ready(Ok(data.len()));
         }
         this.unflushed = true;
-        ready!(this.poll_head_taken(task));
+        if let Some(held) = &mut this.held {
+            ready!(held.as_mut().poll(task));
+            this.held = None;
+        }
         Pin::new(&mut this.transport).poll_write(task, data)
     }
 
@@ -492,23 +450,39 @@ impl AsyncWrite for ConnectionIo {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncReadExt;
 
     use super::*;
 
     #[tokio::test]
-    async fn held_output_waits_until_the_client_has_read_the_head() {
-        let (here, mut there) = UnixStream::pair().expect("pair");
-        let mut io = ConnectionIo::new(Box::new(here), Arc::default());
-        io.take_over(b"");
-        io.write_all(b"head").await.expect("write");
-        io.hold_output();
-        assert!(
-            io.write_all(b"output").now_or_never().is_none(),
-            "sent though the client has not read the head"
-        );
-        there.read_exact(&mut [0; 4]).await.expect("read");
-        io.write_all(b"output").await.expect("write");
+    async fn a_late_client_still_reads_the_head_without_the_output() {
+        for reader in [HeadReader::Lossy, HeadReader::Unknown] {
+            let (here, mut there) = UnixStream::pair().expect("pair");
+            let mut io = ConnectionIo::new(Box::new(here), Arc::default());
+            io.take_over(b"");
+            io.send_head(b"head", reader).await.expect("write");
+            io.write_all(b"output").await.expect("write");
+            drop(io);
+            let mut seen = [0; 64];
+            let length = there.read(&mut seen).await.expect("read");
+            assert_eq!(&seen[..length], b"head");
+            let mut rest = Vec::new();
+            there.read_to_end(&mut rest).await.expect("read");
+            assert_eq!(rest, b"output");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn on_a_unix_socket_only_a_lossy_client_gets_a_pause() {
+        for reader in [HeadReader::Buffered, HeadReader::Lossy, HeadReader::Unknown] {
+            let (here, _there) = UnixStream::pair().expect("pair");
+            here.writable().await.expect("writable");
+            let mut io = ConnectionIo::new(Box::new(here), Arc::default());
+            io.take_over(b"");
+            io.send_head(b"head", reader).await.expect("write");
+            let pauses = io.write_all(b"output").now_or_never().is_none();
+            assert_eq!(pauses, reader == HeadReader::Lossy, "{reader:?}");
+        }
     }
 
     #[tokio::test]
@@ -526,38 +500,5 @@ mod tests {
         let mut input = [0; 6];
         io.read_exact(&mut input).await.expect("read");
         assert_eq!(&input, b"onetwo");
-    }
-
-    #[tokio::test]
-    async fn the_waiting_task_is_woken_when_the_client_has_read_the_head() {
-        let (mut here, mut there) = UnixStream::pair().expect("pair");
-        here.write_all(b"head").await.expect("write");
-        let read = poll_fn(|task| here.poll_read_by_peer(task));
-        tokio::pin!(read);
-        assert_eq!(
-            read.as_mut().now_or_never(),
-            None,
-            "the peer has not read the data"
-        );
-        let waits = async {
-            tokio::time::timeout(Duration::from_secs(10), read)
-                .await
-                .expect("the waiting task was not woken")
-        };
-        let reads = async {
-            // `join!` polls `waits` first. The yield makes sure that `waits` is waiting before the
-            // data is read.
-            tokio::task::yield_now().await;
-            there.read_exact(&mut [0; 4]).await.expect("read");
-        };
-        assert_eq!(tokio::join!(waits, reads).0, Some(()));
-        drop(there);
-        let read = poll_fn(|task| here.poll_read_by_peer(task));
-        assert!(
-            tokio::time::timeout(Duration::from_secs(10), read)
-                .await
-                .is_ok(),
-            "still waits for a peer that has left"
-        );
     }
 }
