@@ -56,6 +56,7 @@ pub mod ports;
 pub mod record;
 pub mod registry;
 pub(crate) mod remove;
+mod restart;
 pub(crate) mod restore;
 mod security;
 pub mod signal;
@@ -229,7 +230,7 @@ impl Containers {
 
     /// Stops the container if it is running, then starts it.
     pub async fn restart(&self, id: &str, options: StopOptions) -> Result<(), Failure> {
-        stop::restart(&self.inner, &self.inner.containers.find(id)?, &options).await
+        restart::restart(&self.inner, &self.inner.containers.find(id)?, &options).await
     }
 
     /// Freezes the container's processes.
@@ -313,7 +314,7 @@ impl Containers {
     /// which takes longer.
     pub async fn inspect(&self, id: &str, size: bool) -> Result<ContainerInspect, Failure> {
         let container = self.inner.containers.find(id)?;
-        stop::await_restart(&container).await;
+        restart::await_restart(&container).await;
         let mut inspected = inspect::inspect(&self.inner, &container);
         if size {
             let written = inspect::writable_size(&self.inner, &container).await;

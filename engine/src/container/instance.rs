@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::lifecycle::Phase;
 use super::record::{MountKind, Record};
+use super::restart::Restarts;
 use super::streams::WaitingClient;
 use crate::health::{self, HealthState, HealthStatus};
 use shoal_runtime::shim::client::Shim;
@@ -56,8 +57,7 @@ pub(crate) struct Container {
     pub(crate) waiting_clients: Mutex<Vec<WaitingClient>>,
     pub(crate) execs: Mutex<BTreeSet<String>>,
     pub(crate) health: Mutex<HealthState>,
-    /// Each restart that a client has asked for holds a read lock from its stop to the end of its start.
-    pub(crate) restarts: tokio::sync::RwLock<()>,
+    pub(super) restarts: Restarts,
     restart_timer: Mutex<Option<CancellationToken>>,
     starting: Mutex<Option<StartTokens>>,
     /// Number of [`NoStart`] values that forbid a start.
@@ -164,7 +164,7 @@ impl Container {
             waiting_clients: Mutex::default(),
             execs: Mutex::default(),
             health: Mutex::default(),
-            restarts: tokio::sync::RwLock::default(),
+            restarts: Restarts::default(),
             restart_timer: Mutex::new(None),
             starting: Mutex::new(None),
             refused: AtomicU32::new(0),

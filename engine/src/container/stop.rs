@@ -1,4 +1,4 @@
-//! The operations `stop`, `kill`, `restart`, `pause` and `unpause` on containers.
+//! The operations `stop`, `kill`, `pause` and `unpause` on containers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::StopOptions;
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
-use super::{network, signal, start, transition};
+use super::{network, signal, transition};
 use crate::engine::Inner;
 use shoal_runtime::shim::client::Shim;
 
@@ -282,38 +282,6 @@ pub(crate) async fn kill(
 pub(crate) fn killing(text: Option<&str>) -> Result<i32, Failure> {
     text.filter(|text| !text.is_empty())
         .map_or(Ok(signal::KILL), signal::parse)
-}
-
-/// Stops the container if it runs, and starts it again.
-pub(crate) async fn restart(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    options: &StopOptions,
-) -> Result<(), Failure> {
-    // The container starts again right after this stop. Therefore the stop must neither remove a
-    // container with `--rm` nor release the container's addresses.
-    let _restarting = container.restarts.read().await;
-    let kept = container.keep();
-    let _keeps_addresses = network::hold(inner, container);
-    let stopped = stop(inner, container, options).await;
-    drop(kept);
-    match stopped {
-        Err(failure) if failure.kind != ErrorKind::NotModified => return Err(failure),
-        _ => {}
-    }
-    start::start(inner, container, start::Starter::User).await?;
-    super::tell(inner, container, "restart", &[]);
-    Ok(())
-}
-
-/// Waits for a short time if the container is between the stop and the start of a [`restart`]. Compose inspects a
-/// container after each `die` event, and ends an attached `up` if it does not run.
-pub(crate) async fn await_restart(container: &Container) {
-    const LONGEST: Duration = Duration::from_secs(5);
-
-    if !container.phase().is_running() {
-        drop(tokio::time::timeout(LONGEST, container.restarts.write()).await);
-    }
 }
 
 /// Freezes the container's processes.

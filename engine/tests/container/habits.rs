@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use futures::StreamExt;
 use shoal_engine::container::{LogOptions, StopOptions};
@@ -316,6 +317,34 @@ pub(crate) async fn a_restarted_container_is_never_seen_stopped(host: Host) -> H
         restarted = containers.restart(&id, at_once) => restarted.unwrap(),
         () = watching => panic!("the container was seen stopped"),
     }
+    host
+}
+
+pub(crate) async fn overlapping_restarts_all_succeed(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let temporary = with(|host| host.auto_remove = true);
+    // As the first process, `sleep` ignores the stop signal.
+    let id = host.create("", &["sleep", "1000"], temporary).await;
+    containers.start(&id).await.unwrap();
+    let restart = async |after_ms, timeout_s| {
+        tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        let options = StopOptions {
+            timeout_s: Some(timeout_s),
+            ..StopOptions::default()
+        };
+        containers.restart(&id, options).await.unwrap();
+    };
+    for gap_ms in [0, 2, 5, 10] {
+        let before = host.inspect(&id).await.state.pid;
+        futures::future::join_all((0..5).map(|number| restart(number * gap_ms, 0))).await;
+        let after = host.inspect(&id).await.state;
+        assert!(after.running && after.pid != before, "{after:?}");
+    }
+
+    let both = async { tokio::join!(restart(0, -1), restart(50, 0)) };
+    let ended = tokio::time::timeout(patience(30), both).await;
+    ended.expect("a short grace period ends a long one");
+    assert_eq!(host.status(&id).await, "running");
     host
 }
 
