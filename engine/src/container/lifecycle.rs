@@ -93,6 +93,9 @@ pub struct State {
     pub stopped_by_user: bool,
     /// Whether the last run ended because the daemon stopped all containers.
     pub interrupted: bool,
+    /// Whether the removal that has begun includes the anonymous volumes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub removes_volumes: bool,
     /// Number of restarts by the restart policy since a user last started the container.
     pub restart_count: u64,
     /// Last delay before a restart, in milliseconds; 0 before the first restart.

@@ -106,9 +106,14 @@ pub(crate) fn finish<'a>(
         transition::apply(inner, container, Input::RemovalBegun)
             .await
             .map_err(|refused| refusal(container, refused.phase))?;
+        container.record().state.removes_volumes = with_volumes;
         streams::drop_waiting(container);
         // A copy or a commit would silently miss the deleted files. No new one begins in this phase.
-        drop(container.file_users.write().await);
+        if container.file_users.try_write().is_err() {
+            // The wait can be long. If the daemon ends meanwhile, the next one finishes the removal.
+            container.store().await;
+            drop(container.file_users.write().await);
+        }
 
         if let Err(failure) = delete(inner, container, with_volumes).await {
             let error = failure.message.clone();

@@ -485,9 +485,7 @@ fn finish_removal(inner: &Arc<Inner>, container: &Arc<Container>, auto_remove: b
     let tracker = inner.tasks.clone();
     tracker.spawn(async move {
         let _operation = container.operation.lock().await;
-        // Remove anonymous volumes only for `--rm`. For other containers, it is unknown whether the
-        // user wanted to remove the volumes. `docker volume prune` can still remove them.
-        let with_volumes = auto_remove;
+        let with_volumes = auto_remove || container.record().state.removes_volumes;
         if let Err(failure) = remove::finish(&inner, &container, with_volumes).await {
             tracing::warn!(
                 container = %container.id, error = failure.message,

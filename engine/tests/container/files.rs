@@ -74,7 +74,12 @@ async fn unpacked(stream: ByteStream) -> Unpacked {
 }
 
 impl Host {
-    async fn cp_in(&self, id: &str, path: &str, files: &[(&str, &str)]) -> Result<(), Failure> {
+    pub(crate) async fn cp_in(
+        &self,
+        id: &str,
+        path: &str,
+        files: &[(&str, &str)],
+    ) -> Result<(), Failure> {
         let options = ExtractOptions {
             no_overwrite_dir_non_dir: true,
             ..ExtractOptions::default()
@@ -504,6 +509,26 @@ pub(crate) async fn a_removal_waits_for_a_copy(host: Host) -> Host {
     let (removed, started) = tokio::join!(removal, start);
     removed.unwrap();
     assert_eq!(started.unwrap_err().kind, ErrorKind::Conflict);
+    host
+}
+
+pub(crate) async fn a_commit_during_a_removal_is_complete(host: Host) -> Host {
+    let id = host.create("", &["true"], HostConfig::default()).await;
+    let large = "x".repeat(1 << 20);
+    let files = ["a", "b", "c", "d"].map(|name| (name, large.as_str()));
+    host.cp_in(&id, "/srv", &files).await.unwrap();
+    let containers = host.engine.containers();
+    // `join!` polls the commit first, so it has begun when the removal comes.
+    let (image, removed) = tokio::join!(
+        containers.commit(&id, CommitRequest::default()),
+        containers.remove(&id, RemoveOptions::default())
+    );
+    removed.unwrap();
+    let history = host
+        .engine
+        .images()
+        .history(&image.unwrap().to_string(), None);
+    assert_eq!(history.unwrap()[0].size, 4 << 20);
     host
 }
 

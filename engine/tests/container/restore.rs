@@ -1,7 +1,9 @@
 //! Tests of restarts of the daemon while containers run.
 
+use std::time::Duration;
+
 use shoal_engine::Engine;
-use shoal_engine::container::{LogOptions, StopOptions, WaitCondition};
+use shoal_engine::container::{LogOptions, RemoveOptions, StopOptions, WaitCondition};
 use shoal_engine::model::{ExecCreate, ExecStart, HealthConfig, HostConfig, RestartPolicy};
 use shoal_engine::shim::config::ExitRecord;
 use shoal_proto::error::ErrorKind;
@@ -378,5 +380,32 @@ pub(crate) async fn a_removal_that_was_begun_is_finished(mut host: Host) -> Host
     })
     .await;
 
+    host
+}
+
+pub(crate) async fn an_interrupted_removal_still_includes_the_volumes(mut host: Host) -> Host {
+    let mut leaving = request(&["true"], HostConfig::default());
+    leaving.config.volumes = Some([("/srv".to_owned(), Default::default())].into());
+    let containers = host.engine.containers();
+    let id = containers.create(None, leaving).await.unwrap().id;
+    let volume = host.inspect(&id).await.mounts[0].name.clone();
+    let large = "x".repeat(8 << 20);
+    host.cp_in(&id, "/tmp", &[("a", &large)]).await.unwrap();
+
+    // The removal waits for this copy, which nobody reads.
+    let copy = containers.archive(&id, "/tmp").await.unwrap();
+    let options = RemoveOptions {
+        volumes: true,
+        ..RemoveOptions::default()
+    };
+    let removal = containers.remove(&id, options);
+    let early = tokio::time::timeout(Duration::from_millis(100), removal).await;
+    assert!(early.is_err());
+    drop((copy, containers));
+    host = host.reopen().await;
+    host.until("the volume is removed", async || {
+        host.engine.volumes().inspect(&volume).await.is_err()
+    })
+    .await;
     host
 }
