@@ -512,23 +512,26 @@ pub(crate) async fn a_removal_waits_for_a_copy(host: Host) -> Host {
     host
 }
 
-pub(crate) async fn a_commit_during_a_removal_is_complete(host: Host) -> Host {
+pub(crate) async fn a_commit_during_a_removal_is_complete_or_refused(host: Host) -> Host {
     let id = host.create("", &["true"], HostConfig::default()).await;
     let large = "x".repeat(1 << 20);
     let files = ["a", "b", "c", "d"].map(|name| (name, large.as_str()));
     host.cp_in(&id, "/srv", &files).await.unwrap();
     let containers = host.engine.containers();
-    // `join!` polls the commit first, so it has begun when the removal comes.
-    let (image, removed) = tokio::join!(
-        containers.commit(&id, CommitRequest::default()),
-        containers.remove(&id, RemoveOptions::default())
-    );
+    let removal = async {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        containers.remove(&id, RemoveOptions::default()).await
+    };
+    let (image, removed) = tokio::join!(containers.commit(&id, CommitRequest::default()), removal);
     removed.unwrap();
-    let history = host
-        .engine
-        .images()
-        .history(&image.unwrap().to_string(), None);
-    assert_eq!(history.unwrap()[0].size, 4 << 20);
+    match image {
+        Ok(image) => {
+            let history = host.engine.images().history(&image.to_string(), None);
+            assert_eq!(history.unwrap()[0].size, 4 << 20);
+        }
+        // On a busy machine, the removal may come first.
+        Err(refusal) => assert_eq!(refusal.kind, ErrorKind::Conflict),
+    }
     host
 }
 

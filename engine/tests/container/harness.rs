@@ -143,7 +143,7 @@ const TESTS: &[(&str, Test)] = tests![
     files::a_start_waits_for_who_looks_at_its_files,
     files::the_same_files_may_be_copied_twice_at_once,
     files::a_removal_waits_for_a_copy,
-    files::a_commit_during_a_removal_is_complete,
+    files::a_commit_during_a_removal_is_complete_or_refused,
     files::a_commit_is_an_image_of_what_changed,
     files::an_export_has_the_root_alone,
     attack::a_volume_at_the_end_of_a_link_has_nothing_of_the_host,
