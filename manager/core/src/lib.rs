@@ -40,3 +40,5 @@ mod testing;
 pub mod timeline;
 mod update;
 pub mod validate;
+
+pub use slot::is_up_to_date;

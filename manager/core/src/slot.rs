@@ -18,6 +18,7 @@ use crate::restart::{is_in_the_way, should_restart};
 use crate::store::Store;
 
 pub(crate) use freshness::Freshness;
+pub use freshness::is_up_to_date;
 pub(crate) use slots::Slots;
 
 /// All tasks of one slot, terminated ones included.

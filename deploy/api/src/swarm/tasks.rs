@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_engine::model::Filters;
-use shoal_manager_core::constraint;
+use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Node, Service, Task};
+use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
@@ -143,42 +143,10 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Returns whether a task runs the current spec of its service. The CLI's progress bars count only
-/// such tasks. If only the placement in the spec has changed, a task whose node satisfies the new
-/// placement counts as current. The orchestrators use the same rule.
-fn is_up_to_date(store: &Store, task: &Task, service: &Service) -> bool {
-    if task.spec_version == service.spec_version {
-        return true;
-    }
-    if task.endpoint_mode != service.spec.endpoint.mode || task.ports != service.endpoint.ports {
-        return false;
-    }
-    let old = &task.spec;
-    let new = &service.spec.task;
-    if Arc::ptr_eq(old, new) {
-        return true;
-    }
-    let same = old.container == new.container
-        && old.resources == new.resources
-        && old.restart == new.restart
-        && old.networks == new.networks
-        && old.log_driver == new.log_driver
-        && old.force_update == new.force_update
-        && old.runtime == new.runtime;
-    let fits = |node: &Node| {
-        let placement = &new.placement;
-        constraint::all_match(&placement.constraints, node)
-            && constraint::platform_fits(&placement.platforms, node)
-    };
-    same && (old.placement == new.placement
-        || task
-            .node_id
-            .and_then(|id| store.node(id))
-            .is_some_and(|node| fits(node)))
-}
-
 #[cfg(test)]
 mod tests {
+    use shoal_proto::spec::RegistryAuth;
+
     use super::super::test_store::{self, NODE};
     use super::*;
 
@@ -228,17 +196,31 @@ mod tests {
         let task = store.tasks().nth(1).expect("task");
         let mut service = (**store.service(task.service_id).expect("service")).clone();
         service.spec_version += 1;
-        assert!(is_up_to_date(&store, task, &service));
+        assert!(is_up_to_date(&store, task, &Arc::new(service.clone())));
         let wanting = |constraint: &str| {
             let mut service = service.clone();
             Arc::make_mut(&mut service.spec.task).placement.constraints =
                 vec![constraint.to_owned()];
-            service
+            Arc::new(service)
         };
         assert!(is_up_to_date(&store, task, &wanting("node.hostname==one")));
         assert!(!is_up_to_date(&store, task, &wanting("node.hostname==two")));
         Arc::make_mut(&mut service.spec.task).force_update = 1;
-        assert!(!is_up_to_date(&store, task, &service));
+        assert!(!is_up_to_date(&store, task, &Arc::new(service.clone())));
+    }
+
+    /// The task is not replaced, so a client that waits for the update would wait forever.
+    #[test]
+    fn a_new_login_leaves_a_running_task_up_to_date() {
+        let store = test_store::store();
+        let mut task = (**store.tasks().nth(1).expect("task")).clone();
+        task.status.state = TaskState::Running;
+        let mut service = (**store.service(task.service_id).expect("service")).clone();
+        service.spec_version += 1;
+        Arc::make_mut(&mut service.spec.task)
+            .container
+            .registry_auth = RegistryAuth::new("new");
+        assert!(is_up_to_date(&store, &task, &Arc::new(service)));
     }
 
     #[test]

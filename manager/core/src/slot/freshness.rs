@@ -72,6 +72,12 @@ impl Freshness {
     }
 }
 
+/// Returns whether a task satisfies the current spec of its service, so that no update replaces it. Clients
+/// wait for an update until enough such tasks run.
+pub fn is_up_to_date(store: &Store, task: &Task, service: &Arc<Service>) -> bool {
+    !Freshness::new(service).is_dirty(store, task)
+}
+
 fn difference(old: &Arc<TaskSpec>, new: &Arc<TaskSpec>) -> Difference {
     if Arc::ptr_eq(old, new) || old == new {
         return Difference::None;
