@@ -1,6 +1,7 @@
 //! Responses that take the connection over. Afterwards it carries a container's streams (attach, exec) or
 //! HTTP/2 (build clients) instead of HTTP/1.1.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,7 @@ use shoal_engine::container::{
 };
 use shoal_proto::error::Failure;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::response::{self, Response};
@@ -103,8 +105,22 @@ pub(crate) fn switch_to_http2<F: Future<Output = ()> + Send + 'static>(
 async fn pump<IO: AsyncRead + AsyncWrite>(io: IO, streams: AttachStreams) {
     let (mut reader, mut writer) = tokio::io::split(io);
     let output_ended = {
-        let output = carry_output(streams.output, !streams.tty, &mut writer);
-        let input = carry_input(&mut reader, streams.input);
+        let cannot_write = CancellationToken::new();
+        let output = async {
+            let carried = carry_output(streams.output, !streams.tty, &mut writer).await;
+            if carried.is_err() {
+                // The client has left, but its last input may still wait in the socket.
+                cannot_write.cancel();
+                std::future::pending().await
+            }
+        };
+        let input = async {
+            if carry_input(&mut reader, streams.input).await == InputEnd::Complete {
+                cannot_write
+                    .run_until_cancelled(until_left(&mut reader))
+                    .await;
+            }
+        };
         tokio::select! {
             () = output => true,
             () = input => false,
@@ -123,7 +139,7 @@ async fn carry_output(
     mut output: OutputStream,
     multiplexed: bool,
     writer: &mut (impl AsyncWrite + Unpin),
-) {
+) -> io::Result<()> {
     while let Some(frame) = output.next().await {
         let data = match frame {
             Ok(frame) => encode(multiplexed, frame),
@@ -131,27 +147,40 @@ async fn carry_output(
                 stdcopy::frame_if(multiplexed, Channel::SystemError, error_line(&failure))
             }
         };
-        if writer.write_all(&data).await.is_err() || writer.flush().await.is_err() {
-            return;
-        }
+        writer.write_all(&data).await?;
+        writer.flush().await?;
+    }
+    Ok(())
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum InputEnd {
+    /// The client has sent everything, and may still read the output.
+    Complete,
+    /// The client has left or detached.
+    Left,
+}
+
+/// Waits until a client whose input has ended has left, see `ConnectionIo::take_over`.
+async fn until_left(reader: &mut (impl AsyncRead + Unpin)) {
+    if reader.read(&mut [0]).await.is_ok() {
+        std::future::pending().await
     }
 }
 
-/// Passes input to the container. Returns when the client has left or detached. At the end of the
-/// input, the function does not return, because the client may still read the output.
-async fn carry_input(reader: &mut (impl AsyncRead + Unpin), mut input: Option<AttachInput>) {
+/// Passes input to the container.
+async fn carry_input(
+    reader: &mut (impl AsyncRead + Unpin),
+    mut input: Option<AttachInput>,
+) -> InputEnd {
     let mut buffer = BytesMut::with_capacity(32 << 10);
-    let mut ended = false;
     loop {
         match reader.read_buf(&mut buffer).await {
-            // On a connection, the read after the end of the input does not return 0 again. It
-            // waits until the client has left and then fails (see `ConnectionIo::take_over`).
-            Ok(0) if ended => std::future::pending().await,
             Ok(0) => {
-                ended = true;
-                if let Some(open) = input.take() {
+                if let Some(open) = input {
                     open.close().await;
                 }
+                return InputEnd::Complete;
             }
             Ok(_) => {
                 let data = buffer.split().freeze();
@@ -162,7 +191,7 @@ async fn carry_input(reader: &mut (impl AsyncRead + Unpin), mut input: Option<At
                 match state {
                     Ok(InputState::Open) => {}
                     Ok(InputState::Closed) => input = None,
-                    Ok(InputState::Detached) => return,
+                    Ok(InputState::Detached) => return InputEnd::Left,
                     Err(failure) => {
                         debug!(
                             error = failure.message,
@@ -173,7 +202,7 @@ async fn carry_input(reader: &mut (impl AsyncRead + Unpin), mut input: Option<At
                 }
                 buffer.reserve(32 << 10);
             }
-            Err(_) => return,
+            Err(_) => return InputEnd::Left,
         }
     }
 }

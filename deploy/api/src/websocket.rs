@@ -115,7 +115,9 @@ async fn pump<IO: AsyncRead + AsyncWrite>(io: IO, streams: AttachStreams, kind: 
         while let Some(frame) = frames.next().await {
             let data = frame.map_or_else(|failure| error_line(&failure), |frame| frame.data);
             if send(&writer, kind, &data).await.is_err() {
-                return;
+                // The client has left, but its last input may still wait in the socket.
+                drop(frames);
+                return std::future::pending().await;
             }
         }
     };

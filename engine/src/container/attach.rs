@@ -22,8 +22,8 @@ pub enum InputState {
     Closed,
 }
 
-/// A client's connection to the standard input of a process. Dropping the connection without
-/// [`AttachInput::close`] leaves the input of the process open.
+/// A client's connection to the standard input of a process. What was written reaches the process, even if
+/// the client drops this value and its output stream right afterwards.
 #[derive(Debug)]
 pub struct AttachInput {
     to_process: mpsc::Sender<Input>,

@@ -200,10 +200,10 @@ fn streams(
     noted: Option<CancellationToken>,
 ) -> (OutputStream, Option<AttachInput>) {
     let detached = CancellationToken::new();
-    let over = CancellationToken::new();
+    let (pass_on, abandoned) = oneshot::channel();
     let (input, unused) = if wants_input {
         let (handle, from_client) = AttachInput::new(scanner, detached.clone());
-        tokio::spawn(pump(input, from_client, over.clone()));
+        tokio::spawn(pump(input, from_client, abandoned));
         (Some(handle), None)
     } else {
         // Keep the input side as long as the output side, because dropping either side closes the
@@ -211,32 +211,48 @@ fn streams(
         (None, Some(input))
     };
 
-    let guard = (over.drop_guard(), unused);
-    let output = stream::unfold(
-        (Output::Promised(output), guard),
-        move |(mut output, guard)| {
-            let detached = detached.clone();
-            let noted = noted.clone();
-            async move {
-                let next = async {
-                    let frame = output.next().await;
-                    if let (None, Some(noted)) = (&frame, &noted) {
-                        noted.cancelled().await;
-                    }
-                    frame
-                };
-                tokio::select! {
-                    () = detached.cancelled() => None,
-                    frame = next => frame.map(|frame| (frame, (output, guard))),
+    let reading = Reading {
+        output: Output::Promised(output),
+        pass_on: Some(pass_on),
+        _unused: unused,
+    };
+    let output = stream::unfold(reading, move |mut reading| {
+        let detached = detached.clone();
+        let noted = noted.clone();
+        async move {
+            let next = async {
+                let frame = reading.output.next().await;
+                if let (None, Some(noted)) = (&frame, &noted) {
+                    noted.cancelled().await;
                 }
+                frame
+            };
+            tokio::select! {
+                () = detached.cancelled() => None,
+                frame = next => frame.map(|frame| (frame, reading)),
             }
-        },
-    );
+        }
+    });
 
     (
         spool(output.boxed(), inner.options.data_root.clone()),
         input,
     )
+}
+
+/// The output side of a connection, while the client reads it. Afterwards it goes to [`pump`].
+struct Reading {
+    output: Output,
+    pass_on: Option<oneshot::Sender<Output>>,
+    _unused: Option<oneshot::Receiver<shim::AttachInput>>,
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        if let Some(pass_on) = self.pass_on.take() {
+            let _without_input = pass_on.send(std::mem::replace(&mut self.output, Output::Over));
+        }
+    }
 }
 
 enum Output {
@@ -246,17 +262,28 @@ enum Output {
 }
 
 impl Output {
-    async fn next(&mut self) -> Option<Result<OutputFrame, Failure>> {
+    /// Waits for the process. Returns `None` if it has ended or does not start.
+    async fn live(&mut self) -> Option<&mut AttachOutput> {
         if let Self::Promised(promise) = self {
-            *self = match promise.await {
-                Ok(output) => Self::Live(output),
-                Err(_) => Self::Over,
-            };
+            *self = promise.await.map_or(Self::Over, Self::Live);
         }
+        match self {
+            Self::Live(output) => Some(output),
+            Self::Promised(_) | Self::Over => None,
+        }
+    }
 
-        let Self::Live(output) = self else {
-            return None;
-        };
+    /// Drops all output until the process exits or the shim closes the connection.
+    async fn discard(mut self) {
+        if let Some(output) = self.live().await {
+            while let Ok(Some(AttachEvent::Stdout(_) | AttachEvent::Stderr(_))) =
+                output.next().await
+            {}
+        }
+    }
+
+    async fn next(&mut self) -> Option<Result<OutputFrame, Failure>> {
+        let output = self.live().await?;
         let frame = |output, data| Some(Ok(OutputFrame { output, data }));
         match output.next().await {
             Ok(Some(AttachEvent::Stdout(data))) => frame(OutputKind::Stdout, data),
@@ -282,20 +309,36 @@ impl Output {
     }
 }
 
-/// Passes a client's input to the shim. If the client disconnects without closing its input, the
-/// input of the process stays open. Input and output share one connection, and dropping either side
-/// closes the connection, so this task keeps the input side until the output side has ended.
+/// Passes all input of a client to the shim, even if the client has left by then. `abandoned` delivers the
+/// output side when the client no longer reads it.
+///
+/// The shim forgets the input of a connection to which it cannot write. Therefore this task closes only the
+/// input side, and reads the output until the shim has used all input and closes the connection.
 async fn pump(
     promise: oneshot::Receiver<shim::AttachInput>,
     from_client: mpsc::Receiver<Input>,
-    over: CancellationToken,
+    abandoned: oneshot::Receiver<Output>,
 ) {
     let Ok(mut to_process) = promise.await else {
         return;
     };
+    let has_left = CancellationToken::new();
+    let input = async {
+        carry(&mut to_process, from_client).await;
+        // The shim ends the output too when this side closes.
+        has_left.cancelled().await;
+        drop(to_process);
+        std::future::pending().await
+    };
+    let output = async {
+        if let Ok(output) = abandoned.await {
+            has_left.cancel();
+            output.discard().await;
+        }
+    };
     tokio::select! {
-        () = over.cancelled() => {}
-        () = carry(&mut to_process, from_client) => over.cancelled().await,
+        () = input => {}
+        () = output => {}
     }
 }
 

@@ -668,7 +668,7 @@ pub(super) const COPIES: &[Line] = &[
 
 /// Script that tests containers and their files with the Docker SDK for Python.
 pub(super) const PYTHON: &str = r#"
-import docker, io, socket, sys, tarfile, websocket
+import docker, io, socket, sys, tarfile, time, websocket
 client = docker.DockerClient(base_url='unix://' + sys.argv[1])
 image = sys.argv[2]
 command = ['sh', '-c', 'echo hi; sleep 1000']
@@ -696,6 +696,15 @@ assert 'A=b' in kept.attrs['Config']['Env']
 # The SDK loses output that arrives together with the header of the answer.
 for n in range(20):
     assert made.exec_run(['echo', str(n)]).output == b'%d\n' % n, n
+# All input arrives if the client leaves right after it, also while there is output.
+for n, copy in enumerate(['cat >', 'sleep .2; cat >', 'busybox tee']):
+    raw = client.api.exec_create(made.id, ['sh', '-c', f'{copy} /tmp/in{n}'], stdin=True)
+    end = client.api.exec_start(raw, socket=True)
+    end._sock.sendall(b'x' * 1000000)
+    end._sock.shutdown(socket.SHUT_RDWR)
+    while client.api.exec_inspect(raw)['Running']: time.sleep(.02)
+    size = made.exec_run(['sh', '-c', f'busybox wc -c </tmp/in{n}']).output
+    assert size == b'1000000\n', (copy, size)
 # With tty=True, lines end in CR LF.
 raw = client.api.exec_create(made.id, ['echo', 'x'], tty=True)
 assert client.api.exec_start(raw) == b'x\r\n'
