@@ -33,7 +33,7 @@ pub(crate) enum BodyLength {
 /// How a client reads a response's head and the raw stream after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum HeadReader {
-    /// Both through the same buffer, as Docker's Go packages do.
+    /// Both through the same buffer, as `shoal` and Docker's Go packages do.
     Buffered,
     /// Only the head through a buffer, as Docker's SDK for Python does. Output that arrives together with the
     /// head is lost.
@@ -47,7 +47,7 @@ impl HeadReader {
         let agent = headers.get(header::USER_AGENT).map(HeaderValue::to_str);
         let agent = agent.and_then(Result::ok).unwrap_or_default();
         let names = |words: &[&str]| words.iter().any(|word| agent.contains(word));
-        if names(&["Docker-Client/", "Go-http-client/"]) {
+        if agent == "shoal" || names(&["Docker-Client/", "Go-http-client/"]) {
             Self::Buffered
         } else if names(&["docker-sdk-python", "docker-py", "ansible"]) {
             Self::Lossy
@@ -83,6 +83,8 @@ struct State {
     head_in_turn: bool,
     /// Whether the handler of the latest request may take the connection over.
     may_take_over: bool,
+    /// Whether the latest request has the header `User-Agent`.
+    names_agent: bool,
     /// Known for a request that may take the connection over.
     reader: HeadReader,
     /// Length of the latest request's body, until `take_new_request` returns it to the byte stream.
@@ -147,6 +149,7 @@ impl Activity {
         state.awaits_body = false;
         state.body_finished = false;
         state.may_take_over = may_take_over;
+        state.names_agent = request.headers().contains_key(header::USER_AGENT);
         if may_take_over {
             state.reader = HeadReader::of(request.headers());
         }
@@ -202,6 +205,13 @@ impl Activity {
 
     pub(crate) fn may_take_over(&self) -> bool {
         self.state().may_take_over
+    }
+
+    /// Returns whether the client would keep its sending side open as long as it wants the response. HTTP
+    /// libraries do, and they name themselves, unlike `printf … | nc -N`.
+    pub(crate) fn keeps_input_open(&self) -> bool {
+        let state = self.state();
+        state.names_agent && !state.may_take_over
     }
 
     /// Records that hyper now receives the head of a request. `in_turn`: whether the client had

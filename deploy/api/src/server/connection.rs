@@ -18,7 +18,8 @@
 //!   client has closed both directions. Only unix sockets report that both directions are closed
 //!   (`POLLHUP`). On TCP, as in dockerd, the end of input means that the client has disconnected,
 //!   except on requests that may take the connection over, where it is the end of the container's
-//!   input.
+//!   input. A relay such as `docker system dial-stdio` closes only its sending side when its own client
+//!   has left. So the end of input also counts, after a pause, if the request came from an HTTP library.
 
 use std::future::poll_fn;
 use std::io;
@@ -250,11 +251,24 @@ impl ConnectionIo {
         Poll::Ready(Ok(()))
     }
 
+    /// Reads from the transport. Clients in Python end a TLS connection without announcing it. As in dockerd,
+    /// this is a normal end of the input.
+    fn poll_transport(
+        &mut self,
+        task: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match ready!(Pin::new(&mut self.transport).poll_read(task, buffer)) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => Poll::Ready(read),
+        }
+    }
+
     /// Reads input from the transport into `ahead`, without passing it on.
     fn poll_ahead(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut space = [0; 4096];
         let mut buffer = ReadBuf::new(&mut space);
-        ready!(Pin::new(&mut self.transport).poll_read(task, &mut buffer))?;
+        ready!(self.poll_transport(task, &mut buffer))?;
         self.ended = buffer.filled().is_empty();
         self.ahead.extend_from_slice(buffer.filled());
         Poll::Ready(Ok(()))
@@ -282,10 +296,10 @@ impl ConnectionIo {
 
         let before = buffer.filled().len();
         if space == buffer.remaining() {
-            ready!(Pin::new(&mut self.transport).poll_read(task, buffer))?;
+            ready!(self.poll_transport(task, buffer))?;
         } else {
             let mut part = ReadBuf::new(buffer.initialize_unfilled_to(space));
-            ready!(Pin::new(&mut self.transport).poll_read(task, &mut part))?;
+            ready!(self.poll_transport(task, &mut part))?;
             let length = part.filled().len();
             buffer.advance(length);
         }
@@ -374,7 +388,7 @@ impl ConnectionIo {
             ready!(check.at.as_mut().poll(task));
             let awaited_body = check.awaited_body;
             self.hang_up_check = None;
-            if awaited_body && awaits_body {
+            if awaited_body && awaits_body || self.activity.keeps_input_open() {
                 return Poll::Ready(());
             }
         }
@@ -483,6 +497,35 @@ mod tests {
             let pauses = io.write_all(b"output").now_or_never().is_none();
             assert_eq!(pauses, reader == HeadReader::Lossy, "{reader:?}");
         }
+    }
+
+    /// Fails each read as TLS does after an end that the client has not announced.
+    struct Unannounced;
+
+    impl AsyncRead for Unannounced {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
+        }
+    }
+
+    impl Transport for tokio::io::Join<Unannounced, tokio::io::Sink> {
+        fn is_gone(&self) -> Option<bool> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unannounced_end_of_tls_is_the_end_of_the_input() {
+        let transport = tokio::io::join(Unannounced, tokio::io::sink());
+        let mut io = ConnectionIo::new(Box::new(transport), Arc::default());
+        io.take_over(b"typed");
+        let mut input = Vec::new();
+        io.read_to_end(&mut input).await.expect("read");
+        assert_eq!(input, b"typed");
     }
 
     #[tokio::test]

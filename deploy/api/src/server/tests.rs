@@ -381,6 +381,19 @@ async fn a_client_that_is_gone_ends_its_stream() {
     until(|| fixture.probe.cancelled.load(Ordering::SeqCst) == 1).await;
 }
 
+#[tokio::test]
+async fn a_client_that_is_gone_behind_a_relay_ends_its_stream() {
+    let fixture = start();
+    let mut stream = fixture.connect().await;
+    let request = b"GET /events HTTP/1.1\r\nHost: d\r\nUser-Agent: Docker-Client/28\r\n\r\n";
+    stream.write_all(request).await.expect("write");
+    stream.shutdown().await.expect("shutdown");
+    let mut seen = Vec::new();
+    within(stream.read_to_end(&mut seen)).await.expect("read");
+    assert!(seen.ends_with(b"begun\n\r\n"));
+    until(|| fixture.probe.cancelled.load(Ordering::SeqCst) == 1).await;
+}
+
 /// TCP does not tell whether a client has left or has only closed its sending side.
 #[tokio::test]
 async fn on_tcp_only_take_overs_outlive_the_end_of_input() {
