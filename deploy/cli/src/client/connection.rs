@@ -39,7 +39,7 @@ impl Connections {
     ) -> anyhow::Result<http::Response<Incoming>> {
         let mut builder = http::Request::builder()
             .method(method)
-            .uri(path_and_query)
+            .uri(format!("{}{path_and_query}", self.endpoint.base_path()))
             .header("host", self.endpoint.host_header())
             .header("user-agent", "shoal");
         for (name, value) in headers {

@@ -27,7 +27,7 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// Parses `unix:///path`, `tcp://host:port`, `http://host:port`, `ssh://user@host:port/path`,
+    /// Parses `unix:///path`, `tcp://host:port/path`, `http://host:port`, `ssh://user@host:port/path`,
     /// `host:port` or an absolute path. With `tls`, a TCP address uses TLS. Other addresses ignore
     /// `tls`, as docker does.
     pub(crate) fn parse(text: &str, tls: Option<&tls::Settings>) -> anyhow::Result<Self> {
@@ -100,6 +100,15 @@ impl Endpoint {
         }
     }
 
+    /// Returns the text that precedes the path of each request.
+    pub(super) fn base_path(&self) -> &str {
+        match self {
+            Self::Unix(_) | Self::Ssh(_) => "",
+            Self::Tcp(address) => &address.base_path,
+            Self::Tls(server) => &server.address.base_path,
+        }
+    }
+
     /// Adds the probable cause and a remedy to an error of a connection.
     pub(super) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         let failed = format!("error during connect: {self}");
@@ -140,8 +149,14 @@ impl std::fmt::Display for Endpoint {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Unix(path) => write!(formatter, "unix://{}", path.display()),
-            Self::Tcp(address) => write!(formatter, "tcp://{address}"),
-            Self::Tls(server) => write!(formatter, "tcp://{}", server.address),
+            Self::Tcp(_) | Self::Tls(_) => {
+                write!(
+                    formatter,
+                    "tcp://{}{}",
+                    self.host_header(),
+                    self.base_path()
+                )
+            }
             Self::Ssh(remote) => write!(formatter, "ssh://{remote}"),
         }
     }
@@ -162,6 +177,7 @@ mod tests {
             ("unix://x.sock", "unix://x.sock"),
             ("/run/x.sock", "unix:///run/x.sock"),
             ("tcp://10.0.0.1:2375/", "tcp://10.0.0.1:2375"),
+            ("tcp://node:80/docker/", "tcp://node:80/docker"),
             ("tcp://node", "tcp://node:2375"),
             ("node:2376", "tcp://node:2376"),
             ("tcp://[::1]", "tcp://[::1]:2375"),

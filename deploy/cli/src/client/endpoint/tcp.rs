@@ -7,12 +7,15 @@ use tokio::net::TcpStream;
 pub struct Address {
     host: String,
     port: u16,
+    /// Path at which a proxy offers the API. Empty, or begins with a slash.
+    pub(super) base_path: String,
 }
 
 impl Address {
-    /// Parses `host[:port][/]`. Returns `None` for an invalid address.
+    /// Parses `host[:port][/path]`. Returns `None` for an invalid address.
     pub(super) fn parse(text: &str, default_port: u16) -> Option<Self> {
         let text = text.trim_end_matches('/');
+        let (text, base_path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let is_bare = text.ends_with(']') || !text.contains(':');
         let (host, port) = match is_bare {
             true => (text, default_port),
@@ -24,6 +27,7 @@ impl Address {
         (!host.is_empty()).then(|| Self {
             host: host.to_owned(),
             port,
+            base_path: base_path.to_owned(),
         })
     }
 

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
-use shoal_kit::tls::{certificates, private_key, provider};
+use shoal_kit::tls::{certificates, identity, private_key, provider};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -60,15 +60,17 @@ impl Settings {
             .with_custom_certificate_verifier(verifier);
 
         match (&self.certificate, &self.key) {
-            (Some(certificate), Some(key)) => builder
-                .with_client_auth_cert(certificates(certificate)?, private_key(key)?)
-                .with_context(|| {
-                    format!(
-                        "{} is not the private key of {}",
-                        key.display(),
-                        certificate.display()
-                    )
-                }),
+            (Some(certificate), Some(key)) => {
+                identity(certificates(certificate)?, private_key(key)?)
+                    .map(|identity| builder.with_client_cert_resolver(identity))
+                    .with_context(|| {
+                        format!(
+                            "{} is not the private key of {}",
+                            key.display(),
+                            certificate.display()
+                        )
+                    })
+            }
             (None, None) => Ok(builder.with_no_client_auth()),
             (Some(path), None) => bail!("the certificate {} has no --tlskey", path.display()),
             (None, Some(path)) => bail!("the private key {} has no --tlscert", path.display()),
