@@ -69,6 +69,12 @@ fn config(service: &Service) -> UpdateConfig {
     chosen.clone().unwrap_or_default()
 }
 
+/// Returns how long a new task has to run. The update waits for the delay too, so a task that never lasts so
+/// long has to count as a failure.
+fn probation(config: &UpdateConfig) -> Duration {
+    config.monitor.max(config.delay)
+}
+
 /// Returns whether `task` belongs to the running update. This includes tasks of an interrupted
 /// earlier update that were still starting when the running update began.
 pub(crate) fn is_of_update(service: &Service, task: &Task) -> bool {
@@ -123,7 +129,7 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
         return false;
     }
 
-    let monitor = config(service).monitor;
+    let monitor = probation(&config(service));
     let stop = longest_stop(task);
     let early = task.running_since == Timestamp::ZERO
         || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
@@ -474,7 +480,15 @@ fn survey(
             progress.busy += 1;
         }
 
-        watch(draft, service, config, &clean, &mut progress);
+        // Later restarts do not hold the update up. Tasks that crash in turn would never let it end.
+        let has_passed = |task: &Arc<Task>| {
+            is_of_update(service, task)
+                && task.running_since != Timestamp::ZERO
+                && task.ended_at.since(task.running_since) > probation(config)
+        };
+        if !slot.iter().any(has_passed) {
+            watch(draft, service, config, &clean, &mut progress);
+        }
     }
 
     progress

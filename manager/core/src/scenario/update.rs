@@ -1,5 +1,6 @@
 //! Updates and rollbacks.
 
+mod crashes;
 mod rollback;
 
 use std::sync::Arc;
@@ -352,7 +353,7 @@ fn an_early_failure_counts_and_a_late_one_does_not() {
     for (after_s, expected) in [(5, "paused"), (6, "updating")] {
         let update = UpdateConfig {
             monitor: Duration::from_secs(5),
-            delay: Duration::from_secs(3600),
+            delay: Duration::from_secs(1),
             ..config()
         };
         let (mut world, web) = started(update, 2);
@@ -375,7 +376,7 @@ fn an_unhealthy_task_still_counts_after_a_slow_stop() {
     for (stop_s, expected) in [(10, 1), (60, 0)] {
         let update = UpdateConfig {
             monitor: Duration::from_secs(5),
-            delay: Duration::from_secs(3600),
+            delay: Duration::from_secs(1),
             max_failure_ratio: 0.5,
             ..config()
         };

@@ -1,0 +1,47 @@
+//! Updates to tasks that crash after they have run for some time.
+
+use std::time::Duration;
+
+use shoal_proto::spec::UpdateConfig;
+use shoal_proto::task_state::TaskState;
+
+use super::started;
+use crate::testing::image;
+
+/// Updates three replicas to tasks that crash after `life` seconds. Returns the state of the update and the
+/// number of old tasks after five minutes.
+fn outcome(monitor: u64, delay: u64, life: u64) -> (&'static str, usize) {
+    let update = UpdateConfig {
+        monitor: Duration::from_secs(monitor),
+        delay: Duration::from_secs(delay),
+        ..UpdateConfig::default()
+    };
+    let (mut world, web) = started(update, 3);
+    world.update(web, |spec| image(spec, "crashes"));
+    for _ in 0..300 {
+        world.pass(1);
+        world.run();
+        for task in world.running(web) {
+            let age = world.now.since(task.running_since);
+            if task.spec_version == 2 && age >= Duration::from_secs(life) {
+                world.report(task.id, TaskState::Failed);
+            }
+        }
+    }
+    let running = world.running(web);
+    let old = running.iter().filter(|task| task.spec_version == 1).count();
+    (world.update_state(web), old)
+}
+
+#[test]
+fn a_crash_within_the_delay_fails_the_update() {
+    assert_eq!(outcome(5, 10, 8), ("paused", 2));
+}
+
+#[test]
+fn later_crashes_do_not_keep_an_update_from_ending() {
+    for (monitor, delay, life) in [(5, 0, 7), (5, 10, 12), (20, 3, 22), (0, 8, 9)] {
+        let outcome = outcome(monitor, delay, life);
+        assert_eq!(outcome, ("completed", 0), "{monitor} {delay} {life}");
+    }
+}
