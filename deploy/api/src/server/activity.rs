@@ -207,11 +207,9 @@ impl Activity {
         self.state().may_take_over
     }
 
-    /// Returns whether the client would keep its sending side open as long as it wants the response. HTTP
-    /// libraries do, and they name themselves, unlike `printf … | nc -N`.
-    pub(crate) fn keeps_input_open(&self) -> bool {
-        let state = self.state();
-        state.names_agent && !state.may_take_over
+    /// Returns whether the client has named itself, as HTTP libraries do, unlike `printf … | nc -N`.
+    pub(crate) fn names_agent(&self) -> bool {
+        self.state().names_agent
     }
 
     /// Records that hyper now receives the head of a request. `in_turn`: whether the client had

@@ -16,10 +16,10 @@
 //!   one setting for both cases. It is set to treat the end of input as a disconnected client. This
 //!   stream therefore hides the end of input from hyper while a response is incomplete, unless the
 //!   client has closed both directions. Only unix sockets report that both directions are closed
-//!   (`POLLHUP`). On TCP, as in dockerd, the end of input means that the client has disconnected,
-//!   except on requests that may take the connection over, where it is the end of the container's
-//!   input. A relay such as `docker system dial-stdio` closes only its sending side when its own client
-//!   has left. So the end of input also counts, after a pause, if the request came from an HTTP library.
+//!   (`POLLHUP`). The end of input also counts as a disconnect, after a pause for quick responses, in two cases:
+//!   on TCP, and if the request came from an HTTP library. Such a library keeps its sending side open, but a relay
+//!   such as `docker system dial-stdio` closes only that side when its own client has left. On requests that may
+//!   take the connection over, the end of input is just the end of the container's input.
 
 use std::future::poll_fn;
 use std::io;
@@ -372,12 +372,12 @@ impl ConnectionIo {
         }
         loop {
             let is_gone = self.transport.is_gone();
-            let may_outlive_input = self.taken_over || self.activity.may_take_over();
-            if is_gone.unwrap_or(!may_outlive_input) {
+            if is_gone == Some(true) {
                 return Poll::Ready(());
             }
+            let is_raw = self.taken_over || self.activity.may_take_over();
             let awaits_body = !self.taken_over && self.activity.awaits_body();
-            if is_gone.is_none() && !awaits_body {
+            if is_gone.is_none() && is_raw && !awaits_body {
                 return Poll::Pending;
             }
 
@@ -388,7 +388,8 @@ impl ConnectionIo {
             ready!(check.at.as_mut().poll(task));
             let awaited_body = check.awaited_body;
             self.hang_up_check = None;
-            if awaited_body && awaits_body || self.activity.keeps_input_open() {
+            let has_left = !is_raw && (is_gone.is_none() || self.activity.names_agent());
+            if has_left || awaited_body && awaits_body {
                 return Poll::Ready(());
             }
         }

@@ -394,6 +394,20 @@ async fn a_client_that_is_gone_behind_a_relay_ends_its_stream() {
     until(|| fixture.probe.cancelled.load(Ordering::SeqCst) == 1).await;
 }
 
+#[tokio::test]
+async fn on_tcp_a_quick_answer_follows_the_end_of_input() {
+    let fixture = start();
+    for _ in 0..10 {
+        let mut stream = TcpStream::connect(fixture.tcp).await.expect("connect");
+        let request = b"GET /events HTTP/1.0\r\n\r\n";
+        stream.write_all(request).await.expect("write");
+        stream.shutdown().await.expect("shutdown");
+        let mut answer = [0; 15];
+        within(stream.read_exact(&mut answer)).await.expect("read");
+        assert_eq!(&answer, b"HTTP/1.0 200 OK");
+    }
+}
+
 /// TCP does not tell whether a client has left or has only closed its sending side.
 #[tokio::test]
 async fn on_tcp_only_take_overs_outlive_the_end_of_input() {
