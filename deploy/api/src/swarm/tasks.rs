@@ -124,8 +124,14 @@ impl<'a> Wanted<'a> {
 
         let is_on_node =
             |nodes: &BTreeSet<NodeId>| task.node_id.is_some_and(|id| nodes.contains(&id));
-        let has_label =
-            || service.is_some_and(|service| filters.matches_labels("label", &service.spec.labels));
+        // `docker stack rm --detach=false` polls by label. It can wait forever once it has seen an ended task, and
+        // otherwise waits for an empty list.
+        let has_label = || {
+            service.is_some_and(|service| {
+                !(service.pending_delete && task.status.state.is_terminal())
+                    && filters.matches_labels("label", &service.spec.labels)
+            })
+        };
         let is_current = || service.is_some_and(|service| is_up_to_date(store, task, service));
 
         self.nodes.as_ref().is_none_or(is_on_node)
@@ -145,18 +151,23 @@ impl<'a> Wanted<'a> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_manager_core::change::Change;
     use shoal_proto::spec::RegistryAuth;
+    use shoal_proto::time::Timestamp;
 
     use super::super::test_store::{self, NODE};
     use super::*;
 
     fn found(filters: &str) -> Result<Vec<u128>, ApiError> {
-        let store = test_store::store();
+        found_in(&test_store::store(), filters)
+    }
+
+    fn found_in(store: &Store, filters: &str) -> Result<Vec<u128>, ApiError> {
         let filters = Filters::parse(filters).expect("filters");
-        let wanted = Wanted::new(&filters, &store, Some(NODE))?;
+        let wanted = Wanted::new(&filters, store, Some(NODE))?;
         Ok(wanted
-            .candidates(&store)
-            .filter(|task| wanted.includes(&store, task))
+            .candidates(store)
+            .filter(|task| wanted.includes(store, task))
             .map(|task| task.id.bits())
             .collect())
     }
@@ -221,6 +232,18 @@ mod tests {
             .container
             .registry_auth = RegistryAuth::new("new");
         assert!(is_up_to_date(&store, &task, &Arc::new(service)));
+    }
+
+    #[test]
+    fn a_removed_stack_shows_only_tasks_that_have_not_ended() {
+        let mut store = test_store::store();
+        let of_stack = r#"{"label":["tier=front"]}"#;
+        assert_eq!(found_in(&store, of_stack), Ok(vec![10, 11, 12]));
+        let mut removed = (**store.service(test_store::SERVICE).expect("service")).clone();
+        removed.pending_delete = true;
+        let applied = store.apply(2, Timestamp::from_seconds(2), &[Change::update(removed)]);
+        applied.expect("the change fits");
+        assert_eq!(found_in(&store, of_stack), Ok(vec![11, 12]));
     }
 
     #[test]
