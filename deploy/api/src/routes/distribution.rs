@@ -145,6 +145,11 @@ async fn find_in_cluster(
 
     let outage = refusal.filter(|why| is_no_answer(why));
     search.is_complete &= outage.is_none();
+    let is_own = search
+        .latest
+        .as_ref()
+        .is_some_and(|(_, origin)| origin.is_own);
+    let doubt = refusal.and_then(|why| doubt(tag, is_own, why));
     let store = manager.local();
     let deployed = store
         .services()
@@ -162,7 +167,9 @@ async fn find_in_cluster(
             None => None,
         };
         // Nothing is kept from the user if the tag means this very image.
-        if tagged.is_none_or(|image| image.digest != deployed.digest) {
+        let is_kept = tagged.is_none_or(|image| image.digest != deployed.digest);
+        let warning = (is_kept && !(is_private && doubt.is_some())).then_some(warning);
+        if let Some(warning) = warning.or(doubt) {
             context.kept_digests.note(tag, &deployed.digest, warning);
         }
         return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
@@ -172,6 +179,9 @@ async fn find_in_cluster(
         return Ok(None);
     };
     let image = manager.describe_tag(node, &name).await?;
+    if let Some(warning) = doubt {
+        context.kept_digests.note(tag, &image.digest, warning);
+    }
     let platform = Platform {
         os: image.os,
         architecture: image.architecture,
@@ -180,6 +190,21 @@ async fn find_in_cluster(
     };
     let found = answer(&image.media_type, &image.digest, image.size, &[platform]);
     Ok(Some(found))
+}
+
+/// Returns a warning if the registry may have a newer image than the cluster. `is_own` tells whether a manager
+/// has built or loaded the image. Docker Hub also denies access to names that it does not know.
+fn doubt(tag: &Reference, is_own: bool, refusal: &Failure) -> Option<String> {
+    let is_doubtful = match is_denied(refusal) {
+        true => !is_own || tag.domain() != "docker.io",
+        false => !is_own && is_no_answer(refusal),
+    };
+    (is_doubtful && !is_plain(tag)).then(|| {
+        format!(
+            "using the image that the cluster has as {}: the registry may have a newer one ({refusal})",
+            tag.familiar()
+        )
+    })
 }
 
 /// Returns whether the managers' knowledge of a tag may be older than a rollout of the tag that began
@@ -231,6 +256,26 @@ mod tests {
     use shoal_proto::wire::TagOrigin;
 
     use super::*;
+
+    #[test]
+    fn a_registry_that_may_have_a_newer_image_is_named() {
+        let denied = Failure::not_found("pull access denied");
+        let away = Failure::unavailable("connection refused");
+        let unknown = Failure::not_found("manifest not found");
+        for (name, is_own, refusal, warns) in [
+            ("reg.test/web", true, &denied, true),
+            ("reg.test/web", false, &away, true),
+            ("reg.test/web", true, &away, false),
+            ("reg.test/web", false, &unknown, false),
+            ("team/web", false, &denied, true),
+            ("team/web", true, &denied, false),
+            ("web", false, &denied, false),
+        ] {
+            let warning = doubt(&Reference::parse(name).expect("name"), is_own, refusal);
+            let has_cause = warning.is_some_and(|text| text.contains(&refusal.message));
+            assert_eq!(has_cause, warns, "{name} {is_own} {refusal}");
+        }
+    }
 
     #[test]
     fn a_rollout_counts_only_if_the_managers_may_have_missed_a_newer_tag() {
