@@ -231,7 +231,12 @@ async fn launch_exec(
     detached: bool,
 ) -> Result<Option<AttachStreams>, ShimError> {
     let size = console.and_then(|[rows, columns]| window(rows, columns));
-    let shim = launch::spawn_exec(inner, &exec.container, &exec.id, &exec.config, size).await?;
+    // Nobody would ever close the input of a detached exec.
+    let config = ExecCreate {
+        attach_stdin: wanted.stdin,
+        ..exec.config.clone()
+    };
+    let shim = launch::spawn_exec(inner, &exec.container, &exec.id, &config, size).await?;
     // Attach before the start, so that no output is missed.
     let attachment = if detached {
         None
@@ -256,7 +261,6 @@ async fn launch_exec(
     let Some(attachment) = attachment else {
         return Ok(None);
     };
-    let config = &exec.config;
     // The only possible error is an invalid detach sequence, which `create` has ruled out.
     Ok(streams::over(
         inner,

@@ -705,6 +705,13 @@ for n, copy in enumerate(['cat >', 'sleep .2; cat >', 'busybox tee']):
     while client.api.exec_inspect(raw)['Running']: time.sleep(.02)
     size = made.exec_run(['sh', '-c', f'busybox wc -c </tmp/in{n}']).output
     assert size == b'1000000\n', (copy, size)
+# A detached exec has no input.
+raw = client.api.exec_create(made.id, ['sh', '-c', 'read line'], stdin=True)
+client.api.exec_start(raw, detach=True)
+for _ in range(3000):
+    if client.api.exec_inspect(raw)['ExitCode'] == 1: break
+    time.sleep(.02)
+else: assert False, 'the exec waits for input'
 # With tty=True, lines end in CR LF.
 raw = client.api.exec_create(made.id, ['echo', 'x'], tty=True)
 assert client.api.exec_start(raw) == b'x\r\n'
