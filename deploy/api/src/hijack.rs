@@ -2,7 +2,6 @@
 //! HTTP/2 (build clients) instead of HTTP/1.1.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
@@ -25,8 +24,6 @@ use crate::version::ApiVersion;
 pub(crate) const RAW_STREAM: &str = "application/vnd.docker.raw-stream";
 /// Content type of output in the format of [`stdcopy`], which tells stdout from stderr.
 pub(crate) const MULTIPLEXED_STREAM: &str = "application/vnd.docker.multiplexed-stream";
-/// How long a client may take to close the connection after the output has ended.
-const LINGER: Duration = Duration::from_secs(2);
 
 /// Returns the content type of a container's output. The output of a terminal is a raw stream,
 /// other output is multiplexed. Before API 1.42, both formats had the content type of a raw stream.
@@ -51,7 +48,10 @@ pub(crate) fn respond(
         false => RAW_STREAM,
     };
     match upgrade {
-        Some(upgrade) => take_over(content_type, upgrade, |io| pump(io, streams)),
+        Some(upgrade) => take_over(content_type, upgrade, async |mut io| {
+            pump(&mut io, streams).await;
+            io.close().await;
+        }),
         None => {
             let multiplexed = !streams.tty;
             response::stream(
@@ -104,34 +104,25 @@ pub(crate) fn switch_to_http2<F: Future<Output = ()> + Send + 'static>(
 /// keys.
 async fn pump<IO: AsyncRead + AsyncWrite>(io: IO, streams: AttachStreams) {
     let (mut reader, mut writer) = tokio::io::split(io);
-    let output_ended = {
-        let cannot_write = CancellationToken::new();
-        let output = async {
-            let carried = carry_output(streams.output, !streams.tty, &mut writer).await;
-            if carried.is_err() {
-                // The client has left, but its last input may still wait in the socket.
-                cannot_write.cancel();
-                std::future::pending().await
-            }
-        };
-        let input = async {
-            if carry_input(&mut reader, streams.input).await == InputEnd::Complete {
-                cannot_write
-                    .run_until_cancelled(until_left(&mut reader))
-                    .await;
-            }
-        };
-        tokio::select! {
-            () = output => true,
-            () = input => false,
+    let cannot_write = CancellationToken::new();
+    let output = async {
+        let carried = carry_output(streams.output, !streams.tty, &mut writer).await;
+        if carried.is_err() {
+            // The client has left, but its last input may still wait in the socket.
+            cannot_write.cancel();
+            std::future::pending().await
         }
     };
-    let _ = writer.shutdown().await;
-    if output_ended {
-        // Read and discard the remaining input. Closing a connection with unread input would reset
-        // the connection, and the client could lose the last output.
-        let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut reader, &mut tokio::io::sink()))
-            .await;
+    let input = async {
+        if carry_input(&mut reader, streams.input).await == InputEnd::Complete {
+            cannot_write
+                .run_until_cancelled(until_left(&mut reader))
+                .await;
+        }
+    };
+    tokio::select! {
+        () = output => {}
+        () = input => {}
     }
 }
 

@@ -80,7 +80,10 @@ pub(crate) fn respond(
     answer
         .headers_mut()
         .insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-    upgrade.take_over(move |io| pump(io, streams, kind));
+    upgrade.take_over(async move |mut io| {
+        pump(&mut io, streams, kind).await;
+        io.close().await;
+    });
     Ok(answer)
 }
 

@@ -1,10 +1,11 @@
-//! Reserves and opens host ports, and sends data that the peer of a Unix socket reads separately.
+//! Reserves and opens host ports, and controls how data reaches the peer of a socket.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, OwnedFd};
 
+use rustix::ioctl::{Getter, Opcode, ioctl};
 use rustix::net::{
     AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown,
     SocketFlags, SocketType, ipproto, sockopt,
@@ -81,6 +82,21 @@ pub fn discard_datagrams(socket: impl AsFd) {
             return;
         }
     }
+}
+
+/// Request number of `SIOCOUTQ`. The libc crate defines the same number only as `TIOCOUTQ`.
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the number of a request has 32 bits"
+)]
+const OUTPUT_LEFT: Opcode = libc::TIOCOUTQ as Opcode;
+
+/// Returns whether a TCP socket holds data that has not yet arrived at its peer.
+#[expect(unsafe_code, reason = "this request has no safe wrapper")]
+pub fn has_undelivered_data(socket: impl AsFd) -> io::Result<bool> {
+    // SAFETY: this request writes one `int`.
+    let left = unsafe { ioctl(socket, Getter::<OUTPUT_LEFT, libc::c_int>::new()) }?;
+    Ok(left > 0)
 }
 
 /// Sends data on a Unix socket so that the peer's read ends with it, even if more data has arrived by then.

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use shoal_engine_sys::socket::send_separately;
+use shoal_engine_sys::socket::{has_undelivered_data, send_separately};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
@@ -43,6 +43,9 @@ const HANG_UP_CHECK: Duration = Duration::from_millis(500);
 
 /// Time between the head of a raw stream and its first output, for a client that may lose output otherwise.
 const HEAD_START: Duration = Duration::from_millis(20);
+
+/// Time that a client has for closing a raw stream after the output has ended.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// The first bytes of a client that speaks HTTP/2.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -61,6 +64,11 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
     /// is 0 if this connection cannot do so.
     fn send_separately(&self, _: &[u8]) -> usize {
         0
+    }
+
+    /// Returns whether a reset of the connection would destroy output.
+    fn has_undelivered_data(&self) -> bool {
+        false
     }
 }
 
@@ -84,11 +92,19 @@ impl Transport for TcpStream {
     fn is_gone(&self) -> Option<bool> {
         None
     }
+
+    fn has_undelivered_data(&self) -> bool {
+        has_undelivered_data(self).unwrap_or(false)
+    }
 }
 
 impl Transport for tokio_rustls::server::TlsStream<TcpStream> {
     fn is_gone(&self) -> Option<bool> {
         None
+    }
+
+    fn has_undelivered_data(&self) -> bool {
+        has_undelivered_data(self.get_ref().0).unwrap_or(false)
     }
 }
 
@@ -203,6 +219,26 @@ impl ConnectionIo {
         };
         self.held = pauses.then(|| Box::pin(tokio::time::sleep(HEAD_START)));
         Ok(())
+    }
+
+    /// Ends a raw stream. Input that meets a closed socket resets the connection, and a slow client would lose
+    /// its last output. So this function discards input until the client has closed its side, or has had some
+    /// time and got all output.
+    pub(crate) async fn close(mut self) {
+        if self.shutdown().await.is_err() {
+            return;
+        }
+        while tokio::time::timeout(LINGER, self.discard_input())
+            .await
+            .is_err()
+            && self.transport.has_undelivered_data()
+        {}
+    }
+
+    async fn discard_input(&mut self) {
+        while !self.ended && poll_fn(|task| self.poll_ahead(task)).await.is_ok() {
+            self.ahead.clear();
+        }
     }
 
     /// Updates `input`, the kind of input that hyper reads next.
@@ -498,6 +534,29 @@ mod tests {
             let pauses = io.write_all(b"output").now_or_never().is_none();
             assert_eq!(pauses, reader == HeadReader::Lossy, "{reader:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn late_input_costs_a_slow_client_no_output() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("bind");
+        let address = listener.local_addr().expect("address");
+        let mut there = TcpStream::connect(address).await.expect("connect");
+        let (here, _) = listener.accept().await.expect("accept");
+        here.writable().await.expect("writable");
+        let fill = || here.try_write(&[0; 4096]).ok();
+        let sent: usize = std::iter::from_fn(fill).sum();
+        let closing = tokio::spawn(ConnectionIo::new(Box::new(here), Arc::default()).close());
+
+        tokio::time::pause();
+        tokio::time::sleep(LINGER * 10).await;
+        tokio::time::resume();
+        there.write_all(b"late").await.expect("write");
+        let read = there.read_to_end(&mut Vec::new()).await;
+        assert_eq!(read.expect("read"), sent);
+        drop(there);
+        closing.await.expect("closed");
     }
 
     /// Fails each read as TLS does after an end that the client has not announced.
