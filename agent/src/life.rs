@@ -66,8 +66,8 @@ pub struct Life {
     observed: bool,
     /// Whether the node has the task's image.
     fetched: bool,
-    /// Whether the container was found created, and is not started yet. An earlier agent may have reported
-    /// `STARTING` for it just before a crash.
+    /// Whether the container is created and not started yet. The task is `STARTING` while it waits for its
+    /// predecessors, and an earlier agent may have reported this state just before a crash.
     unstarted: bool,
     /// Whether the container is unhealthy. The task fails when the container has stopped, so that its successor
     /// does not run beside it. Until then, its error keeps requests away.
@@ -149,6 +149,7 @@ impl Life {
                 false
             }
             Outcome::Prepared(container) => {
+                self.unstarted = true;
                 self.container = Some(container);
                 self.enter(TaskState::Ready, "prepared")
             }
@@ -283,6 +284,29 @@ mod tests {
         );
         assert_eq!((life.state, &*life.error), (TaskState::Failed, UNHEALTHY));
         assert_eq!(life.container, Some(stopped));
+    }
+
+    #[test]
+    fn a_start_whose_wait_was_interrupted_is_taken_up_again() {
+        let mut life = fresh(TaskState::Running);
+        step(
+            &mut life,
+            Operation::Observe,
+            Outcome::Observed(Observed::Absent),
+        );
+        step(&mut life, Operation::Fetch, Outcome::Fetched);
+        step(
+            &mut life,
+            Operation::Prepare,
+            Outcome::Prepared(container(None)),
+        );
+        life.begin(Operation::Start);
+        step(
+            &mut life,
+            Operation::Start,
+            Outcome::Started(container(None)),
+        );
+        assert_eq!(life.next(), Operation::Healthy);
     }
 
     fn fresh(desired: TaskState) -> Life {
