@@ -288,18 +288,7 @@ mod tests {
 
     #[test]
     fn a_start_whose_wait_was_interrupted_is_taken_up_again() {
-        let mut life = fresh(TaskState::Running);
-        step(
-            &mut life,
-            Operation::Observe,
-            Outcome::Observed(Observed::Absent),
-        );
-        step(&mut life, Operation::Fetch, Outcome::Fetched);
-        step(
-            &mut life,
-            Operation::Prepare,
-            Outcome::Prepared(container(None)),
-        );
+        let mut life = prepared(TaskState::Running);
         life.begin(Operation::Start);
         step(
             &mut life,
@@ -311,6 +300,22 @@ mod tests {
 
     fn fresh(desired: TaskState) -> Life {
         Life::assigned(TaskState::Assigned, desired, None)
+    }
+
+    fn prepared(desired: TaskState) -> Life {
+        let mut life = fresh(desired);
+        step(
+            &mut life,
+            Operation::Observe,
+            Outcome::Observed(Observed::Absent),
+        );
+        step(&mut life, Operation::Fetch, Outcome::Fetched);
+        step(
+            &mut life,
+            Operation::Prepare,
+            Outcome::Prepared(container(None)),
+        );
+        life
     }
 
     fn running() -> Life {
@@ -379,18 +384,7 @@ mod tests {
 
     #[test]
     fn it_waits_in_ready_until_running_is_desired() {
-        let mut life = fresh(TaskState::Ready);
-        step(
-            &mut life,
-            Operation::Observe,
-            Outcome::Observed(Observed::Absent),
-        );
-        step(&mut life, Operation::Fetch, Outcome::Fetched);
-        step(
-            &mut life,
-            Operation::Prepare,
-            Outcome::Prepared(container(None)),
-        );
+        let mut life = prepared(TaskState::Ready);
         assert_eq!(life.next(), Operation::Idle);
         life.desired = TaskState::Running;
         assert_eq!(life.next(), Operation::Start);
