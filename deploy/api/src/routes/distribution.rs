@@ -168,8 +168,11 @@ async fn find_in_cluster(
         };
         // Nothing is kept from the user if the tag means this very image.
         let is_kept = tagged.is_none_or(|image| image.digest != deployed.digest);
-        let warning = (is_kept && !(is_private && doubt.is_some())).then_some(warning);
-        if let Some(warning) = warning.or(doubt) {
+        let warning = match doubt {
+            Some(doubt) if is_private || !is_kept => Some(doubt),
+            _ => is_kept.then_some(warning),
+        };
+        if let Some(warning) = warning {
             context.kept_digests.note(tag, &deployed.digest, warning);
         }
         return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
