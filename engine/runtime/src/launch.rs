@@ -8,8 +8,8 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::ffi::CString;
-use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -277,11 +277,19 @@ impl Launch {
     /// container's init process, with the same filter and capabilities as the program.
     fn become_init(&self, single: &SingleThread) -> Result<(), RuntimeFailure> {
         let signals = signal::AllSignals::open().map_err(cannot("receive signals"))?;
+        // The program must not run beside an init process that still has its privileges. So the
+        // child waits until the init process closes its end of this pipe.
+        let (mut gate, keeper) = io::pipe().map_err(cannot("create a pipe"))?;
         let Fork::Parent(child) = single.fork().map_err(cannot("fork the program"))? else {
+            drop(keeper);
+            gate.read_to_end(&mut Vec::new())
+                .map_err(cannot("wait for the init process"))?;
             signal::reset();
             init::take_terminal();
             return Ok(());
         };
+        drop(gate);
+        let keeper = keeper.into_raw_fd();
 
         // The name and the title of the init process only serve `ps`, so errors are ignored.
         let mut title: Vec<&[u8]> = vec![INIT_PATH.as_bytes(), b"--"];
@@ -292,8 +300,10 @@ impl Launch {
         self.drop_privileges()?;
         // The init process must not keep file descriptors of the host. It must also close its copy
         // of the report pipe, because the shim takes the closed pipe as the sign that the program
-        // runs.
-        process::close_all_but(&[0, 1, 2, signals.as_fd().as_raw_fd()])
+        // runs. The child is released last.
+        let signals_fd = signals.as_fd().as_raw_fd();
+        process::close_all_but(&[0, 1, 2, signals_fd, keeper])
+            .and_then(|()| process::close_all_but(&[0, 1, 2, signals_fd]))
             .map_err(cannot("close file descriptors"))?;
         process::exit_now(init::supervise(child, signals).unwrap_or(1))
     }
