@@ -78,6 +78,11 @@ impl Sink {
         }
     }
 
+    /// Returns whether the reader of the stream has left.
+    pub fn is_abandoned(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Ends the stream with an error.
     pub fn fail(self, error: io::Error) {
         drop(self.sender.blocking_send(Err(error)));

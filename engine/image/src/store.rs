@@ -629,7 +629,9 @@ impl ImageStore {
 
         tokio::task::spawn_blocking(move || {
             let mut output = bridge::Sink::new(sender);
-            if let Err(failure) = selection.write(&inner, &mut output) {
+            if let Err(failure) = selection.write(&inner, &mut output)
+                && !output.is_abandoned()
+            {
                 // The response has begun, so the client sees only that it ends early.
                 tracing::error!(%failure, "cannot save images");
                 output.fail(io::Error::other(failure));
