@@ -249,3 +249,15 @@ fn encrypted_and_missing_keys_are_named() {
         .to_string();
     assert!(error.contains("/missing/key.pem"), "{error}");
 }
+
+#[test]
+fn a_client_may_have_a_certificate_of_version_1() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/daemon/tls");
+    let settings = Settings {
+        certificate: Some(folder.join("old-authority.pem")),
+        key: Some(folder.join("old-authority.key")),
+        ..Settings::default()
+    };
+    let config = settings.config().unwrap();
+    assert!(config.client_auth_cert_resolver.has_certs());
+}
