@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
+use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
@@ -20,6 +22,9 @@ use crate::request::Request;
 use crate::response::{Response, empty, json, json_status};
 
 type Answer = Result<Response, ApiError>;
+
+/// Longest time that the answer to an update waits for the leader to begin it.
+const UPDATE_START_LIMIT: Duration = Duration::from_secs(1);
 
 fn shown(store: &Store, service: &Service) -> model::Service {
     convert::service(service, |network| {
@@ -233,11 +238,29 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     };
     match cluster.control(change).await? {
         ControlResponse::Service(service, warnings) => {
+            // A script that finds no status after its update would conclude that nothing is left to do.
+            let is_pending = |store: &Store| {
+                store
+                    .service(id)
+                    .is_some_and(|service| awaits_update(store, service))
+            };
+            let manager = cluster.manager();
+            manager.wait_while(UPDATE_START_LIMIT, is_pending).await;
             let warnings = all_warnings(&context, &service, warnings);
             json(&serde_json::json!({ "Warnings": warnings }))
         }
         other => Err(unexpected(&other)),
     }
+}
+
+/// Returns whether tasks of a service have to be replaced, and the leader has not begun that update yet.
+fn awaits_update(store: &Store, service: &Arc<Service>) -> bool {
+    service.update_status.is_none()
+        && store.tasks_of_service(service.id).any(|task| {
+            task.desired_state <= TaskState::Running
+                && task.status.state <= TaskState::Running
+                && !is_up_to_date(store, task, service)
+        })
 }
 
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
@@ -276,6 +299,19 @@ mod tests {
         let service = store.service(SERVICE).expect("service");
         let status = status(&store, service);
         assert_eq!((status.running_tasks, status.desired_tasks), (1, 2));
+    }
+
+    #[test]
+    fn an_update_is_awaited_only_if_it_replaces_tasks() {
+        let store = test_store::store();
+        let mut service = Service::clone(store.service(SERVICE).expect("service"));
+        let awaits = |service: &Service| awaits_update(&store, &Arc::new(service.clone()));
+        service.spec_version += 1;
+        assert!(!awaits(&service));
+        Arc::make_mut(&mut service.spec.task).force_update = 1;
+        assert!(awaits(&service));
+        service.update_status = Some(UpdateStatus::default());
+        assert!(!awaits(&service));
     }
 
     #[test]
