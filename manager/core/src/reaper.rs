@@ -54,22 +54,16 @@ pub(crate) fn reap_slot(
 
     history.sort_unstable_by_key(|task| (task.ended_at, task.meta.created_at, task.id));
 
-    // While an update is running, the failed task that counts against the update must not be
-    // deleted.
-    let evidence = update::is_running(service)
-        .then(|| {
-            history
-                .iter()
-                .rev()
-                .find(|task| update::counts_as_failed(service, task, draft.now))
-        })
-        .flatten()
-        .map(|task| task.id);
+    if kept <= limit || history.is_empty() || Flaw::EndlessHistory.is_planted() {
+        return;
+    }
+
+    let evidence = update::evidence(service, slot, draft.now);
     for task in history {
-        if kept <= limit || Flaw::EndlessHistory.is_planted() {
+        if kept <= limit {
             break;
         }
-        if Some(task.id) != evidence {
+        if !evidence.contains(&task.id) {
             delete(draft, task);
             kept -= 1;
         }

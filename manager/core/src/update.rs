@@ -11,7 +11,8 @@
 //!
 //! Differences from Swarm: a new task that is rejected, or that fails again after a restart, counts
 //! as a failure. A task that does not reach the state `STARTING` within ten minutes counts as a
-//! failure, too, and does not block the update forever.
+//! failure, too, and does not block the update forever. A task that exits with 0 is no failure if its
+//! restart policy allows that and it has replaced no running task, as with a migration that runs at each deployment.
 
 mod paused;
 mod reason;
@@ -21,8 +22,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Task, UNHEALTHY, UpdateState, UpdateStatus};
-use shoal_proto::spec::{FailureAction, RestartCondition, UpdateConfig};
+use shoal_proto::spec::{FailureAction, RestartCondition, TaskSpec, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -123,8 +125,47 @@ fn longest_stop(task: &Task) -> Duration {
     stop.saturating_add(STOP_OVERHEAD)
 }
 
-/// Returns whether `task` counts as a failure of the running update.
-pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -> bool {
+/// Returns the running task of a slot that the running update stops, or has stopped. Such a task shows that the
+/// service is meant to keep running. A task that had just started again after a crash does not.
+fn displaced<'a>(service: &Service, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+    let began = service.update_status.as_ref()?.started_at;
+    slot.iter().find(|task| {
+        let was_running = match task.status.state {
+            TaskState::Running => true,
+            TaskState::Shutdown => task.running_since != Timestamp::ZERO && task.ended_at >= began,
+            _ => false,
+        };
+        let was_steady = task.restart.crash_streak == 0
+            || began.since(task.running_since) > probation(&config(service));
+        task.spec_version != service.spec_version && was_running && (was_steady || is_alive(task))
+    })
+}
+
+/// Returns the ended tasks of a slot that updates still need, whatever the limit of the history is.
+pub(crate) fn evidence(service: &Service, slot: &[Arc<Task>], now: Timestamp) -> Vec<TaskId> {
+    let is_current = |task: &Task| task.spec_version == service.spec_version;
+    let ended = slot.iter().filter(|task| task.status.state.is_terminal());
+    let age = |task: &&Arc<Task>| (task.ended_at, task.meta.created_at, task.id);
+    let mut needed = Vec::new();
+    if is_running(service) {
+        let failed = ended.filter(|task| counts_as_failed(service, slot, task, now));
+        needed.extend(failed.max_by_key(age));
+        needed.extend(displaced(service, slot).filter(|_| may_exit(&service.spec.task)));
+    } else if slot.iter().any(|task| is_alive(task) && !is_current(task)) {
+        // Without the task that failed to replace it, the old task would start the same update again.
+        needed.extend(ended.filter(|task| is_current(task)).max_by_key(age));
+    }
+    needed.iter().map(|task| task.id).collect()
+}
+
+/// Returns whether the restart policy lets a task end with success.
+fn may_exit(spec: &TaskSpec) -> bool {
+    let policy = spec.restart.as_ref();
+    policy.is_some_and(|policy| policy.condition != RestartCondition::Any)
+}
+
+/// Returns whether `task` of `slot` counts as a failure of the running update.
+fn counts_as_failed(service: &Service, slot: &[Arc<Task>], task: &Task, now: Timestamp) -> bool {
     if !is_of_update(service, task) {
         return false;
     }
@@ -139,14 +180,7 @@ pub(crate) fn counts_as_failed(service: &Service, task: &Task, now: Timestamp) -
             task.meta.updated_at.since(task.running_since) <= monitor
         }
         TaskState::Complete => {
-            // Tasks with the restart condition "any" are not supposed to exit. All others may
-            // complete.
-            let condition = task
-                .spec
-                .restart
-                .as_ref()
-                .map_or(RestartCondition::Any, |policy| policy.condition);
-            early && condition == RestartCondition::Any
+            early && (!may_exit(&task.spec) || displaced(service, slot).is_some())
         }
         state => is_runnable(task) && state < TaskState::Starting && now >= deadline(task),
     }
@@ -163,7 +197,7 @@ fn failures<'a>(
     for (key, slot) in paused::taking_part(&draft.store, service, slots) {
         for task in slot
             .iter()
-            .filter(|task| counts_as_failed(service, task, draft.now))
+            .filter(|task| counts_as_failed(service, slot, task, draft.now))
         {
             failed.insert(key);
             if last.is_none_or(|known| known.ended_at < task.ended_at) {
@@ -472,6 +506,11 @@ fn survey(
         if clean.is_empty() {
             if !dirty.is_empty() || is_slot_dirty(draft, &mut freshness, slot) {
                 progress.pending.push((running(&dirty), key));
+            } else if let Some(end) =
+                end_of_delay(service, config, slot).filter(|end| *end > draft.now)
+            {
+                progress.busy += 1;
+                draft.wake(Due::Service(service.id), end);
             }
 
             continue;
@@ -492,6 +531,17 @@ fn survey(
     }
 
     progress
+}
+
+/// Returns when the update delay ends in a slot whose new task has done its work and exited.
+fn end_of_delay(service: &Service, config: &UpdateConfig, slot: &[Arc<Task>]) -> Option<Timestamp> {
+    let task = newest(slot)
+        .filter(|task| task.status.state == TaskState::Complete && is_of_update(service, task))?;
+    let began = match task.running_since {
+        Timestamp::ZERO => task.ended_at,
+        since => since,
+    };
+    Some(began.after(config.delay))
 }
 
 /// Counts the slot as busy until its new task is running and the update delay has passed. While a

@@ -1,6 +1,7 @@
 //! Updates and rollbacks.
 
 mod crashes;
+mod exits;
 mod rollback;
 
 use std::sync::Arc;
