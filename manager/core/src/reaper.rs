@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use crate::change::{Change, ObjectKey};
 use crate::draft::Draft;
 use crate::plan::SlotKey;
+use crate::slot::{is_finished, newest};
 use crate::update;
 
 /// Returns whether the task is to be stopped and either has terminated or never reached a node.
@@ -58,7 +59,10 @@ pub(crate) fn reap_slot(
         return;
     }
 
-    let evidence = update::evidence(service, slot, draft.now);
+    let mut evidence = update::evidence(service, slot, draft.now);
+    // Without its last task, a finished slot would look new and be filled again.
+    let last = newest(slot).filter(|_| is_finished(slot, draft.now));
+    evidence.extend(last.map(|task| task.id));
     for task in history {
         if kept <= limit {
             break;

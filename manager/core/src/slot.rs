@@ -1,5 +1,6 @@
 //! Slots: the tasks in each slot of a service, and the creation of new ones.
 
+mod eligible;
 mod freshness;
 mod slots;
 
@@ -17,6 +18,7 @@ use crate::plan::SlotKey;
 use crate::restart::{is_in_the_way, should_restart};
 use crate::store::Store;
 
+pub(crate) use eligible::Eligible;
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use slots::Slots;
@@ -71,10 +73,12 @@ pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<T
 }
 
 /// Returns whether the slot needs no further task: no task is runnable, and the restart policy does
-/// not demand a replacement for the last one.
+/// not demand a replacement for the last one. A slot that is being removed does not count.
 pub(crate) fn is_finished(slot: &[Arc<Task>], now: Timestamp) -> bool {
     !slot.iter().any(|task| is_runnable(task))
-        && newest(slot).is_some_and(|task| !should_restart(task, now))
+        && newest(slot).is_some_and(|task| {
+            task.desired_state != TaskState::Remove && !should_restart(task, now)
+        })
 }
 
 /// Creates a task in the slot `key`, whose present tasks are `slot`. While one of them is still

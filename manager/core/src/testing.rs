@@ -38,8 +38,22 @@ pub(crate) enum Fate {
     Fails,
     /// The container exits with code 0 right after its start.
     Completes,
+    /// The container ends in this state before it is healthy, so the task never counts as running.
+    EndsUnseen(TaskState),
     /// The task stays in the state `PREPARING`.
     Hangs,
+}
+
+impl Fate {
+    /// The ways in which a task ends although it should run.
+    pub(crate) const BROKEN: [Self; 6] = [
+        Self::Rejected,
+        Self::NoImage,
+        Self::Fails,
+        Self::Completes,
+        Self::EndsUnseen(TaskState::Failed),
+        Self::EndsUnseen(TaskState::Complete),
+    ];
 }
 
 pub(crate) struct World {
@@ -95,6 +109,12 @@ impl World {
         self.store
             .apply(self.store.version() + 1, self.now, changes)
             .expect("the changes fit");
+    }
+
+    pub(crate) fn limit_history(&mut self, tasks: u64) {
+        let mut cluster = (**self.store.cluster().expect("a cluster")).clone();
+        cluster.spec.task_history_limit = tasks;
+        self.apply(&[Change::update(cluster)]);
     }
 
     pub(crate) fn add_node(&mut self, number: u128) -> NodeId {
@@ -364,6 +384,7 @@ impl World {
             (Fate::Hangs, _) => TaskState::Preparing,
             (_, TaskState::Ready) => TaskState::Ready,
             (Fate::Runs, _) => TaskState::Running,
+            (Fate::EndsUnseen(end), _) => end,
             // Like a real container, a simulated one is running before it exits.
             (Fate::Fails | Fate::Completes, _) if state < TaskState::Running => TaskState::Running,
             (Fate::Fails, _) => TaskState::Failed,

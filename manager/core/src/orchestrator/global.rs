@@ -7,34 +7,9 @@ use shoal_proto::object::{Node, NodeState, Service};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
-use crate::constraint::{self, Constraint};
 use crate::draft::Draft;
 use crate::plan::SlotKey;
-use crate::restart::is_gone;
-use crate::slot::{fill, is_finished, is_runnable, tasks_in};
-
-/// Selects the nodes on which a global service runs.
-struct Eligible {
-    constraints: Option<Vec<Constraint>>,
-    service: Arc<Service>,
-}
-
-impl Eligible {
-    fn new(service: &Arc<Service>) -> Self {
-        let constraints = constraint::parse_all(&service.spec.task.placement.constraints).ok();
-        Self {
-            constraints,
-            service: Arc::clone(service),
-        }
-    }
-
-    fn matches(&self, node: &Node) -> bool {
-        self.constraints
-            .as_ref()
-            .is_some_and(|all| all.iter().all(|constraint| constraint.matches(node)))
-            && constraint::platform_fits(&self.service.spec.task.placement.platforms, node)
-    }
-}
+use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -50,12 +25,7 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
     };
     for task in tasks.iter().filter(|task| is_runnable(task)) {
         let node = task.node_id.and_then(|id| draft.store.node(id));
-        let stays = node.is_some_and(|node| {
-            !is_gone(Some(node))
-                && node.spec.availability != Availability::Drain
-                && eligible.matches(node)
-        });
-        if !stays {
+        if !eligible.keeps(node.map(Arc::as_ref)) {
             draft.set_desired(task, TaskState::Shutdown);
         }
     }

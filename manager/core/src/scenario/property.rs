@@ -6,18 +6,20 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use proptest::sample::select;
 use shoal_proto::control::{AttachmentWish, ControlRequest};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{
-    Availability, FailureAction, IpamConfig, NetworkSpec, ServiceMode, ServiceSpec, UpdateConfig,
-    UpdateOrder,
+    Availability, FailureAction, IpamConfig, NetworkSpec, RestartCondition, RestartPolicy,
+    ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{
     Fate, World, attachable, global, image, joining, on, overlay, port, replicated, with_task,
 };
+use crate::update::is_running;
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -28,7 +30,7 @@ enum Event {
     Label(u8, u8),
     Scale(u8),
     Image(u8),
-    Break(u8),
+    Break(u8, Fate),
     Mend,
     Remove(u8),
     Create(u8, u8),
@@ -43,6 +45,10 @@ enum Event {
     FailOver,
 }
 
+fn fate() -> impl Strategy<Value = Fate> {
+    select(Fate::BROKEN.to_vec())
+}
+
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         1 => (0..5u8).prop_map(Event::Lose),
@@ -52,7 +58,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0..5u8, 0..2u8).prop_map(|(node, label)| Event::Label(node, label)),
         1 => (0..7u8).prop_map(Event::Scale),
         1 => (0..4u8).prop_map(Event::Image),
-        1 => (0..4u8).prop_map(Event::Break),
+        1 => (0..4u8, fate()).prop_map(|(image, fate)| Event::Break(image, fate)),
         1 => Just(Event::Mend),
         1 => (0..9u8).prop_map(Event::Remove),
         2 => (1..9u8, 0..7u8).prop_map(|(name, replicas)| Event::Create(name, replicas)),
@@ -78,27 +84,51 @@ struct Story {
     wanted: u64,
 }
 
-fn story(start_first: bool, rollback: bool) -> Story {
+/// Settings that stay the same during a story.
+#[derive(Debug, Clone)]
+struct Settings {
+    update: UpdateConfig,
+    restart: RestartPolicy,
+    history: u64,
+}
+
+fn settings() -> impl Strategy<Value = Settings> {
+    use FailureAction::{Continue, Pause, Rollback};
+    use RestartCondition::{Any, OnFailure};
+    let order = select(vec![UpdateOrder::StopFirst, UpdateOrder::StartFirst]);
+    let update = (order, select(vec![Pause, Continue, Rollback]), 0..2u64).prop_map(
+        |(order, failure_action, delay)| UpdateConfig {
+            parallelism: 2,
+            monitor: Duration::from_secs(5),
+            delay: Duration::from_secs(delay * 10),
+            order,
+            failure_action,
+            ..UpdateConfig::default()
+        },
+    );
+    let condition = select(vec![Any, Any, OnFailure, RestartCondition::None]);
+    let restart = (condition, 0..3u64).prop_map(|(condition, max_attempts)| RestartPolicy {
+        condition,
+        max_attempts,
+        ..RestartPolicy::default()
+    });
+    (update, restart, select(vec![0, 1, 5])).prop_map(|(update, restart, history)| Settings {
+        update,
+        restart,
+        history,
+    })
+}
+
+fn story(settings: Settings) -> Story {
     let mut world = World::new(5);
+    world.limit_history(settings.history);
     let network = world.create_network(overlay("net"));
-    let config = UpdateConfig {
-        parallelism: 2,
-        monitor: Duration::from_secs(5),
-        order: if start_first {
-            UpdateOrder::StartFirst
-        } else {
-            UpdateOrder::StopFirst
-        },
-        failure_action: if rollback {
-            FailureAction::Rollback
-        } else {
-            FailureAction::Pause
-        },
-        ..UpdateConfig::default()
-    };
+    let config = settings.update;
+    let start_first = config.order == UpdateOrder::StartFirst;
     let mut spec = with_task(replicated("web", 4), |task| {
         task.networks = vec![on(network)];
         task.resources.reservations.memory_bytes = 1 << 30;
+        task.restart = Some(settings.restart.clone());
     });
     spec.endpoint.ports = vec![port(0, 80)];
     spec.update = Some(config.clone());
@@ -108,6 +138,7 @@ fn story(start_first: bool, rollback: bool) -> Story {
         ..with_task(global("agent"), |task| {
             task.networks = vec![on(network)];
             task.placement.constraints = vec!["node.labels.l!=1".into()];
+            task.restart = Some(settings.restart);
         })
     });
     let ipam = IpamConfig {
@@ -157,10 +188,8 @@ impl Story {
                     }
                 }
             }
-            Event::Break(number) => {
-                let fates = [Fate::Fails, Fate::Rejected, Fate::NoImage];
-                let fate = fates[usize::from(*number) % fates.len()];
-                world.fates.insert(format!("web:{number}"), fate);
+            Event::Break(number, fate) => {
+                world.fates.insert(format!("web:{number}"), *fate);
             }
             Event::Mend => world.fates.clear(),
             Event::Create(name, replicas) => self.create(*name, *replicas),
@@ -325,8 +354,27 @@ impl Story {
         }
     }
 
+    /// Checks that updates do not wait forever, although the failures last.
+    fn check_updates_end(&mut self) {
+        for _ in 0..20 {
+            if !self
+                .world
+                .store
+                .services()
+                .any(|service| is_running(service) && !service.pending_delete)
+            {
+                return;
+            }
+            self.world.run();
+            self.world.pass(601);
+        }
+        let shown = [self.replicated, self.global].map(|id| self.world.show(id));
+        panic!("an update does not end: {shown:?}");
+    }
+
     /// Ends all failures, lets time pass, and checks that the cluster reaches the desired state.
     fn heal(&mut self) {
+        self.check_updates_end();
         self.world.fates.clear();
         self.world.stubborn = false;
         for number in 1..=5 {
@@ -428,17 +476,16 @@ impl Story {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 48,
+        cases: 96,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
     #[test]
     fn accidents_in_any_order(
         events in prop::collection::vec(event(), 0..60),
-        start_first in any::<bool>(),
-        rollback in any::<bool>(),
+        settings in settings(),
     ) {
-        let mut story = story(start_first, rollback);
+        let mut story = story(settings);
         for event in &events {
             story.happen(event);
             story.check();
@@ -458,7 +505,10 @@ proptest! {
 
     /// The differences sent by a hub add up to the complete assignment set.
     #[test]
-    fn differences_add_up_to_the_whole(events in prop::collection::vec(event(), 0..40)) {
+    fn differences_add_up_to_the_whole(
+        events in prop::collection::vec(event(), 0..40),
+        settings in settings(),
+    ) {
         use crate::dispatch::Hub;
         use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
         type Known = BTreeMap<AssignmentKey, AssignmentItem>;
@@ -491,7 +541,7 @@ proptest! {
             plain
         }
 
-        let mut story = story(false, false);
+        let mut story = story(settings);
         let mut hub = Hub::new(story.world.store.clone());
         let mut known: BTreeMap<NodeId, Known> = BTreeMap::new();
         let mut sequences: BTreeMap<NodeId, u64> = BTreeMap::new();

@@ -196,9 +196,7 @@ fn history_is_limited_per_slot() {
 #[test]
 fn a_history_limit_of_zero_keeps_only_what_runs() {
     let mut world = World::new(1);
-    let mut cluster = (**world.store.cluster().expect("a cluster")).clone();
-    cluster.spec.task_history_limit = 0;
-    world.apply(&[crate::change::Change::update(cluster)]);
+    world.limit_history(0);
     let web = world.create(replicated("web", 1));
     world.run();
     world.pass(60);

@@ -1,5 +1,6 @@
 //! Updates and rollbacks.
 
+mod combinations;
 mod crashes;
 mod exits;
 mod rollback;

@@ -1,4 +1,4 @@
-//! Updates of global services while nodes are paused.
+//! Updates of global services while nodes are paused or away.
 //!
 //! ## Design notes
 //! A paused node takes no new task, so an update leaves its slot alone, as in Swarm. When the node is active
@@ -12,11 +12,11 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::plan::SlotKey;
-use crate::slot::Slots;
+use crate::slot::{Eligible, Slots, is_runnable};
 use crate::store::Store;
 
 /// Returns the slots that take part in an update. A slot on a paused node does so only if it already has a
-/// task of this update.
+/// task of this update. A slot that the service has left does not, because a new task would be stopped at once.
 pub(super) fn taking_part<'a>(
     store: &Store,
     service: &Service,
@@ -29,8 +29,15 @@ pub(super) fn taking_part<'a>(
     let is_placed = |task: &Arc<Task>| {
         task.status.state >= TaskState::Assigned && super::is_of_update(service, task)
     };
+    let eligible = Eligible::new(service);
+    let is_left = |key: &SlotKey, slot: &[Arc<Task>]| {
+        key.node
+            .is_some_and(|id| !eligible.keeps(store.node(id).map(Arc::as_ref)))
+            && !slot.iter().any(|task| is_runnable(task))
+    };
     let slots = slots.iter();
     slots
+        .filter(|(key, slot)| !is_left(key, slot))
         .filter(|(key, slot)| !is_paused(key) || slot.iter().any(is_placed))
         .collect()
 }

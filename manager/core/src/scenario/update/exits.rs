@@ -1,32 +1,30 @@
-//! Updates to tasks that exit with 0, under restart policies that allow this.
+//! Updates of services whose restart policy lets tasks end.
 
 use std::time::Duration;
 
 use shoal_proto::id::ServiceId;
 use shoal_proto::spec::{
-    FailureAction, RestartCondition, RestartPolicy, UpdateConfig, UpdateOrder,
+    FailureAction, RestartCondition, RestartPolicy, TaskSpec, UpdateConfig, UpdateOrder,
 };
-use shoal_proto::task_state::TaskState;
 
 use super::with;
-use crate::change::Change;
-use crate::testing::{Fate, World, image, with_task};
+use crate::testing::{Fate, World, global, image, with_task};
+
+fn restart_on_failure(task: &mut TaskSpec) {
+    task.restart = Some(RestartPolicy {
+        condition: RestartCondition::OnFailure,
+        ..RestartPolicy::default()
+    });
+}
 
 /// Starts three replicas of `first` that restart only after a failure. Images named `once:N` exit with 0.
 fn started(first: &str, update: UpdateConfig, history: u64) -> (World, ServiceId) {
     let mut world = World::new(3);
-    let mut cluster = (**world.store.cluster().expect("a cluster")).clone();
-    cluster.spec.task_history_limit = history;
-    world.apply(&[Change::update(cluster)]);
+    world.limit_history(history);
     for name in ["once:1", "once:2"] {
         world.fates.insert(name.to_owned(), Fate::Completes);
     }
-    let mut spec = with_task(with(update, 3), |task| {
-        task.restart = Some(RestartPolicy {
-            condition: RestartCondition::OnFailure,
-            ..RestartPolicy::default()
-        });
-    });
+    let mut spec = with_task(with(update, 3), restart_on_failure);
     image(&mut spec, first);
     let web = world.create(spec);
     world.run();
@@ -65,29 +63,6 @@ fn an_exit_in_place_of_a_running_task_fails_the_update() {
     }
 }
 
-/// A task with a health check may exit before it counts as running, so the old task is never stopped.
-#[test]
-fn an_exit_beside_the_old_task_is_not_repeated() {
-    for history in [0, 1, 5] {
-        let update = on_failure(FailureAction::Continue, UpdateOrder::StartFirst);
-        let (mut world, web) = started("web:1", update, history);
-        world.fates.insert("slow".to_owned(), Fate::Hangs);
-        world.update(web, |spec| image(spec, "slow"));
-        let mut starts = 0;
-        for _ in 0..10 {
-            world.run();
-            for task in world.runnable(web) {
-                if task.spec_version == 2 {
-                    world.report(task.id, TaskState::Complete);
-                    starts += 1;
-                }
-            }
-        }
-        let outcome = (world.update_state(web), world.running(web).len(), starts);
-        assert_eq!(outcome, ("completed", 3, 3), "{history}");
-    }
-}
-
 #[test]
 fn tasks_that_always_exit_are_updated_with_the_delay() {
     let update = UpdateConfig {
@@ -107,4 +82,42 @@ fn tasks_that_always_exit_are_updated_with_the_delay() {
     }
     world.run();
     assert_eq!(world.update_state(web), "completed");
+}
+
+#[test]
+fn a_node_that_is_away_runs_a_global_task_when_it_returns() {
+    let (mut world, _) = started("once:1", UpdateConfig::default(), 5);
+    let mut spec = with_task(global("prune"), restart_on_failure);
+    image(&mut spec, "once:1");
+    let prune = world.create(spec);
+    world.run();
+    world.lose(3);
+    let done = |world: &World| {
+        let tasks = world.store.tasks_of_service(prune);
+        let new = tasks.filter(|task| task.spec_version == 2).count();
+        (world.update_state(prune), new)
+    };
+    world.update(prune, |spec| image(spec, "once:2"));
+    world.run();
+    assert_eq!(done(&world), ("completed", 2));
+    world.back(3);
+    world.run();
+    assert_eq!(done(&world), ("completed", 3));
+}
+
+#[test]
+fn a_slot_that_is_being_removed_gets_no_task_of_an_update() {
+    let (mut world, web) = started("web:1", UpdateConfig::default(), 5);
+    let never = RestartPolicy {
+        condition: RestartCondition::None,
+        ..RestartPolicy::default()
+    };
+    world.update(web, |spec| super::task(spec).restart = Some(never));
+    world.run();
+    world.stubborn = true;
+    world.scale(web, 0);
+    world.run();
+    world.update(web, |spec| image(spec, "web:2"));
+    world.plan();
+    assert!(world.runnable(web).is_empty(), "{}", world.show(web));
 }
