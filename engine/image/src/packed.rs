@@ -251,7 +251,16 @@ pub(super) fn packed(
     if let Some(target) = target
         && let Some(top) = choose(inner, &catalog, scope, &target, image, platform)
     {
-        return collect(inner, &catalog, &image.id(), &[top]);
+        let collected = collect(inner, &catalog, &image.id(), &[top]);
+        // A build that takes the name deletes the manifests that it had.
+        let now = inner
+            .catalog
+            .load()
+            .target_of(&reference.to_string(), &image.id());
+        if collected.is_err() && now != Some(target) {
+            return packed(inner, reference, platform, scope, on_layer);
+        }
+        return collected;
     }
 
     if let Some(platform) = platform.filter(|wanted| !wanted.fits(&image.document.platform())) {

@@ -771,7 +771,7 @@ impl ImageStore {
 
     /// Adds an image that a build has made, with one variant for each platform. `names` have tags, and are
     /// taken from other images. An equal image only gets the new names. Images for several platforms, and those
-    /// with `packing`, are also packed for registries. Blocks the calling thread.
+    /// with `packing`, are also packed for registries, and that form is returned. Blocks the calling thread.
     ///
     /// # Errors
     /// Fails if a configuration is invalid, a layer is missing, or the disk cannot be written.
@@ -780,7 +780,7 @@ impl ImageStore {
         images: Vec<BuiltImage>,
         names: Vec<Reference>,
         packing: Option<&Packing>,
-    ) -> Result<AddedImage, Failure> {
+    ) -> Result<(AddedImage, Option<PackedImage>), Failure> {
         workspace::add_built(&self.inner, images, names, packing)
     }
 

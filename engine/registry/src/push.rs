@@ -43,6 +43,8 @@ pub(crate) async fn push(
         let mut tags = shared.images.tags_of(&name);
         if let Some(digest) = request.digest {
             tags = vec![name.clone().with_digest(digest)];
+        } else if request.content.is_some() {
+            tags = vec![name.clone()];
         } else if name.tag().is_some() {
             tags.retain(|tag| *tag == name);
         }
@@ -64,7 +66,10 @@ pub(crate) async fn push(
                 credentials: &credentials,
                 reporter: &reporter,
             };
-            let mut pushed = push.run(Scope::Loadable).await;
+            let mut pushed = match &request.content {
+                Some(content) => push.run_with(content).await,
+                None => push.run(Scope::Loadable).await,
+            };
             if let Err(RegistryError::Lost(failure)) = &pushed {
                 tracing::warn!(%failure, image = %tag, "packing an image again");
                 pushed = push.run(Scope::Stored).await;
@@ -88,6 +93,18 @@ impl Push<'_> {
     /// Pushes the image. With [`Scope::Stored`], packs it again if layers are missing.
     async fn run(&self, scope: Scope) -> Result<(), RegistryError> {
         let packed = self.upload_blobs(scope).await?;
+        self.put_manifests(&packed).await
+    }
+
+    /// Pushes an image that is packed already.
+    async fn run_with(&self, packed: &PackedImage) -> Result<(), RegistryError> {
+        let uploads = packed.blobs.iter().map(|blob| self.upload(blob.clone()));
+        futures::future::try_join_all(uploads).await?;
+        self.put_manifests(packed).await
+    }
+
+    /// Stores the manifests of an image whose blobs the registry has, and reports the result.
+    async fn put_manifests(&self, packed: &PackedImage) -> Result<(), RegistryError> {
         let repository = self.operation.repository()?;
         let own_digest = self.tag.digest().map(Digest::to_string);
         let name = own_digest.as_deref().or(self.tag.tag());

@@ -61,6 +61,8 @@ pub struct PushRequest {
     pub tag: String,
     /// Digest of the manifest to push without a tag; `None` pushes tags.
     pub digest: Option<shoal_image::Digest>,
+    /// Content to push under the name, which may belong to another image by now; `None` pushes the named image.
+    pub content: Option<Arc<shoal_image::packed::PackedImage>>,
     /// Platform to push of an image for several platforms; `None` pushes all that are stored.
     pub platform: Option<Platform>,
     pub credentials: Credentials,

@@ -228,10 +228,9 @@ pub(super) async fn push(context: Arc<Context>, request: Request) -> Answer {
     let push = PushRequest {
         name: request.id().to_owned(),
         tag: request.query.text("tag").to_owned(),
-        digest: None,
         platform,
         credentials: credentials(&request),
-        is_insecure: false,
+        ..PushRequest::default()
     };
     let messages = context.engine.registry().push(push).await?;
     Ok(progress(messages).await)

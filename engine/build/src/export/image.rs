@@ -118,7 +118,8 @@ async fn write(
         let packing = is_packed.then_some(&images.packing);
         Ok(store.add_built(images.images, names, packing)?)
     };
-    let added = blocking(add).await?;
+    let (added, content) = blocking(add).await?;
+    let content = content.map(Arc::new);
     drop(trees);
     steps.part(format!("writing image {}", added.id)).end();
     let response = response(&added, &options.given_names)?;
@@ -131,6 +132,7 @@ async fn write(
             let digest = target.filter(|_| push.is_by_digest);
             let request = PushRequest {
                 digest,
+                content: content.clone(),
                 is_insecure: push.is_insecure,
                 ..PushRequest::default()
             };

@@ -7,12 +7,14 @@ use shoal_proto::error::Failure;
 
 use super::assemble::{Annotations, Assembled, Attestation, Packing, assemble};
 use super::pin;
+use crate::catalog::Catalog;
 use crate::content::ContentPin;
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
 use crate::inner::{Inner, NewImage, Source};
 use crate::oci::Descriptor;
+use crate::packed::{PackedImage, collect};
 use crate::platform::Platform;
 use crate::reference::Reference;
 
@@ -79,7 +81,7 @@ pub(crate) fn add(
     images: Vec<BuiltImage>,
     names: Vec<Reference>,
     packing: Option<&Packing>,
-) -> Result<AddedImage, Failure> {
+) -> Result<(AddedImage, Option<PackedImage>), Failure> {
     let images = images.into_iter().map(BuiltImage::finish);
     let images = images.collect::<Result<Vec<_>, _>>()?;
     let plain = Packing::default();
@@ -102,16 +104,14 @@ pub(crate) fn add(
         last = Some(image.id);
     }
     let id = last.ok_or_else(|| Failure::invalid("the build has no result"))?;
-    let manifest = match packing {
-        Some(packing) => Some(pack(inner, &id, &images, packing, &names)?),
-        None => None,
-    };
+    let packed = packing.map(|packing| pack(inner, &id, &images, packing, &names));
+    let (manifest, content) = packed.transpose()?.unzip();
     let catalog = inner.catalog.load();
     let image = catalog.images.get(&id).map(AsRef::as_ref);
     for name in &names {
         inner.event("tag", image, &name.familiar());
     }
-    Ok(AddedImage { id, manifest })
+    Ok((AddedImage { id, manifest }, content))
 }
 
 fn add_one(
@@ -140,7 +140,7 @@ fn pack(
     images: &[Complete],
     packing: &Packing,
     names: &[Reference],
-) -> Result<Descriptor, Failure> {
+) -> Result<(Descriptor, PackedImage), Failure> {
     let name = names
         .first()
         .map_or_else(|| id.short(), Reference::familiar);
@@ -151,6 +151,12 @@ fn pack(
         pins,
         ..
     } = assemble(inner, &catalog, &name, images, packing)?;
+    // Another build may take the names at once, and the content would be deleted with them.
+    let mut own = Catalog::clone(&catalog);
+    for (document, _) in &documents {
+        own.manifests.read(&inner.content, &document.digest);
+    }
+    let content = collect(inner, &own, id, &[top.digest])?;
     inner.change(|catalog| {
         for (document, _) in &documents {
             catalog.manifests.read(&inner.content, &document.digest);
@@ -167,5 +173,5 @@ fn pack(
         Ok(())
     })?;
     inner.sync_later();
-    Ok(top)
+    Ok((top, content))
 }

@@ -375,6 +375,7 @@ fn a_built_image_is_added_once() {
             .store
             .add_built(images, names, needs_manifest.then_some(&packing))
             .unwrap()
+            .0
     };
     let first = add(vec![image("amd64")], "app:v1", false);
     assert!(first.manifest.is_none());
@@ -432,7 +433,7 @@ fn attestations_stay_as_long_as_their_image() {
     };
     let name = Reference::parse("app:1").unwrap();
     let added = (fixture.store).add_built(vec![image], vec![name.clone()], Some(&packing));
-    let index = added.unwrap().manifest.unwrap().digest;
+    let index = added.unwrap().0.manifest.unwrap().digest;
     // The image is found by its name, and pushed with everything.
     let packed = fixture.store.packed(&name, None).unwrap();
     let documents: Vec<_> = packed.manifests.iter().map(|(it, _)| it.digest).collect();

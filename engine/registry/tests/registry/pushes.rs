@@ -1,14 +1,17 @@
 //! Pushes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 use shoal_image::oci::{INDEX, MANIFEST};
 use shoal_image::packed::Scope;
 use shoal_image::reference::Reference;
-use shoal_image::{ByteStream, ImportRequest};
+use shoal_image::{BuiltImage, ByteStream, ImportRequest, Packing};
+use shoal_registry::PushRequest;
 
-use super::node::{Node, layer, lines, noise, tar};
+use super::node::{Node, layer, lines, messages, noise, tar};
 use super::server::{Reply, Server};
 
 pub(super) async fn import(node: &Node, name: &str, content: &[u8]) {
@@ -120,6 +123,37 @@ async fn an_image_may_be_removed_while_it_is_packed() {
     for blob in &packed.blobs {
         node.images.packed_size(&blob.descriptor.digest).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_build_pushes_its_own_image_although_another_has_taken_the_name() {
+    let server = Server::start().await;
+    let node = Node::new();
+    let name = Reference::parse(&server.name("app:1")).unwrap();
+    let build = |command: &str| {
+        let config = json!({"architecture": "amd64", "os": "linux", "config": {"Cmd": [command]}});
+        let image = BuiltImage {
+            config: serde_json::from_value(config).unwrap(),
+            ..BuiltImage::default()
+        };
+        let packing = Packing::default();
+        let add = || {
+            node.images
+                .add_built(vec![image], vec![name.clone()], Some(&packing))
+        };
+        tokio::task::block_in_place(add).unwrap()
+    };
+    let (first, content) = build("first");
+    build("second");
+    let request = PushRequest {
+        name: server.name("app:1"),
+        content: content.map(Arc::new),
+        ..PushRequest::default()
+    };
+    messages(node.registry.push(request).await).await.unwrap();
+    let (_, manifest) = server.stored("app", "1").unwrap();
+    let digest = shoal_image::Digest::of(&manifest);
+    assert_eq!(digest, first.manifest.unwrap().digest);
 }
 
 #[tokio::test(flavor = "multi_thread")]
