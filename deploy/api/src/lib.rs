@@ -86,6 +86,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         dump,
         entropy,
         kept_digests: kept::KeptDigests::default(),
+        named_tasks: swarm::logs::NamedTasks::default(),
         membership_changed: tokio::sync::Notify::new(),
     });
     let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());

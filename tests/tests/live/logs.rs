@@ -129,5 +129,40 @@ fn a_follower_gets_the_lines_of_later_tasks() -> anyhow::Result<()> {
     let named = pruned.err.matches("its container was removed").count();
     ensure!(named == 1, "{}", pruned.err);
     ensure!(pruned.ok()?.lines().count() == 3);
+    follow_deleted_tasks(&lab)?;
     lab.down()
+}
+
+/// The CLI inspects a task at its first line, which here is written while the task is being deleted.
+fn follow_deleted_tasks(lab: &Lab) -> anyhow::Result<()> {
+    let script = "trap 'echo bye; exit' TERM; [ $SLOT -gt 2 ] || echo hello; sleep 1000 & wait";
+    let options = "--replicas 4 -e SLOT={{.Task.Slot}}";
+    lab.service("m1", "quiet", options, &["sh", "-c", script])?;
+    converged(lab, "m1", "quiet", "4/4")?;
+    let tasks = lab.ok("m1", "service ps -q --no-trunc quiet")?;
+    let output = tempfile::NamedTempFile::new()?;
+    let mut follower = lab.docker_command("m1", &["service", "logs", "-f", "quiet"]);
+    let mut follower = follower.stdout(output.reopen()?).spawn()?;
+    let shows = |word: &str, count: usize| {
+        until(60, "the follower has the lines", || {
+            let lines = std::fs::read_to_string(output.path())?;
+            ensure!(lines.matches(word).count() == count, "{lines}");
+            Ok(())
+        })
+    };
+    let followed = shows("| hello", 2)
+        .and_then(|_| lab.ok("m1", "service scale -d quiet=0"))
+        .and_then(|_| shows("| bye", 4));
+    follower.kill()?;
+    follower.wait()?;
+    followed?;
+
+    // A slower client would ask only now.
+    until(60, "the tasks are deleted", || {
+        ensure!(lab.ok("m1", "service ps -q quiet")?.is_empty());
+        Ok(())
+    })?;
+    let tasks = tasks.replace('\n', " ");
+    lab.ok("m1", &format!("inspect --type task {tasks}"))
+        .map(drop)
 }

@@ -12,6 +12,7 @@
 //!   read from their first line. An interrupted log is requested again from the last line that was
 //!   read.
 
+mod origins;
 mod reader;
 mod reading;
 mod tail;
@@ -32,6 +33,8 @@ use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+pub(crate) use self::origins::NamedTasks;
+use self::origins::Origins;
 use self::reader::Reader;
 use super::access::Cluster;
 use super::find;
@@ -121,7 +124,8 @@ fn answer(
     let manager = cluster.manager().clone();
     let clock = Arc::clone(&context.engine.options().clock);
     let wanted = subscription(&options);
-    let reader = Reader::new(manager, clock, source, wanted, render, lines);
+    let origins = Origins::new(context.named_tasks.clone());
+    let reader = Reader::new(manager, clock, source, origins, wanted, render, lines);
     tokio::spawn(reader.run());
     let body = ReceiverStream::new(body).map(Ok::<_, Failure>);
     Ok(response::stream(content_type(request.version, tty), body))
@@ -152,13 +156,13 @@ struct Render {
 }
 
 impl Render {
-    fn line(self, store: &Store, chunk: LogChunk) -> Bytes {
+    fn line(self, task: Option<&Task>, chunk: LogChunk) -> Bytes {
         let output = if chunk.stream == 2 {
             OutputKind::Stderr
         } else {
             OutputKind::Stdout
         };
-        let ids = attributes(store, &chunk.task_id);
+        let ids = attributes(task, &chunk.task_id);
         let frame = LogFrame {
             output,
             time: Timestamp(chunk.timestamp),
@@ -173,8 +177,7 @@ impl Render {
     }
 }
 
-fn attributes(store: &Store, task_id: &str) -> BTreeMap<String, String> {
-    let task = task_id.parse().ok().and_then(|id| store.task(id));
+fn attributes(task: Option<&Task>, task_id: &str) -> BTreeMap<String, String> {
     let node = task
         .and_then(|task| task.node_id)
         .map(|id| id.to_string())

@@ -38,7 +38,14 @@ fn shown(store: &Store, task: &Task) -> model::Task {
 
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    json(&shown(&cluster, find::task(&cluster, request.id())?))
+    match find::task(&cluster, request.id()) {
+        Ok(task) => json(&shown(&cluster, task)),
+        Err(missing) => {
+            let id = request.id().parse().ok();
+            let deleted = id.and_then(|id| context.named_tasks.deleted(id));
+            json(&shown(&cluster, &deleted.ok_or(missing)?))
+        }
+    }
 }
 
 pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {

@@ -14,6 +14,7 @@ use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::origins::Origins;
 use super::reading::Reading;
 use super::tail::Tail;
 use super::{Render, Source};
@@ -31,6 +32,7 @@ pub(super) struct Reader {
     /// Signals changes of the store.
     changes: watch::Receiver<u64>,
     source: Source,
+    origins: Origins,
     wanted: LogSubscription,
     render: Render,
     client: mpsc::Sender<Bytes>,
@@ -50,6 +52,7 @@ impl Reader {
         manager: ManagerHandle,
         clock: Arc<dyn Clock>,
         source: Source,
+        origins: Origins,
         wanted: LogSubscription,
         render: Render,
         client: mpsc::Sender<Bytes>,
@@ -60,6 +63,7 @@ impl Reader {
             manager,
             clock,
             source,
+            origins,
             tail: usize::try_from(wanted.tail).ok().map(Tail::new),
             wanted,
             render,
@@ -105,6 +109,8 @@ impl Reader {
     fn add_due_tasks(&mut self) {
         let store = self.manager.local();
         let there = self.source.tasks(&store);
+        self.origins
+            .refresh(&store, there.iter().map(|(task, _)| *task));
         self.reading.forget(|task| store.task(task).is_none());
         for ((since, tail), tasks) in self.reading.due(&there, &self.wanted, Instant::now()) {
             let wanted = LogSubscription {
@@ -204,7 +210,12 @@ impl Reader {
     }
 
     async fn send(&mut self, line: LogChunk) -> Result<(), ClientLeft> {
-        let line = self.render.line(&self.manager.local(), line);
+        let task = line
+            .task_id
+            .parse()
+            .ok()
+            .and_then(|id| self.origins.name(id));
+        let line = self.render.line(task, line);
         self.client.send(line).await.map_err(|_| ClientLeft)
     }
 

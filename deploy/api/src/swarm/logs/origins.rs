@@ -1,0 +1,116 @@
+//! The tasks that log lines come from, also after their deletion.
+//!
+//! ## Design notes
+//! The last lines of a task may arrive after the cluster has deleted it. The docker CLI inspects a task when it
+//! reads its first line, and gives up if it is not found. So the API remembers such tasks for a short time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use shoal_manager_core::store::Store;
+use shoal_proto::id::TaskId;
+use shoal_proto::object::Task;
+use shoal_proto::task_state::TaskState;
+use tokio::time::Instant;
+
+/// Time for which a task is remembered after its deletion, and after its first line.
+const MEMORY: Duration = Duration::from_secs(60);
+
+/// Tasks whose first line a client has just received, the oldest first. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NamedTasks(Arc<Mutex<Named>>);
+
+type Named = VecDeque<(Instant, Arc<Task>)>;
+
+impl NamedTasks {
+    fn recent(&self) -> MutexGuard<'_, Named> {
+        let mut named = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let old = named.partition_point(|(at, _)| at.elapsed() > MEMORY);
+        named.drain(..old);
+        named
+    }
+
+    /// Returns a task that the store no longer has, in the state that its deletion implies.
+    pub(crate) fn deleted(&self, id: TaskId) -> Option<Task> {
+        let named = self.recent();
+        let (_, task) = named.iter().rfind(|(_, task)| task.id == id)?;
+        let mut task = Task::clone(task);
+        task.desired_state = TaskState::Remove;
+        if !task.status.state.is_terminal() {
+            task.status.state = TaskState::Shutdown;
+        }
+        Some(task)
+    }
+}
+
+struct Origin {
+    task: Arc<Task>,
+    is_named: bool,
+    /// Time at which the task was first missed in the store.
+    missed: Option<Instant>,
+}
+
+/// The tasks whose logs one client reads.
+pub(super) struct Origins {
+    known: BTreeMap<TaskId, Origin>,
+    named: NamedTasks,
+}
+
+impl Origins {
+    pub(super) fn new(named: NamedTasks) -> Self {
+        Self {
+            known: BTreeMap::new(),
+            named,
+        }
+    }
+
+    /// Remembers the tasks that are read now, and forgets those that were deleted long ago.
+    pub(super) fn refresh(&mut self, store: &Store, read: impl Iterator<Item = TaskId>) {
+        for task in read.filter_map(|id| store.task(id)) {
+            self.known.entry(task.id).or_insert_with(|| Origin {
+                task: Arc::clone(task),
+                is_named: false,
+                missed: None,
+            });
+        }
+        self.known.retain(|id, origin| {
+            store.task(*id).is_some()
+                || origin.missed.get_or_insert_with(Instant::now).elapsed() <= MEMORY
+        });
+    }
+
+    /// Returns the task of a line that is about to be sent.
+    pub(super) fn name(&mut self, id: TaskId) -> Option<&Task> {
+        let origin = self.known.get_mut(&id)?;
+        if !std::mem::replace(&mut origin.is_named, true) {
+            let task = Arc::clone(&origin.task);
+            self.named.recent().push_back((Instant::now(), task));
+        }
+        Some(&origin.task)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::test_store::{self, NODE};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_task_is_known_for_a_while_after_its_first_line() {
+        let id = TaskId::from_bits(11);
+        let named = NamedTasks::default();
+        let mut origins = Origins::new(named.clone());
+        origins.refresh(&test_store::store(), [id].into_iter());
+        origins.refresh(&Store::new(), std::iter::empty());
+        assert!(named.deleted(id).is_none());
+
+        assert_eq!(origins.name(id).expect("a task").node_id, Some(NODE));
+        let shown = named.deleted(id).expect("a task");
+        assert_eq!(shown.status.state, TaskState::Shutdown);
+
+        tokio::time::advance(MEMORY * 2).await;
+        origins.refresh(&Store::new(), std::iter::empty());
+        assert!(origins.name(id).is_none() && named.deleted(id).is_none());
+    }
+}
