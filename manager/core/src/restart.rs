@@ -60,6 +60,14 @@ fn attempts(track: &RestartTrack, policy: &RestartPolicy, now: Timestamp) -> (u6
     }
 }
 
+/// Returns whether `task` has terminated although nobody stopped it.
+pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
+    matches!(
+        task.status.state,
+        TaskState::Complete | TaskState::Failed | TaskState::Rejected
+    )
+}
+
 /// Returns whether the restart policy asks for a replacement of a task that terminated or lost its
 /// node.
 pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
@@ -71,12 +79,8 @@ pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
 
-    let ended_by_itself = matches!(
-        state,
-        TaskState::Complete | TaskState::Failed | TaskState::Rejected
-    );
     policy.max_attempts == 0
-        || !ended_by_itself
+        || !has_ended_by_itself(task)
         || attempts(&task.restart, &policy, now).0 < policy.max_attempts
 }
 

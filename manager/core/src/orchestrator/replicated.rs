@@ -9,6 +9,7 @@ use shoal_proto::task_state::TaskState;
 
 use crate::draft::Draft;
 use crate::plan::SlotKey;
+use crate::restart::{has_ended_by_itself, should_restart};
 use crate::slot::{Slots, fill, is_finished, is_runnable};
 
 /// Adds or removes slots until the service has `replicas` of them.
@@ -17,10 +18,11 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
     let is_filled =
         |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
     let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
+    // Number of the last slot that this pass has visited to fill it.
+    let mut number = 0;
     if count < replicas {
         let mut taken = slots.iter().map(|(key, slot)| (key.slot, slot)).peekable();
         let mut missing = replicas - count;
-        let mut number = 0;
         while missing > 0 {
             number += 1;
             while taken.peek().is_some_and(|(slot, _)| *slot < number) {
@@ -41,25 +43,34 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
                 missing -= 1;
             }
         }
-
-        return;
     }
 
     // The service has enough filled slots. The other slots are not needed any more, so their old
     // tasks are deleted.
-    for (_, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
-        for task in slot {
-            draft.set_desired(task, TaskState::Remove);
-        }
+    for (_, slot) in slots
+        .iter()
+        .filter(|(key, slot)| key.slot > number && !is_filled(slot))
+    {
+        remove(draft, slot, replicas);
     }
 
     if count > replicas {
         let filled: Vec<(SlotKey, &[Arc<Task>])> =
             slots.iter().filter(|(_, slot)| is_filled(slot)).collect();
         for (_, slot) in surplus(&filled, replicas) {
-            for task in slot {
-                draft.set_desired(task, TaskState::Remove);
-            }
+            remove(draft, slot, replicas);
+        }
+    }
+}
+
+/// Removes the tasks of a slot. People scale a service to 0 to stop its crashes, and then look for the cause. So
+/// tasks that crashed stay while there are no replicas, unless they would make the slot count as finished.
+fn remove(draft: &mut Draft<'_>, slot: &[Arc<Task>], replicas: u64) {
+    for task in slot {
+        let has_crashed =
+            !is_runnable(task) && has_ended_by_itself(task) && should_restart(task, draft.now);
+        if replicas > 0 || !has_crashed {
+            draft.set_desired(task, TaskState::Remove);
         }
     }
 }

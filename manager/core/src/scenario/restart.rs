@@ -269,3 +269,24 @@ fn reports_never_go_back_and_only_the_tasks_node_may_report() {
         .expect("accepted");
     assert_eq!(world.show(web).matches("running/running").count(), 1);
 }
+
+#[test]
+fn crashed_tasks_stay_while_a_service_has_no_replicas() {
+    let mut world = World::new(1);
+    world.fates.insert("web:1".to_owned(), Fate::Fails);
+    let web = world.create(replicated("web", 2));
+    world.run();
+    world.scale(web, 0);
+    world.run();
+    let crashed = "1 n1 shutdown/failed v1\n2 n1 shutdown/failed v1";
+    assert_eq!(world.show(web), crashed);
+    world.update(web, |spec| crate::testing::image(spec, "web:2"));
+    world.run();
+    assert_eq!(world.show(web), crashed);
+    world.scale(web, 1);
+    world.run();
+    assert_eq!(
+        world.show(web),
+        "1 n1 shutdown/failed v1\n1 n1 running/running v2"
+    );
+}
