@@ -1,23 +1,35 @@
 //! Deletes old tasks, and services and networks whose removal was requested.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{NetworkId, ServiceId};
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
 
 use crate::change::{Change, ObjectKey};
 use crate::draft::Draft;
-use crate::plan::SlotKey;
-use crate::slot::{is_finished, newest};
+use crate::plan::{Due, SlotKey};
+use crate::restart::has_ended_by_itself;
+use crate::slot::{began, is_finished, newest};
 use crate::update;
+
+/// Time for which the last task of a slot stays after its start, however short the history is.
+const READING: Duration = Duration::from_secs(3);
 
 /// Returns whether the task is to be stopped and either has terminated or never reached a node.
 fn is_over(task: &Task) -> bool {
     task.desired_state > TaskState::Running
         && (task.status.state.is_terminal() || task.status.state < TaskState::Assigned)
+}
+
+/// Returns the time by which followers of the service's log have opened the log of a task that ended by itself.
+fn end_of_reading(task: &Task) -> Option<Timestamp> {
+    let has_log = has_ended_by_itself(task) && task.status.container.is_some();
+    has_log.then(|| began(task).after(READING))
 }
 
 fn delete(draft: &mut Draft<'_>, task: &Task) {
@@ -63,6 +75,12 @@ pub(crate) fn reap_slot(
     // Without its last task, a finished slot would look new and be filled again.
     let last = newest(slot).filter(|_| is_finished(slot, draft.now));
     evidence.extend(last.map(|task| task.id));
+    if let Some(task) = history.last()
+        && let Some(end) = end_of_reading(task).filter(|end| *end > draft.now)
+    {
+        evidence.push(task.id);
+        draft.wake(Due::Slot(key), end);
+    }
     for task in history {
         if kept <= limit {
             break;

@@ -60,6 +60,15 @@ fn attempts(track: &RestartTrack, policy: &RestartPolicy, now: Timestamp) -> (u6
     }
 }
 
+/// Returns the time at which the window of `task` is judged. Attempts that were used up at the task's end stay
+/// used up.
+fn end(task: &Task, now: Timestamp) -> Timestamp {
+    match task.ended_at {
+        Timestamp::ZERO => now,
+        ended => ended,
+    }
+}
+
 /// Returns whether `task` has terminated although nobody stopped it.
 pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
     matches!(
@@ -81,7 +90,7 @@ pub(crate) fn should_restart(task: &Task, now: Timestamp) -> bool {
 
     policy.max_attempts == 0
         || !has_ended_by_itself(task)
-        || attempts(&task.restart, &policy, now).0 < policy.max_attempts
+        || attempts(&task.restart, &policy, end(task, now)).0 < policy.max_attempts
 }
 
 /// Returns whether the task failed before it was running or soon afterwards. A missing image is no crash:
@@ -113,18 +122,27 @@ pub(crate) fn delay_of(replacement: &Task) -> Duration {
 
 /// Returns the restart counters, the delay and the status message of a replacement.
 fn follow(task: &Task, lost: bool, now: Timestamp) -> (RestartTrack, Duration, String) {
+    let policy = policy(task);
     if lost {
-        return (task.restart.clone(), Duration::ZERO, String::new());
+        // A task that was waiting for its restart delay leaves the rest of it to its replacement.
+        let is_waiting = task.desired_state == TaskState::Ready;
+        let rest = is_waiting.then(|| task.not_before.since(now).min(policy.delay));
+        return (
+            task.restart.clone(),
+            rest.unwrap_or_default(),
+            String::new(),
+        );
     }
 
-    let policy = policy(task);
-    let (count, window_start) = attempts(&task.restart, &policy, now);
+    let (count, window_start) = attempts(&task.restart, &policy, end(task, now));
     let crash_streak = if crashed(task) {
         task.restart.crash_streak.saturating_add(1)
     } else {
         0
     };
     let delay = delay(&policy, crash_streak);
+    // The longer waits of a crash loop do not use up the window. The attempts would never fit into it.
+    let window_start = window_start.after(delay.saturating_sub(policy.delay));
     let message = if crash_streak < 2 {
         String::new()
     } else {
@@ -341,8 +359,9 @@ mod tests {
             window_start: Timestamp::from_seconds(100),
             crash_streak: 0,
         };
-        let task = ended(TaskState::Failed, policy, Some(60), track.clone());
-        assert!(!should_restart(&task, Timestamp::from_seconds(150)));
+        let within = ended(TaskState::Failed, policy.clone(), Some(50), track.clone());
+        assert!(!should_restart(&within, Timestamp::from_seconds(1000)));
+        let task = ended(TaskState::Failed, policy, Some(51), track.clone());
         assert!(should_restart(&task, Timestamp::from_seconds(151)));
         let (next, _, _) = follow(&task, false, Timestamp::from_seconds(151));
         assert_eq!(

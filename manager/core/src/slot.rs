@@ -49,6 +49,14 @@ pub(crate) fn is_alive(task: &Task) -> bool {
     is_runnable(task) && !task.status.state.is_terminal()
 }
 
+/// Returns when a task that has ended began to run. A short task may end before it is reported as running.
+pub(crate) fn began(task: &Task) -> Timestamp {
+    match task.running_since {
+        Timestamp::ZERO => task.ended_at,
+        since => since,
+    }
+}
+
 pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
     slot.iter()
         .max_by_key(|task| (task.meta.created_at, task.meta.version, task.id))

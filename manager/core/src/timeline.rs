@@ -46,7 +46,7 @@ fn correct_task(task: &Arc<Task>, now: Timestamp) -> Option<Change> {
     let is_over = task.status.state.is_terminal();
     let latest = |at| within(at, now, Duration::ZERO);
     let not_before = within(task.not_before, now, restart::delay_of(task));
-    let window_start = latest(task.restart.window_start);
+    let window_start = within(task.restart.window_start, now, restart::delay_of(task));
     let running_since = latest(task.running_since);
     let ended_at = latest(task.ended_at);
 

@@ -32,7 +32,7 @@ use crate::allocator;
 use crate::change::ServicePatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, newest};
+use crate::slot::{self, Freshness, Slots, is_alive, is_finished, is_runnable, newest};
 pub(crate) use replace::keeps_old_task;
 
 /// A task of an update fails if no node begins to prepare it within this time.
@@ -537,11 +537,7 @@ fn survey(
 fn end_of_delay(service: &Service, config: &UpdateConfig, slot: &[Arc<Task>]) -> Option<Timestamp> {
     let task = newest(slot)
         .filter(|task| task.status.state == TaskState::Complete && is_of_update(service, task))?;
-    let began = match task.running_since {
-        Timestamp::ZERO => task.ended_at,
-        since => since,
-    };
-    Some(began.after(config.delay))
+    Some(slot::began(task).after(config.delay))
 }
 
 /// Counts the slot as busy until its new task is running and the update delay has passed. While a

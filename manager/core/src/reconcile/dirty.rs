@@ -7,6 +7,7 @@ use super::Dirty;
 use crate::change::Object;
 use crate::plan::{Due, SlotKey};
 use crate::restart::is_lost;
+use crate::slot::is_runnable;
 use crate::store::{Event, Store};
 use crate::{allocator, update};
 
@@ -171,8 +172,9 @@ impl Dirty {
         let waits_for_task = |service: &Service| {
             update::is_running(service)
                 || service.pending_delete
+                // An update also fills a slot whose outdated task is not restarted.
                 || (service.spec_version != after.spec_version
-                    && allocator::has_former_address(store, service))
+                    && (!is_runnable(after) || allocator::has_former_address(store, service)))
         };
         if (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
             self.services.insert(after.service_id);

@@ -164,6 +164,8 @@ fn story(settings: Settings) -> Story {
 impl Story {
     fn happen(&mut self, event: &Event) {
         let world = &mut self.world;
+        // The order of a slot's tasks follows from their times of creation.
+        world.now = world.now.after(Duration::from_millis(1));
         let exists = |world: &World, id| {
             world
                 .store

@@ -290,3 +290,55 @@ fn crashed_tasks_stay_while_a_service_has_no_replicas() {
         "1 n1 shutdown/failed v1\n1 n1 running/running v2"
     );
 }
+
+#[test]
+fn the_waits_of_a_crash_loop_do_not_use_up_the_window() {
+    let mut world = World::new(1);
+    world.fates.insert("web:1".to_owned(), Fate::Fails);
+    let web = world.create(restarting(RestartPolicy {
+        max_attempts: 3,
+        window: Duration::from_secs(30),
+        ..RestartPolicy::default()
+    }));
+    for _ in 0..50 {
+        world.run();
+        world.pass(1);
+    }
+    world.pass(600);
+    world.run();
+    assert_eq!(world.store.tasks_of_service(web).count(), 4);
+    assert!(world.runnable(web).is_empty(), "{}", world.show(web));
+}
+
+#[test]
+fn a_short_task_stays_until_followers_have_opened_its_log() {
+    let mut world = World::new(1);
+    world.limit_history(1);
+    world.fates.insert("web:1".to_owned(), Fate::Completes);
+    let web = world.create(replicated("web", 1));
+    world.run();
+    assert_eq!(world.store.tasks_of_service(web).count(), 2);
+    world.pass(3);
+    world.run();
+    assert_eq!(world.show(web), "1 n1 ready/ready v1");
+}
+
+#[test]
+fn a_task_that_moves_while_it_waits_keeps_its_time() {
+    let mut world = World::new(1);
+    let web = world.create(restarting(RestartPolicy {
+        delay: Duration::from_secs(3600),
+        ..RestartPolicy::default()
+    }));
+    world.run();
+    world.report(world.running(web)[0].id, TaskState::Complete);
+    world.run();
+    world.pass(600);
+    world.add_node(2);
+    world.availability(1, shoal_proto::spec::Availability::Drain);
+    for (seconds, running) in [(0, 0), (2999, 0), (1, 1)] {
+        world.pass(seconds);
+        world.run();
+        assert_eq!(world.running(web).len(), running, "{}", world.show(web));
+    }
+}

@@ -56,6 +56,8 @@ fn an_exit_in_place_of_a_running_task_fails_the_update() {
                 world.run();
                 let outcome = (world.update_state(web), world.running(web).len());
                 assert_eq!(outcome, (state, running), "{history} {order:?}");
+                world.pass(5);
+                world.run();
                 let tasks = world.store.tasks_of_service(web).count() as u64;
                 assert!(tasks <= 3 * history, "{}", world.show(web));
             }
