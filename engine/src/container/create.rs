@@ -34,8 +34,7 @@ pub(crate) async fn create(
         ));
     }
 
-    let image = inner.images.resolve(&request.config.image)?;
-    check_platform(&request, &image)?;
+    let image = find_image(inner, &request)?;
     inner.images.note_use(&image.id);
     let id = inner.new_id();
     let is_any_platform = request.platform.is_empty();
@@ -68,6 +67,19 @@ pub(crate) async fn create(
             inner.containers.release(&name, &id);
             Err(failure)
         }
+    }
+}
+
+/// Returns the image of a new container. One name may stand for images of several platforms.
+fn find_image(inner: &Inner, request: &CreateRequest) -> Result<Arc<ImageRecord>, Failure> {
+    let name = &request.config.image;
+    let image = inner.images.resolve(name)?;
+    match check_platform(request, &image) {
+        Err(failure) if failure.kind == ErrorKind::NotFound => {
+            let platform = Platform::parse(&request.platform);
+            inner.images.resolve_for(name, &platform).or(Err(failure))
+        }
+        checked => checked.map(|()| image),
     }
 }
 
