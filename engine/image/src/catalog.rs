@@ -17,6 +17,7 @@ use super::digest::Digest;
 use super::document::Document;
 use super::failure::invalid;
 use super::manifests::Manifests;
+use super::oci::Node;
 use super::reference::{AnyReference, Reference};
 use super::types::ImageRecord;
 
@@ -217,7 +218,18 @@ impl Catalog {
         let exact = candidates
             .iter()
             .find(|(reference, _)| Some(*reference) == named.as_ref());
-        let target = exact.or(candidates.first()).map(|(_, target)| *target);
+        // An index that another build has made holds that build's platforms and provenance, with its
+        // arguments. A push of this tag must not publish them.
+        let is_own_tag = named
+            .as_ref()
+            .is_some_and(|name| name.is_tag() && self.references.contains_key(name));
+        let is_shared = |target: &Digest| {
+            !is_own_tag
+                || self.origins.contains(target)
+                || !matches!(self.manifests.get(target), Some(Node::Index(_)))
+        };
+        let other = || candidates.iter().find(|(_, target)| is_shared(target));
+        let target = exact.or_else(other).map(|(_, target)| *target);
         target.or_else(|| {
             let mut manifests = self.manifests.all();
             let own = manifests.find(|(_, config, _)| config.digest == *id);

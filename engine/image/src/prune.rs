@@ -139,9 +139,11 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
             continue;
         }
         let references = catalog.references_of(id);
+        // An image that stays for its containers keeps its digests. They say where it came from.
+        let is_used = !inner.users(id).is_empty();
         let mut chosen = Vec::new();
         for reference in &references {
-            if matches_reference(filters, reference)? {
+            if matches_reference(filters, reference)? && !(is_used && reference.is_digest()) {
                 chosen.push(reference.to_string());
             }
         }

@@ -234,9 +234,11 @@ pub(super) fn inspect(
     let layers = &inner.layers;
     let named = catalog.find(name)?;
     // An image for another platform has the names of the image that was pulled last.
-    let references = catalog.references_of(&named.id());
+    let mut references = catalog.references_of(&named.id());
     let image = &*variant::select(inner, catalog, named, name, platform)?;
     let target = catalog.target_of(name, &named.id());
+    // Scripts read the first digest. Each build with a provenance gives an equal image another one.
+    references.sort_by_key(|other| other.is_digest() && other.digest() != target.as_ref());
     let descriptor = describe::descriptor(inner, catalog, named, target.as_ref());
     let descriptor = descriptor.map(|whole| match platform {
         Some(_) => describe::part(catalog, whole, &image.id()),

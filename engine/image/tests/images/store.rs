@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_image::reference::Reference;
 use shoal_image::{
-    Digest, ImageEvent, ImageObserver, ImageRemoveOptions, ImageUser, ImageUsers, ImportRequest,
-    LayersUsage,
+    BuiltImage, Digest, ImageEvent, ImageObserver, ImageRemoveOptions, ImageUser, ImageUsers,
+    ImportRequest, LayersUsage, Packing,
 };
 use shoal_model::{Filters, ImageListOptions};
 use shoal_proto::error::ErrorKind;
@@ -661,4 +662,39 @@ async fn other_files_are_no_archives_of_images() {
         let error = fixture.load(bytes).await.unwrap_err();
         assert!(error.contains("not an archive of images"), "{error}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_tag_of_an_image_in_use_shows_its_own_digest_first() {
+    let fixture = Fixture::new();
+    let digests = |name: &str| fixture.store.inspect(name).unwrap().repo_digests;
+    let config = serde_json::json!({"architecture": "amd64", "os": "linux"});
+    for tag in ["app:1", "app:2", "app:3"] {
+        let name = Reference::parse(tag).unwrap();
+        let image = BuiltImage {
+            config: serde_json::from_value(config.clone()).unwrap(),
+            annotations: [("build".to_owned(), tag.to_owned())].into(),
+            ..BuiltImage::default()
+        };
+        let packing = Packing {
+            repositories: vec![name.clone()],
+            ..Packing::default()
+        };
+        let add = || {
+            fixture
+                .store
+                .add_built(vec![image], vec![name], Some(&packing))
+        };
+        let (added, _) = tokio::task::block_in_place(add).unwrap();
+        assert_eq!(
+            digests(tag)[0],
+            format!("app@{}", added.manifest.unwrap().digest)
+        );
+        fixture.store.set_users(Arc::new(Container(added.id, true)));
+    }
+
+    let before = digests("app:3");
+    let all = Filters::default().with("dangling", "false");
+    fixture.store.prune(&all).await.unwrap();
+    assert_eq!(digests("app:3"), before);
 }

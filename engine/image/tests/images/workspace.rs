@@ -394,6 +394,14 @@ fn a_built_image_is_added_once() {
             assert_eq!(packed.manifests[2].0.digest, index.digest);
         }
     }
+    // An equal image of another build does not get this build's index.
+    add(vec![image("amd64"), image("arm64")], "app:v3", false);
+    add(vec![image("amd64")], "app:v2", false);
+    let alone = Reference::parse("app:v2").unwrap();
+    assert_eq!(
+        fixture.store.packed(&alone, None).unwrap().manifests.len(),
+        1
+    );
     assert_eq!(first, second);
     let names = fixture.store.names_of(&first);
     assert_eq!(&names[..2], ["app:v1", "app:v2"]);
