@@ -38,6 +38,7 @@ pub(crate) mod environment;
 pub(crate) mod file_access;
 pub(crate) mod file_watch;
 pub(crate) mod files;
+pub(crate) mod fills;
 mod image_mounts;
 mod inspect;
 pub(crate) mod instance;

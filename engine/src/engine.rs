@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::build::EngineWorker;
 use crate::cluster::Cluster;
 use crate::container::file_watch::FileWatch;
+use crate::container::fills::Fills;
 use crate::container::instance::Container;
 use crate::container::registry::Registry;
 use crate::container::teardown::Teardowns;
@@ -80,6 +81,7 @@ pub(crate) struct Inner {
     pub(crate) file_watch: FileWatch,
     /// Cache of users that were looked up in the files of an image.
     pub(crate) users: Mutex<HashMap<UserKey, ContainerUser>>,
+    pub(crate) fills: Fills,
     pub(crate) teardowns: Teardowns,
     pub(crate) metrics: Metrics,
     /// Cancelled when the engine stops all containers, so that no restart policy starts a container
@@ -187,11 +189,7 @@ impl Engine {
     /// A folder cannot be created or read, or another engine uses the data root.
     pub async fn open(mut options: EngineOptions) -> Result<Self, Failure> {
         defaults::check(&options)?;
-        // Each container needs a few file descriptors. The usual limit of 1024 would only suffice
-        // for some hundred containers.
-        if let Err(error) = shoal_engine_sys::process::raise_descriptor_limit() {
-            tracing::warn!(%error, "cannot raise the limit of open file descriptors");
-        }
+        raise_descriptor_limit();
         let made = tokio::task::spawn_blocking(move || {
             let lock = prepare_roots(&mut options)?;
             let id = engine_id(&options)?;
@@ -249,6 +247,7 @@ impl Engine {
             shim_program,
             file_watch: FileWatch::new().map_err(|error| failed("cannot watch files", &error))?,
             users: Mutex::default(),
+            fills: Fills::default(),
             teardowns: Teardowns::default(),
             metrics: Metrics::default(),
             ending: CancellationToken::new(),
@@ -538,6 +537,14 @@ fn prepare_roots(options: &mut EngineOptions) -> Result<File, Failure> {
         ))
     })?;
     Ok(lock)
+}
+
+/// Each container needs a few file descriptors. The usual limit of 1024 would only suffice for some hundred
+/// containers.
+fn raise_descriptor_limit() {
+    if let Err(error) = shoal_engine_sys::process::raise_descriptor_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open file descriptors");
+    }
 }
 
 fn make_folder(path: &std::path::Path, mode: u32) -> std::io::Result<()> {

@@ -432,6 +432,7 @@ fn make_volumes(
 fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
     let fill = |directory: &Path| {
+        let _turn = inner.fills.turn(&mount.volume);
         let is_empty =
             std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
         match is_empty {

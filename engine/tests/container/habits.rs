@@ -348,6 +348,22 @@ pub(crate) async fn overlapping_restarts_all_succeed(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn containers_that_share_a_new_volume_fill_it_once(host: Host) -> Host {
+    let count = |volume: String| {
+        let shared = with(|host| host.binds = Some(vec![format!("{volume}:/bin")]));
+        host.run(&["sh", "-c", "ls /bin | wc -l"], shared)
+    };
+    let whole = count("alone".to_owned()).await;
+    assert_eq!(whole.0, 0, "{whole:?}");
+    for round in 0..3 {
+        let counts = (0..4).map(|_| count(format!("shared{round}")));
+        for found in futures::future::join_all(counts).await {
+            assert_eq!(found, whole);
+        }
+    }
+    host
+}
+
 pub(crate) async fn the_log_since_the_start_has_the_first_line(host: Host) -> Host {
     let containers = host.engine.containers();
     for _ in 0..10 {

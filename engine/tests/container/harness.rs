@@ -76,6 +76,7 @@ const TESTS: &[(&str, Test)] = tests![
     habits::a_followed_log_ends_with_the_run,
     habits::a_restarted_container_is_never_seen_stopped,
     habits::overlapping_restarts_all_succeed,
+    habits::containers_that_share_a_new_volume_fill_it_once,
     habits::localhost_has_no_ipv6_address_if_ipv6_is_off,
     habits::mounts_of_the_user_cover_the_defaults,
     habits::killed_helpers_are_told_at_once,
