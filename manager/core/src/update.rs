@@ -164,6 +164,14 @@ fn may_exit(spec: &TaskSpec) -> bool {
     policy.is_some_and(|policy| policy.condition != RestartCondition::Any)
 }
 
+/// Returns whether `task` lost its node before it ran, and the restart policy gives the slot no other task.
+fn is_abandoned(slot: &[Arc<Task>], task: &Task, now: Timestamp) -> bool {
+    task.desired_state == TaskState::Shutdown
+        && task.running_since == Timestamp::ZERO
+        && is_finished(slot, now)
+        && newest(slot).is_some_and(|last| last.id == task.id)
+}
+
 /// Returns whether `task` of `slot` counts as a failure of the running update.
 fn counts_as_failed(service: &Service, slot: &[Arc<Task>], task: &Task, now: Timestamp) -> bool {
     if !is_of_update(service, task) {
@@ -182,6 +190,7 @@ fn counts_as_failed(service: &Service, slot: &[Arc<Task>], task: &Task, now: Tim
         TaskState::Complete => {
             early && (!may_exit(&task.spec) || displaced(service, slot).is_some())
         }
+        _ if is_abandoned(slot, task, now) => true,
         state => is_runnable(task) && state < TaskState::Starting && now >= deadline(task),
     }
 }
@@ -429,7 +438,16 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
     // A leader of release 485eb5d would start a prepared task while the old one is still running.
     let is_proven =
         draft.store.level() < replace::LEVEL || replace::is_image_proven(&service, slots.tasks());
-    let progress = survey(draft, &service, slots, &config);
+    let (failed, _) = failures(draft, &service, slots);
+    // This pass has stopped a task that counts as failed. The next pass decides what follows.
+    let counted = service
+        .update_status
+        .as_ref()
+        .map_or(0, |status| status.failed_slots);
+    if failed.len() as u64 > counted {
+        return;
+    }
+    let progress = survey(draft, &service, slots, &config, &failed);
     let limit = if config.parallelism == 0 {
         u64::MAX
     } else {
@@ -485,8 +503,8 @@ fn survey(
     service: &Arc<Service>,
     slots: &Slots,
     config: &UpdateConfig,
+    failed: &BTreeSet<SlotKey>,
 ) -> Progress {
-    let (failed, _) = failures(draft, service, slots);
     let mut freshness = Freshness::new(service);
     let mut progress = Progress::default();
     for (key, slot) in paused::taking_part(&draft.store, service, slots) {

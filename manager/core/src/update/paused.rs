@@ -15,8 +15,8 @@ use crate::plan::SlotKey;
 use crate::slot::{Eligible, Slots, is_runnable};
 use crate::store::Store;
 
-/// Returns the slots that take part in an update. A slot on a paused node does so only if it already has a
-/// task of this update. A slot that the service has left does not, because a new task would be stopped at once.
+/// Returns the slots that take part in an update. A slot on a paused node, or on one that the service has left,
+/// does so only if it already has a task of this update. A new task would not start there.
 pub(super) fn taking_part<'a>(
     store: &Store,
     service: &Service,
@@ -37,8 +37,7 @@ pub(super) fn taking_part<'a>(
     };
     let slots = slots.iter();
     slots
-        .filter(|(key, slot)| !is_left(key, slot))
-        .filter(|(key, slot)| !is_paused(key) || slot.iter().any(is_placed))
+        .filter(|(key, slot)| !(is_paused(key) || is_left(key, slot)) || slot.iter().any(is_placed))
         .collect()
 }
 

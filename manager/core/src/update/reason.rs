@@ -3,6 +3,7 @@
 use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 
+use crate::restart::has_ended_by_itself;
 use crate::store::Store;
 
 /// Returns the reason why an update or a rollback has failed because of `task`. Names the task, its node and
@@ -21,6 +22,9 @@ fn error(task: &Task) -> String {
     match status.state {
         _ if !status.error.is_empty() => status.error.clone(),
         TaskState::Complete => "the container exited, but it has to keep running".to_owned(),
+        _ if task.desired_state == TaskState::Shutdown && !has_ended_by_itself(task) => {
+            "its node became unavailable before the task was known to run".to_owned()
+        }
         state if state < TaskState::Starting => {
             format!("the task did not start in time and is still {state}")
         }

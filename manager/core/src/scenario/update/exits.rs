@@ -8,11 +8,18 @@ use shoal_proto::spec::{
 };
 
 use super::with;
-use crate::testing::{Fate, World, global, image, with_task};
+use crate::testing::{Fate, World, global, image, replicated, with_task};
 
 fn restart_on_failure(task: &mut TaskSpec) {
     task.restart = Some(RestartPolicy {
         condition: RestartCondition::OnFailure,
+        ..RestartPolicy::default()
+    });
+}
+
+fn never_restart(task: &mut TaskSpec) {
+    task.restart = Some(RestartPolicy {
+        condition: RestartCondition::None,
         ..RestartPolicy::default()
     });
 }
@@ -110,11 +117,7 @@ fn a_node_that_is_away_runs_a_global_task_when_it_returns() {
 #[test]
 fn a_slot_that_is_being_removed_gets_no_task_of_an_update() {
     let (mut world, web) = started("web:1", UpdateConfig::default(), 5);
-    let never = RestartPolicy {
-        condition: RestartCondition::None,
-        ..RestartPolicy::default()
-    };
-    world.update(web, |spec| super::task(spec).restart = Some(never));
+    world.update(web, |spec| never_restart(super::task(spec)));
     world.run();
     world.stubborn = true;
     world.scale(web, 0);
@@ -122,4 +125,22 @@ fn a_slot_that_is_being_removed_gets_no_task_of_an_update() {
     world.update(web, |spec| image(spec, "web:2"));
     world.plan();
     assert!(world.runnable(web).is_empty(), "{}", world.show(web));
+}
+
+#[test]
+fn a_task_that_never_runs_and_is_not_restarted_fails_the_update() {
+    for spec in [replicated("job", 1), global("job")] {
+        let mut world = World::new(1);
+        world.fates.insert("web:1".to_owned(), Fate::Completes);
+        let job = world.create(with_task(spec, never_restart));
+        world.run();
+        world.pass(100);
+        world.update(job, |spec| super::task(spec).force_update = 1);
+        world.settle();
+        world.lose(1);
+        world.run();
+        assert_eq!(world.update_state(job), "paused");
+        let message = super::message(&world, job);
+        assert!(message.contains("node became unavailable"), "{message}");
+    }
 }
