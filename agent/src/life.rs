@@ -302,7 +302,7 @@ mod tests {
         Life::assigned(TaskState::Assigned, desired, None)
     }
 
-    fn prepared(desired: TaskState) -> Life {
+    fn fetched(desired: TaskState) -> Life {
         let mut life = fresh(desired);
         step(
             &mut life,
@@ -310,6 +310,11 @@ mod tests {
             Outcome::Observed(Observed::Absent),
         );
         step(&mut life, Operation::Fetch, Outcome::Fetched);
+        life
+    }
+
+    fn prepared(desired: TaskState) -> Life {
+        let mut life = fetched(desired);
         step(
             &mut life,
             Operation::Prepare,
@@ -420,13 +425,7 @@ mod tests {
 
     #[test]
     fn errors_before_the_start_reject_and_after_it_fail() {
-        let mut life = fresh(TaskState::Running);
-        step(
-            &mut life,
-            Operation::Observe,
-            Outcome::Observed(Observed::Absent),
-        );
-        step(&mut life, Operation::Fetch, Outcome::Fetched);
+        let mut life = fetched(TaskState::Running);
         step(
             &mut life,
             Operation::Prepare,
