@@ -253,11 +253,11 @@ pub(super) fn packed(
     {
         let collected = collect(inner, &catalog, &image.id(), &[top]);
         // A build that takes the name deletes the manifests that it had.
-        let now = inner
-            .catalog
-            .load()
-            .target_of(&reference.to_string(), &image.id());
-        if collected.is_err() && now != Some(target) {
+        let has_moved = || {
+            let now = inner.catalog.load();
+            now.target_of(&reference.to_string(), &image.id()) != Some(target)
+        };
+        if collected.is_err() && has_moved() {
             return packed(inner, reference, platform, scope, on_layer);
         }
         return collected;

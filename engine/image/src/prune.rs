@@ -139,8 +139,11 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
             continue;
         }
         let references = catalog.references_of(id);
+        let is_chosen = !dangling_only || references.iter().all(|name| name.tag().is_none());
         // An image that stays for its containers keeps its digests. They say where it came from.
-        let is_used = !inner.users(id).is_empty();
+        let is_used = is_chosen
+            && references.iter().any(|name| name.is_digest())
+            && !inner.users(id).is_empty();
         let mut chosen = Vec::new();
         for reference in &references {
             if matches_reference(filters, reference)? && !(is_used && reference.is_digest()) {
@@ -151,7 +154,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
             if !by_name && !catalog.has_children(id) {
                 names.push((id.hex(), *id));
             }
-        } else if !dangling_only || references.iter().all(|reference| reference.tag().is_none()) {
+        } else if is_chosen {
             names.extend(chosen.into_iter().map(|name| (name, *id)));
         }
     }
