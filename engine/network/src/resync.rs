@@ -3,14 +3,16 @@
 //! controller created in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
-use shoal_engine_sys::netns;
+use shoal_engine_sys::nft::foreign::user_chain;
 use shoal_engine_sys::nft::{Ruleset, Verified, foreign};
+use shoal_engine_sys::{netns, process};
 use shoal_proto::error::Failure;
 
 use super::cluster::Scope;
@@ -255,20 +257,34 @@ impl Core {
         };
 
         let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
-        let in_legacy = self.accept_in_legacy_rules(&links);
-        Ok(zone?.unwrap_or(0) + changed? + in_legacy?)
+        let in_legacy = self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links));
+        let connected = self.connect_user_chain();
+        Ok(zone?.unwrap_or(0) + changed? + in_legacy? + connected?)
     }
 
-    fn accept_in_legacy_rules(&self, links: &BTreeSet<String>) -> Result<usize> {
+    /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
+    /// nftables need an empty one.
+    fn connect_user_chain(&self) -> Result<usize> {
+        if !self.options.local.rules {
+            return Ok(0);
+        }
+
+        let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
+        Ok(user_chain::connect(&mut lock(&self.rules), creates)?)
+    }
+
+    /// Runs `change` on the host with the name of this daemon's rules.
+    fn change_legacy_rules(
+        &self,
+        change: impl FnOnce(&str) -> io::Result<usize> + Send,
+    ) -> Result<usize> {
         if !self.options.local.rules {
             return Ok(0);
         }
 
         let owner = lock(&self.rules).name().to_owned();
-        self.in_host_namespace(|| legacy::accept_forwarding(&owner, links))?
-            .map_err(NetworkError::io(
-                "let containers pass the rules of iptables-legacy",
-            ))
+        self.in_host_namespace(|| change(&owner))?
+            .map_err(NetworkError::io("change the rules of iptables-legacy"))
     }
 
     /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
@@ -471,7 +487,8 @@ impl Core {
             "",
         ));
         errors.note(self.sync_firewalld(&mut lock(&self.firewalld), &BTreeSet::new()));
-        errors.note(self.accept_in_legacy_rules(&BTreeSet::new()));
+        errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
+        errors.note(user_chain::remove_if_unused(&mut lock(&self.rules)));
 
         match lock(&self.route).request(link::delete_group(self.group)) {
             Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),

@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod client;
+mod firewall;
 mod folders;
 mod habits;
 mod host;
@@ -10,7 +11,6 @@ mod reboot;
 mod released;
 mod subnets;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -97,71 +97,6 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
         driver.contains("plugin \"carrier-pigeon\" not found"),
         "{driver}"
     );
-    Ok(())
-}
-
-#[test]
-fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("forward")?;
-    let run = |words: &[&str]| host.run(words)?.ok();
-    let setting = "/proc/sys/net/ipv4/ip_forward";
-    let disable = format!("echo 0 > {setting}");
-    run(&["sh", "-c", &disable])?;
-    // Another program refuses packets with its last rule.
-    run(&[
-        "nft",
-        "table ip cloud { chain forward { type filter hook forward priority 5; reject; }; }",
-    ])?;
-    let daemon = host.start("a", &[])?;
-    ensure!(run(&["cat", setting])? == "1");
-    daemon.ok(&[
-        "network",
-        "create",
-        "-o",
-        "com.docker.network.bridge.name=lan",
-        "lan",
-    ])?;
-    let rules = run(&["nft", "list", "chain", "ip", "filter", "FORWARD"])?;
-    ensure!(rules.contains("policy drop"), "{rules}");
-    for rules in [
-        rules,
-        run(&["nft", "list", "chain", "ip", "cloud", "forward"])?,
-    ] {
-        ensure!(rules.contains("iifname \"lan\" accept"), "{rules}");
-    }
-
-    // The legacy program has rules of its own. Restoring the others changes the form of their comments.
-    run(&[
-        "sh",
-        "-c",
-        "saved=$(iptables-nft-save -t filter); echo \"$saved\" | iptables-nft-restore",
-    ])?;
-    run(&["iptables-legacy", "--policy", "FORWARD", "DROP"])?;
-    let accepting = |wanted: usize| {
-        for program in ["iptables-legacy", "iptables-nft"] {
-            let rules = run(&[program, "--list-rules", "FORWARD"])?;
-            ensure!(
-                rules.matches(" lan -m comment").count() == wanted,
-                "{program}: {rules}"
-            );
-        }
-        Ok(())
-    };
-    until(10, "both programs show the rules once", || accepting(2))?;
-    daemon.ok(&["network", "rm", "lan"])?;
-    until(10, "the rules of the removed network are gone", || {
-        let rules = run(&["nft", "list", "ruleset"])?;
-        ensure!(!rules.contains("\"lan\""), "{rules}");
-        accepting(0)
-    })?;
-
-    // Nobody needs the default bridge any more.
-    daemon.stop()?;
-    let links = run(&["ip", "-o", "link"])?;
-    ensure!(links.lines().count() == 1, "{links}");
     Ok(())
 }
 
@@ -351,10 +286,7 @@ fn two_daemons_on_one_host_do_not_disturb_each_other() -> anyhow::Result<()> {
         ensure!(addr.starts_with(subnet), "{addr}");
     }
     let tables = host.run(&["nft", "list", "tables"])?.ok()?;
-    ensure!(
-        tables.lines().collect::<BTreeSet<_>>().len() == 2,
-        "{tables}"
-    );
+    ensure!(tables.matches(" shoal").count() == 2, "{tables}");
     let words = format!(
         "{} --data-root {} --exec-root {} -H unix://{} --pidfile {} --config-file {}",
         host.dockerd()?,

@@ -8,6 +8,7 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Once;
 
+use shoal_engine_sys::nft::foreign::user_chain;
 use shoal_engine_sys::process;
 
 /// Lists the tables of this thread's network namespace.
@@ -16,25 +17,54 @@ const PROGRAM: &str = "iptables-legacy";
 /// Reads without the lock, for which the scripts of the host may not wait.
 const READER: &str = "iptables-legacy-save";
 
-/// Updates the rules of `owner` that accept the packets of `links`. Returns the number of changes.
+/// Updates the rules of `owner` that accept the packets of `links`, and the jump to the chain `DOCKER-USER`.
+/// Returns the number of changes.
 pub(crate) fn accept_forwarding(owner: &str, links: &BTreeSet<String>) -> io::Result<usize> {
-    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
-    if !tables.lines().any(|table| table == "filter") {
+    let creates = is_selected();
+    let Some(saved) = read(creates)? else {
         return Ok(0);
+    };
+    let mut changes = changes(&saved, owner, links);
+    changes.extend(user_chain_changes(&saved, owner, creates));
+    for change in &changes {
+        run(PROGRAM, change)?;
+    }
+    Ok(changes.len())
+}
+
+/// Removes the rules of `owner`, and the chain `DOCKER-USER` if it is empty and only Shoal jumps to it.
+pub(crate) fn clear(owner: &str) -> io::Result<()> {
+    let Some(saved) = read(false)? else {
+        return Ok(());
+    };
+    let mut changes = changes(&saved, owner, &BTreeSet::new());
+    let name = user_chain::NAME;
+    let uses: Vec<&str> = saved
+        .lines()
+        .filter(|line| line.split(' ').any(|word| word == name))
+        .collect();
+    if matches!(uses[..], [only] if only.strip_prefix("-A FORWARD ") == Some(&own_jump())) {
+        changes.extend([jump_command("-D"), command(&["-X", name])]);
+    }
+    changes
+        .iter()
+        .try_for_each(|change| run(PROGRAM, change).map(drop))
+}
+
+/// Returns the rules of the table `filter`. A missing table is created only if `creates` is set.
+fn read(creates: bool) -> io::Result<Option<String>> {
+    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
+    if !creates && !tables.lines().any(|table| table == "filter") {
+        return Ok(None);
     }
 
     // A container may have created an empty table on a host that never had these programs.
     if process::find_program(READER).is_none() {
         static TOLD: Once = Once::new();
         TOLD.call_once(|| tracing::warn!("cannot read the host's rules of {PROGRAM}: if containers have no connection, install that program"));
-        return Ok(0);
+        return Ok(None);
     }
-
-    let changes = changes(&run(READER, &["--table", "filter"])?, owner, links);
-    for change in &changes {
-        run(PROGRAM, change)?;
-    }
-    Ok(changes.len())
+    run(READER, &["--table", "filter"]).map(Some)
 }
 
 /// Returns whether the host's `iptables` is the legacy program. Other programs then accept their packets there.
@@ -50,10 +80,7 @@ pub(crate) fn drop_forwarded() -> io::Result<()> {
 
 /// Returns the arguments of the commands that correct the rules in the output of [`READER`].
 fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String>> {
-    let rules = saved
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A FORWARD "));
-    let rules: Vec<&str> = rules.collect();
+    let rules: Vec<&str> = forward_rules(saved).collect();
     let last = rules.iter().position(|rule| refuses_all(rule));
     let is_refusing = last.is_some() || saved.contains("\n:FORWARD DROP ");
 
@@ -82,7 +109,7 @@ fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String
     let missing = wanted.iter().filter(is_wrong);
     let place = 1 + reached - ours[..reached].iter().flatten().filter(is_wrong).count();
 
-    let command = |action: &[&str], (direction, link): &(&str, String)| {
+    let change = |action: &[&str], (direction, link): &(&str, String)| {
         let flag = if *direction == "from" { "-i" } else { "-o" };
         let comment = format!("{owner} {direction} {link}");
         let rule = [
@@ -95,19 +122,80 @@ fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String
             "-j",
             "ACCEPT",
         ];
-        let words = ["--wait", "5"].iter().chain(action).chain(&rule);
-        words.map(|word| (*word).to_owned()).collect()
+        command(&[action, &rule].concat())
     };
-    let removals = removed.map(|rule| command(&["-D", "FORWARD"], rule));
-    let additions = missing.map(|rule| command(&["-I", "FORWARD", &place.to_string()], rule));
+    let removals = removed.map(|rule| change(&["-D", "FORWARD"], rule));
+    let additions = missing.map(|rule| change(&["-I", "FORWARD", &place.to_string()], rule));
     removals.chain(additions).collect()
 }
 
-/// Returns whether a rule refuses every packet. A comment does not matter.
-fn refuses_all(rule: &str) -> bool {
-    let (conditions, target) = rule.rsplit_once("-j ").unwrap_or_default();
+/// Returns the commands that leave one jump to the chain `DOCKER-USER` before the rules of `owner`.
+fn user_chain_changes(saved: &str, owner: &str, creates: bool) -> Vec<Vec<String>> {
+    let name = user_chain::NAME;
+    if !saved.contains(&format!("\n:{name} ")) {
+        let creation = [command(&["-N", name]), jump_command("-I")];
+        return creation.into_iter().filter(|_| creates).collect();
+    }
+
+    let own = own_jump();
+    let reached = forward_rules(saved)
+        .take_while(|rule| !refuses_all(rule) && own_rule(rule, owner).is_none());
+    let jumps: Vec<&str> = reached
+        .filter(|rule| target_of_all(rule) == Some(name))
+        .collect();
+    let count = forward_rules(saved).filter(|rule| *rule == own).count();
+    if count == 1 && jumps == [&own] {
+        return Vec::new();
+    }
+    let is_needed = jumps.iter().all(|rule| *rule == own);
+    let removals = std::iter::repeat_n(jump_command("-D"), count);
+    removals
+        .chain(is_needed.then(|| jump_command("-I")))
+        .collect()
+}
+
+/// Returns Shoal's jump as [`READER`] prints it.
+fn own_jump() -> String {
+    format!(
+        "-m comment --comment \"{}\" -j {}",
+        user_chain::COMMENT,
+        user_chain::NAME
+    )
+}
+
+fn jump_command(action: &str) -> Vec<String> {
+    let comment = ["-m", "comment", "--comment", user_chain::COMMENT];
+    command(
+        &[
+            &[action, "FORWARD"][..],
+            &comment,
+            &["-j", user_chain::NAME],
+        ]
+        .concat(),
+    )
+}
+
+fn command(words: &[&str]) -> Vec<String> {
+    let words = ["--wait", "5"].iter().chain(words);
+    words.map(|word| (*word).to_owned()).collect()
+}
+
+fn forward_rules(saved: &str) -> impl Iterator<Item = &str> {
+    saved
+        .lines()
+        .filter_map(|line| line.strip_prefix("-A FORWARD "))
+}
+
+/// Returns the target of a rule that has no conditions. A comment does not matter.
+fn target_of_all(rule: &str) -> Option<&str> {
+    let (conditions, target) = rule.rsplit_once("-j ")?;
     let is_comment = conditions.starts_with("-m comment ") && !conditions.contains(" -m ");
-    (conditions.is_empty() || is_comment) && (target == "DROP" || target.starts_with("REJECT"))
+    (conditions.is_empty() || is_comment).then_some(target)
+}
+
+/// Returns whether a rule refuses every packet.
+fn refuses_all(rule: &str) -> bool {
+    target_of_all(rule).is_some_and(|target| target == "DROP" || target.starts_with("REJECT"))
 }
 
 /// Returns the direction and the link of a rule that `owner` has added.
@@ -173,5 +261,31 @@ mod tests {
                 "-I FORWARD 1 -o lan",
             ]
         );
+    }
+
+    #[test]
+    fn packets_pass_the_chain_of_the_administrator_once_and_first() {
+        let own = format!("-A FORWARD {}", own_jump());
+        let other = "-A FORWARD -j DOCKER-USER";
+        let actions = |chain: &str, rules: &[&str], creates| {
+            let saved = format!("*filter\n{chain}\n{}\n", rules.join("\n"));
+            let changes = user_chain_changes(&saved, "shoal", creates);
+            Vec::from_iter(changes.iter().map(|words| words[2].clone())).join(" ")
+        };
+        assert_eq!(actions("", &[FROM], true), "-N -I");
+        assert_eq!(actions("", &[FROM], false), "");
+        let cases: [(&[&str], &str); 7] = [
+            (&[FROM], "-I"),
+            (&[&own, FROM], ""),
+            (&[other, FROM], ""),
+            (&[other, &own], "-D"),
+            (&[FROM, other], "-I"),
+            (&[REJECT, &own], "-D -I"),
+            (&["-A FORWARD -i tun0 -j DOCKER-USER"], "-I"),
+        ];
+        for (rules, expected) in cases {
+            let chain = ":DOCKER-USER - [0:0]";
+            assert_eq!(actions(chain, rules, false), expected, "{rules:?}");
+        }
     }
 }

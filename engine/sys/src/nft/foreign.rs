@@ -11,6 +11,8 @@
 //! - Listing a chain takes longer with each network. The rules of a new link are therefore added without a
 //!   listing if no other program has changed nftables since the last one.
 
+pub mod user_chain;
+
 use std::collections::BTreeSet;
 
 use super::expression::interface_bytes;
@@ -21,7 +23,11 @@ use crate::netlink::{
 
 const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
-const FAMILIES: [u8; 2] = [1, 2];
+const VERDICT_DROP: u32 = 0;
+const VERDICT_ACCEPT: u32 = 1;
+const INET: u8 = 1;
+const IPV4: u8 = 2;
+const FAMILIES: [u8; 2] = [INET, IPV4];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Found {
@@ -34,10 +40,11 @@ struct Found {
 #[derive(Debug)]
 struct Listed {
     handle: u64,
-    /// Comment, if `owner` has added the rule.
     comment: Option<String>,
     /// Whether the rule drops or rejects all packets.
     is_last: bool,
+    /// Whether the rule sends all packets to [`user_chain::NAME`].
+    is_user_jump: bool,
 }
 
 /// The position of Shoal's rules in a chain that refuses packets by default.
@@ -158,12 +165,12 @@ fn accept_in_chain(
 ) -> Result<(usize, Option<Position>), NetlinkError> {
     let mut messages = Vec::new();
     let owner = table.name().to_owned();
-    let rules = rules_of(table.socket(), &found, &owner)?;
+    let rules = rules_of(table.socket(), &found)?;
     let last = rules.iter().position(|rule| rule.is_last);
     let is_refusing = drops || last.is_some();
     let mut have = BTreeSet::new();
     for (position, rule) in rules.iter().enumerate() {
-        let Some(comment) = &rule.comment else {
+        let Some(comment) = rule.comment.as_ref().filter(|_| is_rule_of(rule, &owner)) else {
             continue;
         };
         let is_wanted =
@@ -213,7 +220,6 @@ fn change(table: &mut Table, messages: Vec<Request>) -> Result<usize, NetlinkErr
 /// Returns the number that the kernel gave to the table `name` of the family `inet`, or `None` if there is
 /// no such table. A table that is created again gets another number.
 pub fn table_handle(socket: &mut NetlinkSocket, name: &str) -> Result<Option<u64>, NetlinkError> {
-    const INET: u8 = 1;
     let request = message(INET, wire::GETTABLE, 0, format!("find table {name}")).attr_str(1, name);
     let answer = match socket.get(&request) {
         Err(error) if error.missing() => return Ok(None),
@@ -232,29 +238,35 @@ pub fn table_handle(socket: &mut NetlinkSocket, name: &str) -> Result<Option<u64
 /// # Errors
 /// The kernel refuses the change.
 pub fn drop_forwarded(socket: &mut NetlinkSocket) -> Result<(), NetlinkError> {
-    const IPV4: u8 = 2;
-    let table = message(
-        IPV4,
-        wire::NEWTABLE,
-        NLM_F_CREATE,
-        "create table filter".to_owned(),
-    )
-    .attr_str(1, "filter");
-    let mut chain = message(
-        IPV4,
-        wire::NEWCHAIN,
-        NLM_F_CREATE,
-        "set the policy of chain FORWARD".to_owned(),
-    )
-    .attr_str(1, "filter")
-    .attr_str(3, "FORWARD")
-    .attr_str(7, "filter");
+    let [table, chain] = create_forward_chain(Some(POLICY_DROP));
+    socket.transact(&[wire::begin(0), table, chain, wire::end()])
+}
+
+/// Returns the requests that create the chain `FORWARD` of iptables unless it exists, and set its policy.
+fn create_forward_chain(policy: Option<u32>) -> [Request; 2] {
+    let create = |kind, what: &str| message(IPV4, kind, NLM_F_CREATE, what.to_owned());
+    let table = create(wire::NEWTABLE, "create table filter").attr_str(1, "filter");
+    let mut chain = create(wire::NEWCHAIN, "set up chain FORWARD")
+        .attr_str(1, "filter")
+        .attr_str(3, "FORWARD")
+        .attr_str(7, "filter");
     chain.put_nest(4, |hook| {
         hook.put_be32(1, HOOK_FORWARD);
         hook.put_be32(2, 0);
     });
-    chain.put_be32(5, POLICY_DROP);
-    socket.transact(&[wire::begin(0), table, chain, wire::end()])
+    if let Some(policy) = policy {
+        chain.put_be32(5, policy);
+    }
+    [table, chain]
+}
+
+/// Returns whether `owner` has added the rule for one of its links.
+fn is_rule_of(rule: &Listed, owner: &str) -> bool {
+    let rest = rule
+        .comment
+        .as_deref()
+        .and_then(|text| text.strip_prefix(owner));
+    rest.is_some_and(|rest| rest.starts_with(' '))
 }
 
 fn comments(owner: &str, link: &str) -> [String; 2] {
@@ -303,11 +315,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(Found, bool)>,
 }
 
 /// Returns the rules of a chain in their order.
-fn rules_of(
-    socket: &mut NetlinkSocket,
-    found: &Found,
-    owner: &str,
-) -> Result<Vec<Listed>, NetlinkError> {
+fn rules_of(socket: &mut NetlinkSocket, found: &Found) -> Result<Vec<Listed>, NetlinkError> {
     let request = message(
         found.family,
         wire::GETRULE,
@@ -328,17 +336,13 @@ fn rules_of(
             Some([0, _, comment @ ..]) => Some(text_of(comment)),
             _ => find(4).and_then(comment_of_iptables),
         };
-        let is_ours = |comment: &String| {
-            comment
-                .strip_prefix(owner)
-                .is_some_and(|rest| rest.starts_with(' '))
-        };
         rules.push(Listed {
             handle: find(3)
                 .and_then(|value| value.first_chunk::<8>())
                 .map_or(0, |bytes| u64::from_be_bytes(*bytes)),
-            comment: comment.filter(is_ours),
+            comment,
             is_last: find(4).is_some_and(refuses_all),
+            is_user_jump: find(4).is_some_and(user_chain::is_jump),
         });
     }
 
@@ -348,10 +352,8 @@ fn rules_of(
 /// Returns the comment among the expressions of a rule. `iptables-restore` writes comments so.
 fn comment_of_iptables(expressions: &[u8]) -> Option<String> {
     attributes(expressions).find_map(|(_, expression)| {
-        let data = attribute(expression, 2)?;
-        let is_match = attribute(expression, 1).map(text_of)? == "match";
-        let is_comment = is_match && attribute(data, 1).map(text_of)? == "comment";
-        attribute(data, 3).filter(|_| is_comment).map(text_of)
+        let text = attribute(attribute(expression, 2)?, 3)?;
+        is_extension(expression, "match", "comment").then(|| text_of(text))
     })
 }
 
@@ -359,38 +361,38 @@ fn attribute(data: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(data).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
-/// Returns whether the expressions of a rule refuse every packet. Counters, logs and comments do not matter.
+/// Returns whether the expressions of a rule refuse every packet.
 fn refuses_all(expressions: &[u8]) -> bool {
-    let mut refuses = false;
-    for (_, expression) in attributes(expressions) {
-        let find = |wanted| attribute(expression, wanted);
-        let data = find(2).unwrap_or_default();
-        match find(1).map(text_of).as_deref() {
-            Some("counter" | "log") => {}
-            Some("match") if attribute(data, 1).is_some_and(|name| text_of(name) == "comment") => {}
-            Some("reject") => refuses = true,
-            Some("immediate") if is_drop(data) => refuses = true,
-            // A target of iptables, whose name is the first attribute.
-            Some("target") => {
-                let mut attributes = attributes(data);
-                let name = attributes.find(|(kind, _)| *kind == 1);
-                refuses = name.is_some_and(|(_, name)| text_of(name) == "REJECT");
-                if !refuses {
-                    return false;
-                }
-            }
-            _ => return false,
-        }
-    }
-    refuses
+    let mut deciding = attributes(expressions).filter(|(_, expression)| !is_remark(expression));
+    deciding.next().is_some_and(|(_, expression)| {
+        let code = verdict(expression).and_then(|verdict| attribute(verdict, 1));
+        code.map(be32) == Some(VERDICT_DROP)
+            || is_of_kind(expression, "reject")
+            || is_extension(expression, "target", "REJECT")
+    })
 }
 
-/// Returns whether an expression sets the verdict `drop`.
-fn is_drop(immediate: &[u8]) -> bool {
-    let code = attribute(immediate, 2)
-        .and_then(|data| attribute(data, 2))
-        .and_then(|verdict| attribute(verdict, 1));
-    code.is_some_and(|code| be32(code) == 0)
+/// Returns whether an expression is a counter, a log or a comment, which decide nothing.
+fn is_remark(expression: &[u8]) -> bool {
+    is_of_kind(expression, "counter")
+        || is_of_kind(expression, "log")
+        || is_extension(expression, "match", "comment")
+}
+
+fn is_of_kind(expression: &[u8], kind: &str) -> bool {
+    attribute(expression, 1).is_some_and(|name| text_of(name) == kind)
+}
+
+/// Returns whether an expression is the match or the target of iptables with this name.
+fn is_extension(expression: &[u8], kind: &str, name: &str) -> bool {
+    let found = attribute(expression, 2).and_then(|data| attribute(data, 1));
+    is_of_kind(expression, kind) && found.is_some_and(|found| text_of(found) == name)
+}
+
+/// Returns the attributes of the verdict that an expression sets.
+fn verdict(expression: &[u8]) -> Option<&[u8]> {
+    let data = attribute(expression, 2).filter(|_| is_of_kind(expression, "immediate"))?;
+    attribute(attribute(data, 2)?, 2)
 }
 
 fn remove_rule(found: &Found, handle: u64) -> Request {
@@ -437,18 +439,26 @@ fn accept_rule(position: &Position, link: &str, input: bool, comment: &str) -> R
             });
         });
 
-        list.put_nest(1, |element| {
-            element.put_str(1, "immediate");
-            element.put_nest(2, |attrs| {
-                attrs.put_be32(1, 0);
-                attrs.put_nest(2, |data| data.put_nest(2, |verdict| verdict.put_be32(1, 1)));
-            });
+        put_verdict(list, |verdict| verdict.put_be32(1, VERDICT_ACCEPT));
+    });
+    put_comment(&mut request, comment);
+    request
+}
+
+/// Adds an expression that sets a verdict, whose attributes `fill` writes.
+fn put_verdict(expressions: &mut Request, fill: impl FnOnce(&mut Request)) {
+    expressions.put_nest(1, |element| {
+        element.put_str(1, "immediate");
+        element.put_nest(2, |attrs| {
+            attrs.put_be32(1, 0);
+            attrs.put_nest(2, |data| data.put_nest(2, fill));
         });
     });
+}
 
+fn put_comment(rule: &mut Request, comment: &str) {
     let mut userdata = vec![0, u8::try_from(comment.len() + 1).unwrap_or(u8::MAX)];
     userdata.extend_from_slice(comment.as_bytes());
     userdata.push(0);
-    request.put(7, &userdata);
-    request
+    rule.put(7, &userdata);
 }

@@ -35,6 +35,9 @@ pub struct Table {
     own_transactions: u32,
     /// Rules in the chains of other programs, as last written; `None` if they are not known.
     pub(super) accepted: Option<Accepted>,
+    /// The value of [`Self::other_transactions`] when the chain `DOCKER-USER` was last right, and whether the chain
+    /// was to be created then.
+    pub(super) user_chain: Option<(u32, bool)>,
 }
 
 impl Table {
@@ -49,6 +52,7 @@ impl Table {
             fingerprint: None,
             own_transactions: 0,
             accepted: None,
+            user_chain: None,
         }
     }
 

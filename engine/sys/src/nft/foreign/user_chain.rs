@@ -1,0 +1,186 @@
+//! The chain `DOCKER-USER`, where administrators keep their rules for forwarded packets.
+//!
+//! ## Design notes
+//! - Firewall scripts, fail2ban and ufw-docker add rules to this chain, and expect the daemon to create it and to
+//!   jump to it from `FORWARD`. Without the jump, their rules would be accepted and protect nothing.
+//! - Packets must pass the chain only once, because its rules may count them. The jump of dockerd or of a script
+//!   therefore replaces that of Shoal, which is known by its comment.
+//! - A chain with rules outlasts the daemon. These rules may accept the packets of a VPN.
+
+use super::{
+    Found, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
+    put_comment, remove_rule, rules_of,
+};
+use crate::netlink::{NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attributes, text_of};
+use crate::nft::{Table, wire};
+
+/// Name of the chain.
+pub const NAME: &str = "DOCKER-USER";
+/// Comment of the jump that Shoal adds.
+pub const COMMENT: &str = "added by shoal";
+
+const TABLE: &str = "filter";
+const FORWARD: &str = "FORWARD";
+const VERDICT_JUMP: u32 = (-3_i32).cast_unsigned();
+/// With this flag, the kernel refuses to delete a table or a chain that is not empty.
+const NLM_F_NONREC: u16 = 0x100;
+
+/// Makes forwarded packets pass the chain before the rules that accept them for the daemon of `table`. A missing
+/// chain is created only if `creates` is set. Returns the number of changes.
+///
+/// # Errors
+/// The kernel refuses the change.
+pub fn connect(table: &mut Table, creates: bool) -> Result<usize, NetlinkError> {
+    let state = (table.other_transactions()?, creates);
+    if table.user_chain.take() == Some(state) {
+        table.user_chain = Some(state);
+        return Ok(0);
+    }
+
+    let chains = chains(table.socket())?;
+    let has = |name: &str| chains.iter().any(|chain| chain.name == name);
+    let mut messages = Vec::new();
+    if has(NAME) || creates {
+        let mut rules = Vec::new();
+        if has(FORWARD) {
+            rules = rules_of(table.socket(), &found(FORWARD))?;
+        } else {
+            messages.extend(create_forward_chain(None));
+        }
+        if !has(NAME) {
+            messages.push(chain_request(wire::NEWCHAIN, NLM_F_CREATE, NAME));
+        }
+        messages.extend(corrections(&rules, table.name()));
+    }
+
+    let count = change(table, messages)?;
+    table.user_chain = Some(state);
+    Ok(count)
+}
+
+/// Returns the requests that leave one jump among the `rules` that all packets of `owner` reach.
+fn corrections(rules: &[Listed], owner: &str) -> Vec<Request> {
+    let reached = rules
+        .iter()
+        .take_while(|rule| !rule.is_last && !is_rule_of(rule, owner));
+    let kept = reached
+        .filter(|rule| rule.is_user_jump)
+        .min_by_key(|rule| is_own_jump(rule))
+        .map(|rule| rule.handle);
+    let needless = rules
+        .iter()
+        .filter(|rule| is_own_jump(rule) && Some(rule.handle) != kept);
+    needless
+        .map(|rule| remove_rule(&found(FORWARD), rule.handle))
+        .chain(kept.is_none().then(jump))
+        .collect()
+}
+
+/// Removes the chain if it is empty and only Shoal jumps to it. The table goes too if nothing else is in it.
+///
+/// # Errors
+/// The kernel refuses the change.
+pub fn remove_if_unused(table: &mut Table) -> Result<(), NetlinkError> {
+    table.user_chain = None;
+    let chains = chains(table.socket())?;
+    let forward = chains.iter().find(|chain| chain.name == FORWARD);
+    let Some(forward) = forward else {
+        return Ok(());
+    };
+    let rules = rules_of(table.socket(), &found(FORWARD))?;
+    let removals = rules
+        .iter()
+        .filter(|rule| is_own_jump(rule))
+        .map(|rule| remove_rule(&found(FORWARD), rule.handle));
+    let mut messages: Vec<Request> = removals.collect();
+    if messages.is_empty() {
+        return Ok(());
+    }
+
+    let is_all = messages.len() == rules.len() && chains.len() == 2 && !forward.drops;
+    messages.push(chain_request(wire::DELCHAIN, NLM_F_NONREC, NAME));
+    let mut result = table.change_others(messages);
+    if is_all && result.is_ok() {
+        let what = format!("remove table {TABLE}");
+        result = table.change_others(vec![
+            chain_request(wire::DELCHAIN, NLM_F_NONREC, FORWARD),
+            message(IPV4, wire::DELTABLE, NLM_F_NONREC, what).attr_str(1, TABLE),
+        ]);
+    }
+    match result {
+        Err(error) if error.errno() == libc::EBUSY => Ok(()),
+        result => result,
+    }
+}
+
+/// Returns whether the expressions of a rule send every packet to the chain.
+pub(super) fn is_jump(expressions: &[u8]) -> bool {
+    let mut jumps = false;
+    for (_, expression) in attributes(expressions) {
+        if super::is_remark(expression) {
+            continue;
+        }
+        let Some(verdict) = super::verdict(expression) else {
+            return false;
+        };
+        jumps = attribute(verdict, 1).map(be32) == Some(VERDICT_JUMP)
+            && attribute(verdict, 2).is_some_and(|chain| text_of(chain) == NAME);
+    }
+    jumps
+}
+
+fn is_own_jump(rule: &Listed) -> bool {
+    rule.is_user_jump && rule.comment.as_deref() == Some(COMMENT)
+}
+
+/// A chain of the table.
+struct Chain {
+    name: String,
+    /// Whether its policy drops packets.
+    drops: bool,
+}
+
+fn chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, NetlinkError> {
+    let request = message(IPV4, wire::GETCHAIN, 0, "list chains".to_owned());
+    let mut chains = Vec::new();
+    for answer in socket.dump(&request)? {
+        let find = |wanted| attribute(answer.body.get(4..).unwrap_or(&[]), wanted);
+        if find(1).is_some_and(|table| text_of(table) == TABLE) {
+            chains.push(Chain {
+                name: find(3).map(text_of).unwrap_or_default(),
+                drops: find(5).map(be32) == Some(super::POLICY_DROP),
+            });
+        }
+    }
+    Ok(chains)
+}
+
+fn found(chain: &str) -> Found {
+    Found {
+        family: IPV4,
+        table: TABLE.to_owned(),
+        chain: chain.to_owned(),
+    }
+}
+
+fn chain_request(kind: u16, flags: u16, name: &str) -> Request {
+    message(IPV4, kind, flags, format!("change chain {name}"))
+        .attr_str(1, TABLE)
+        .attr_str(3, name)
+}
+
+/// Returns the request that adds the jump as the first rule.
+fn jump() -> Request {
+    let what = format!("jump from {FORWARD} to {NAME}");
+    let mut request = message(IPV4, wire::NEWRULE, NLM_F_CREATE, what)
+        .attr_str(1, TABLE)
+        .attr_str(2, FORWARD);
+    request.put_nest(4, |list| {
+        super::put_verdict(list, |verdict| {
+            verdict.put_be32(1, VERDICT_JUMP);
+            verdict.put_str(2, NAME);
+        });
+    });
+    put_comment(&mut request, COMMENT);
+    request
+}
