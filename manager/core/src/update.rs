@@ -17,6 +17,7 @@
 mod paused;
 mod reason;
 mod replace;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -461,6 +462,9 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
 
     let mut pending = progress.pending;
     pending.sort_unstable();
+    let serving = pending.iter().filter(|(is_serving, _)| *is_serving).count();
+    let spared = trial::spared(draft, &service, slots, &failed).min(serving);
+    pending.truncate(pending.len() - spared);
     for (_, key) in pending.into_iter().take(free) {
         replace::replace(draft, &service, key, config.order, is_proven);
     }

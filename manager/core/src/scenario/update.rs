@@ -281,6 +281,8 @@ fn an_update_is_complete_when_the_last_task_was_watched() {
     );
     world.update(web, |spec| image(spec, "web:2"));
     world.run();
+    world.pass(5);
+    world.run();
     assert_eq!(
         world
             .running(web)

@@ -39,6 +39,40 @@ fn a_crash_within_the_delay_fails_the_update() {
 }
 
 #[test]
+fn an_early_crash_leaves_half_of_the_old_tasks() {
+    assert_eq!(outcome(5, 0, 2), ("paused", 1));
+    assert_eq!(outcome(60, 0, 4), ("paused", 1));
+}
+
+#[test]
+fn half_of_the_tasks_wait_five_seconds_for_the_first_new_one() {
+    // Replicas, parallelism and monitoring period; new tasks at once, after four and after five seconds.
+    let cases = [
+        ((10, 1, 60), [5, 5, 10]),
+        ((10, 3, 4), [5, 10, 10]),
+        ((10, 8, 5), [8, 8, 10]),
+        ((10, 0, 5), [10, 10, 10]),
+        ((1, 1, 5), [1, 1, 1]),
+    ];
+    for (case @ (replicas, parallelism, monitor), expected) in cases {
+        let update = UpdateConfig {
+            parallelism,
+            monitor: Duration::from_secs(monitor),
+            ..UpdateConfig::default()
+        };
+        let (mut world, web) = started(update, replicas);
+        world.update(web, |spec| image(spec, "web:2"));
+        let counts = [0, 4, 1].map(|seconds| {
+            world.pass(seconds);
+            world.run();
+            let running = world.running(web);
+            running.iter().filter(|task| task.spec_version == 2).count()
+        });
+        assert_eq!(counts, expected, "{case:?}");
+    }
+}
+
+#[test]
 fn later_crashes_do_not_keep_an_update_from_ending() {
     for (monitor, delay, life) in [(5, 0, 7), (5, 10, 12), (20, 3, 22), (0, 8, 9)] {
         let outcome = outcome(monitor, delay, life);
