@@ -565,7 +565,7 @@ impl Inner {
             addr: member.addr.to_string(),
             node_id: member.node_id.to_string(),
             leader: view.leader == Some(id),
-            reachable: reachable.contains(&id),
+            reachable: reachable.contains(&id) && !self.raft.lags(id),
             joining: !view.has_committed_vote(id),
         });
         list.collect()

@@ -2,6 +2,7 @@
 
 pub mod database;
 mod elections;
+mod lag;
 pub mod log_store;
 pub mod network;
 pub mod node;

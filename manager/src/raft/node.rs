@@ -34,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peers::Peers;
 use crate::raft::database::{self, OpenDatabase};
+use crate::raft::lag::DueEntries;
 use crate::raft::log_store::{LogStore, OpenError};
 use crate::raft::network::Network;
 use crate::raft::pace::{Pace, Timing, transfer_time};
@@ -222,6 +223,7 @@ pub struct RaftNode {
     pub(super) view: watch::Sender<View>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) pulses: Pulses,
+    pub(super) due: DueEntries,
     /// Time of the last message from a leader.
     pub(super) heard: watch::Sender<Instant>,
     /// Time when the term last changed; `None` if its leader is known.
@@ -255,6 +257,7 @@ impl RaftNode {
             running: ArcSwapOption::empty(),
             view: watch::Sender::new(view),
             pulses: Pulses::default(),
+            due: DueEntries::default(),
             heard: watch::Sender::new(Instant::now()),
             election_began: Mutex::default(),
             contact: Mutex::default(),
@@ -603,6 +606,7 @@ impl RaftNode {
                         return stop_reason(raft);
                     }
 
+                    self.due.note(self.cell.load().applied.map_or(0, |id| id.index));
                     compact(running, &self.cell, &self.pace).await;
                 }
             }

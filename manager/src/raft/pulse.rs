@@ -106,7 +106,8 @@ impl RaftNode {
             let _ = raft.trigger().heartbeat().await;
         }
 
-        let is_present = |id: &u64| *id == self.id() || self.have_answered(&[*id], begin);
+        let is_present =
+            |id: &u64| *id == self.id() || (self.have_answered(&[*id], begin) && !self.lags(*id));
         while !members.iter().all(is_present) && begin.elapsed() < ROLL_CALL {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -9,7 +9,9 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
 use shoal_manager::raft::database::OpenDatabase;
+use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
+use shoal_proto::spec::SecretSpec;
 
 use crate::harness::{Cluster, eventually, has_secret, test_spec, write};
 
@@ -88,6 +90,8 @@ async fn nothing_readable_is_on_disk() {
 struct Filling {
     inner: FileBackend,
     full: Arc<AtomicBool>,
+    /// Size of the largest write that still succeeds.
+    room: usize,
 }
 
 impl Filling {
@@ -108,14 +112,18 @@ impl StorageBackend for Filling {
         self.inner.read(offset, out)
     }
     fn set_len(&self, len: u64) -> std::io::Result<()> {
-        self.check()?;
+        if self.room == 0 {
+            self.check()?;
+        }
         self.inner.set_len(len)
     }
     fn sync_data(&self) -> std::io::Result<()> {
         self.inner.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        self.check()?;
+        if data.len() > self.room {
+            self.check()?;
+        }
         self.inner.write(offset, data)
     }
     fn close(&self) -> std::io::Result<()> {
@@ -123,7 +131,7 @@ impl StorageBackend for Filling {
     }
 }
 
-fn filling(full: &Arc<AtomicBool>) -> OpenDatabase {
+fn filling(full: &Arc<AtomicBool>, room: usize) -> OpenDatabase {
     let full = Arc::clone(full);
     Arc::new(move |path| {
         let file = std::fs::OpenOptions::new()
@@ -136,6 +144,7 @@ fn filling(full: &Arc<AtomicBool>) -> OpenDatabase {
         Database::builder().create_with_backend(Filling {
             inner,
             full: Arc::clone(&full),
+            room,
         })
     })
 }
@@ -144,7 +153,7 @@ fn filling(full: &Arc<AtomicBool>) -> OpenDatabase {
 async fn a_full_disk_is_said_clearly_and_survived() {
     let full = Arc::new(AtomicBool::new(false));
     let adjust = |options| ManagerOptions {
-        open_database: filling(&full),
+        open_database: filling(&full, 0),
         ..options
     };
     let cluster = Cluster::with(1, test_spec(), adjust).await;
@@ -172,7 +181,7 @@ async fn a_full_disk_is_said_clearly_and_survived() {
 async fn a_leader_with_a_full_disk_is_replaced_and_comes_back() {
     let full = Arc::new(AtomicBool::new(false));
     let adjust = |options| ManagerOptions {
-        open_database: filling(&full),
+        open_database: filling(&full, 0),
         ..options
     };
     let cluster = Cluster::with(3, test_spec(), adjust).await;
@@ -199,6 +208,45 @@ async fn a_leader_with_a_full_disk_is_replaced_and_comes_back() {
             "while-full",
         )
         .then_some(())
+    })
+    .await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_answers_but_cannot_store_is_unreachable() {
+    let full = Arc::new(AtomicBool::new(false));
+    let adjust = |options| ManagerOptions {
+        open_database: filling(&full, 64 << 10),
+        ..options
+    };
+    let cluster = Cluster::with(3, test_spec(), adjust).await;
+    let other = cluster.members[1].handle();
+    let reachable = async || {
+        let members = other.members().await;
+        members.iter().filter(|member| member.reachable).count()
+    };
+
+    full.store(true, Ordering::SeqCst);
+    let large = ControlRequest::CreateSecret(SecretSpec {
+        name: "large".to_owned(),
+        data: vec![1; 200 << 10],
+        ..SecretSpec::default()
+    });
+    other.control(large).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    eventually("it is missed", async || {
+        (reachable().await == 2).then_some(())
+    })
+    .await;
+    for _ in 0..30 {
+        assert!(reachable().await < 3);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+
+    full.store(false, Ordering::SeqCst);
+    eventually("it is back", async || {
+        (reachable().await == 3).then_some(())
     })
     .await;
     cluster.shutdown().await;
