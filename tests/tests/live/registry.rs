@@ -503,6 +503,10 @@ fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
     until(30, "the old login is refused", || {
         login(&lab, &address, "right")?.refused().map(drop)
     })?;
+    let stale = format!("service update -d --with-registry-auth --image {page} web");
+    let answer = docker(&lab, &Vec::from_iter(stale.split(' ')), "")?;
+    ensure!(answer.err.contains("may have a newer one"), "{answer:?}");
+    ensure!(image()? == second, "the service has lost its digest");
     lab.ok("m1", "service scale -d web=1")?;
     until(30, "the task waits for its image", || {
         let shown = lab.ok("m1", "service ps --no-trunc web")?;

@@ -41,12 +41,16 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     }
     let images = context.engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
+    let login = credentials(&request);
+    let no_login = Credentials {
+        serveraddress: login.serveraddress.clone(),
+        ..Credentials::default()
+    };
+    let is_anonymous = login == no_login;
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
     let refusal = if own.is_some_and(is_plain) {
         None
     } else {
-        let login = credentials(&request);
-        let is_anonymous = login == Credentials::default();
         let mut found = registry.distribution(name, login).await;
         if is_anonymous
             && found.as_ref().is_err_and(is_denied)
@@ -69,9 +73,15 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     // An image that was built or loaded on a manager is in no registry, but the other nodes can load it
     // from there.
     if let Some(reference) = &reference
-        && let Some(manager) = context.node.manager().filter(exchanges_images)
-        && let Some(found) =
-            find_in_cluster(&context, &manager, reference, refusal.as_ref()).await?
+        && let Some(manager) = context.node.manager()
+        && let Some(found) = find_in_cluster(
+            &context,
+            &manager,
+            reference,
+            refusal.as_ref(),
+            is_anonymous,
+        )
+        .await?
     {
         return json(&found);
     }
@@ -121,25 +131,36 @@ fn answer(media_type: &str, digest: &str, size: u64, platforms: &[Platform]) -> 
     value!({ "Descriptor": descriptor, "Platforms": platforms })
 }
 
-/// Returns whether the cluster has several nodes, which can all load images from each other.
+/// Returns whether all nodes can load images from each other.
 fn exchanges_images(manager: &ManagerHandle) -> bool {
     let store = manager.local();
     let mut descriptions = store.nodes().filter_map(|node| node.description.as_ref());
-    store.nodes().len() > 1 && descriptions.all(|description| description.exchanges_images)
+    descriptions.all(|description| description.exchanges_images)
 }
 
-/// Returns the image that a tag means on the managers. `refusal` is the answer of the registry.
+/// Returns the image that a tag means on the managers. `refusal` is the answer of the registry, and `is_anonymous`
+/// tells whether the client has sent no login.
 async fn find_in_cluster(
     context: &Context,
     manager: &ManagerHandle,
     tag: &Reference,
     refusal: Option<&Failure>,
+    is_anonymous: bool,
 ) -> Result<Option<Value>, Failure> {
+    let is_alone = manager.local().nodes().len() == 1;
+    if !is_alone && !exchanges_images(manager) {
+        return Ok(None);
+    }
     let name = tag.to_string();
     let mut search = manager.find_tag(&name).await;
+    // A single node needs no digest for a tag that it has.
+    if is_alone && search.latest.is_some() {
+        return Ok(None);
+    }
     // The nodes may have a login that the client lacks, and pull a newer image by the tag.
     let is_private = refusal.is_some_and(is_denied);
-    if is_private && !is_plain(tag) && search.is_complete && search.latest.is_none() {
+    if is_private && is_anonymous && !is_plain(tag) && search.is_complete && search.latest.is_none()
+    {
         return Ok(None);
     }
 
