@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use shoal_engine::container::{AttachOptions, LogOptions, OutputKind, WaitCondition};
+use shoal_engine::container::{AttachOptions, LogOptions, WaitCondition};
 use shoal_proto::error::Failure;
 
 use crate::context::Context;
@@ -92,20 +92,13 @@ pub(super) async fn logs(context: Arc<Context>, request: Request) -> Answer {
     let containers = context.engine.containers();
     let tty = containers.inspect(request.id(), false).await?.config.tty;
     let lines = containers.logs(request.id(), options).await?;
-    // A long line or a prompt has several records. Only the first one begins with the time.
-    // They all have the time at which the line began.
-    let mut unfinished = [None; 2];
+    // As in dockerd, each part of a long line begins with the time. Collectors rely on this.
     let body = lines.map(move |line| match line {
-        Ok(line) => {
-            let unfinished = &mut unfinished[usize::from(line.output == OutputKind::Stderr)];
-            let is_new = *unfinished != Some(line.time);
-            *unfinished = (!line.data.ends_with(b"\n")).then_some(line.time);
-            Ok(stdcopy::frame_if(
-                !tty,
-                channel(line.output),
-                line.render(timestamps && is_new, details && is_new),
-            ))
-        }
+        Ok(line) => Ok(stdcopy::frame_if(
+            !tty,
+            channel(line.output),
+            line.render(timestamps, details),
+        )),
         // The response's status was already sent, so only the stream can report the failure.
         Err(failure) => Ok(stdcopy::frame_if(
             !tty,

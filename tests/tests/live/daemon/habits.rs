@@ -313,6 +313,11 @@ fn requests_of_simple_clients_are_understood() -> anyhow::Result<()> {
     ensure!(events.contains(r#""Action":"start""#), "{events}");
     let volume = curl("/volumes/create", &["-X", "POST"])?;
     ensure!(volume.starts_with("HTTP/1.1 201"), "{volume}");
+
+    // Collectors expect a time in front of each part of a long line.
+    daemon.script("--name long", "printf '%40000s\\n' x")?;
+    let log = daemon.line("logs --timestamps long")?;
+    ensure!(log.matches("Z ").count() == 3, "{}", log.replace(' ', ""));
     daemon.line("rm -f web").map(drop)
 }
 
