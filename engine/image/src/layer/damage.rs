@@ -275,6 +275,10 @@ fn is_same(from: &Directory, to: &Directory, name: &OsStr) -> io::Result<bool> {
     let (Some(new), Some(old)) = (from.stat(name)?, to.stat(name)?) else {
         return Ok(false);
     };
+    // A whiteout has the time at which it was unpacked.
+    if new.is_whiteout() {
+        return Ok(old.is_whiteout());
+    }
     let comparable = fs::Metadata {
         changed: new.changed,
         inode: new.inode,

@@ -64,6 +64,21 @@ async fn changed_properties_and_missing_names_are_restored_from_the_layer_itself
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_copied_layer_that_deletes_a_file_is_intact() {
+    let fixture = Fixture::new();
+    let archive = Archive::default().dir("etc").file("etc/.wh.gone", b"");
+    fixture.import("app", &archive.bytes(), &[]).await;
+    let (layer, root) = fixture.layer("app");
+
+    // The clock of file times advances in steps. A copy changes the status of all files.
+    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    let mode = fs::metadata(&root).unwrap().permissions();
+    fs::set_permissions(&root, mode).unwrap();
+    assert!(fixture.store.layers().is_touched(&layer));
+    assert_eq!(fixture.check("app", Depth::Full), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn changed_contents_are_restored_from_the_packed_copy() {
     let fixture = Fixture::new();
     fixture.import("app", &files(), &[]).await;
