@@ -107,8 +107,8 @@ pub(crate) fn lines_of(file: &Path) -> anyhow::Result<Vec<String>> {
     }
     let keep = |line: &&str| !line.is_empty() && !line.starts_with('#');
     Ok(text
-        .lines()
-        .map(str::trim_start)
+        .split('\n')
+        .map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start())
         .filter(keep)
         .map(str::to_owned)
         .collect())
@@ -153,6 +153,7 @@ mod tests {
             read(b"\xef\xbb\xbfA=1\r\nB=2 \r\n").unwrap(),
             ["A=1", "B=2 "]
         );
+        assert_eq!(read(b"A=1\r\nB=2\r").unwrap(), ["A=1", "B=2"]);
         assert_eq!(read(b"\xff\xfeA\0=\x001\0").unwrap(), ["A=1"]);
         for (bytes, reason) in [
             (
