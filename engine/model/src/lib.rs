@@ -67,7 +67,7 @@ pub use stats::{
     BlkioEntry, BlkioStats, CpuStats, CpuUsage, MemoryStats, NetworkStats, PidsStats, Stats,
     ThrottlingData,
 };
-pub use system::{EngineInfo, EngineVersion, RuntimeInfo};
+pub use system::{AddressPoolInfo, EngineInfo, EngineVersion, RuntimeInfo};
 pub use volume::{Volume, VolumeCreate, VolumeList, VolumeUsage, VolumesPruneReport};
 
 /// Defines a struct in the shape of Docker's JSON: field names in Pascal case, every field optional

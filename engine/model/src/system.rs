@@ -94,9 +94,22 @@ model! {
         pub init_binary: String,
         /// Enabled security features, such as `name=seccomp,profile=builtin`.
         pub security_options: Vec<String>,
+        /// Address pools that the options name for new networks.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub default_address_pools: Vec<AddressPoolInfo>,
         /// Warnings about features that the host does not support or that the engine's options
         /// disable.
         pub warnings: Option<Vec<String>>,
+    }
+}
+
+model! {
+    /// A range of addresses for the subnets of new networks.
+    pub struct AddressPoolInfo {
+        /// The whole range, such as `10.0.0.0/8`.
+        pub base: String,
+        /// Prefix length of each subnet.
+        pub size: u8,
     }
 }
 

@@ -9,7 +9,7 @@ use crate::container::lifecycle::Phase;
 use crate::container::validate::Support;
 use crate::stats::{Cgroups, host_memory};
 use shoal_model::options::{EngineOptions, SeccompDefault, host_name};
-use shoal_model::{EngineInfo, EngineVersion, RuntimeInfo};
+use shoal_model::{AddressPoolInfo, EngineInfo, EngineVersion, RuntimeInfo};
 use shoal_proto::platform::host_architecture;
 
 /// The engine's part of `docker info`. Blocks.
@@ -90,10 +90,21 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
             .map(|path| path.to_string_lossy().into_owned())
             .unwrap_or_default(),
         security_options: security_options(options),
+        default_address_pools: address_pools(options),
         warnings: None,
     };
     info.warnings = warnings(&info, options);
     info
+}
+
+fn address_pools(options: &EngineOptions) -> Vec<AddressPoolInfo> {
+    let pools = options.local_networks.pools.iter();
+    pools
+        .map(|pool| AddressPoolInfo {
+            base: pool.base.to_string(),
+            size: pool.size,
+        })
+        .collect()
 }
 
 /// Returns warnings about features that this host or the options do not support, with dockerd's

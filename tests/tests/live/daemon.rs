@@ -325,6 +325,11 @@ fn options_reach_containers_and_networks() -> anyhow::Result<()> {
     until(10, "the page is available", || {
         fetch(&host, "8001").map(drop)
     })?;
+    ensure!(
+        daemon
+            .line("info")?
+            .contains("Base: 10.95.0.0/16, Size: 24")
+    );
     let inside = |script: &str| daemon.ok(&["exec", "web", "sh", "-c", script]);
     ensure!(inside("ulimit -n")? == "99");
     ensure!(inside("cat /etc/resolv.conf")?.contains("nameserver 192.0.2.53"));

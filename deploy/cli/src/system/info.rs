@@ -146,6 +146,16 @@ fn text(info: &Value, host: &str) -> String {
     }
 
     lines.put(1, "Live Restore Enabled", info.truth("LiveRestoreEnabled"));
+    let pools = info.items("DefaultAddressPools");
+    if !pools.is_empty() {
+        lines.0.push_str(" Default Address Pools:\n");
+    }
+    for pool in pools {
+        let (base, size) = (pool.text("Base"), pool.number("Size"));
+        lines
+            .0
+            .push_str(&format!("   Base: {base}, Size: {size}\n"));
+    }
     lines.0
 }
 

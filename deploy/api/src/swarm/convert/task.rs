@@ -274,6 +274,7 @@ pub(crate) fn task<'a>(
             },
             addresses: attachment.addr.iter().map(ToString::to_string).collect(),
         });
+    let open_ports = status.ports.iter().filter(|_| !status.state.is_terminal());
     model::Task {
         id: task.id.to_string(),
         meta: (&task.meta).into(),
@@ -296,7 +297,7 @@ pub(crate) fn task<'a>(
                     exit_code: container.exit_code.unwrap_or(0),
                 }),
             port_status: model::PortStatus {
-                ports: status.ports.iter().map(service::port_json).collect(),
+                ports: open_ports.map(service::port_json).collect(),
             },
         },
         desired_state: task.desired_state.as_str().to_owned(),
@@ -312,6 +313,17 @@ pub(crate) fn task<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_that_has_ended_shows_no_ports() {
+        let store = crate::swarm::test_store::store();
+        let mut one = Task::clone(store.tasks().nth(1).unwrap());
+        one.status.ports = vec![shoal_proto::spec::PortConfig::default()];
+        let ports = |one: &Task| task(one, |_| None).status.port_status.ports.len();
+        assert_eq!(ports(&one), 1);
+        one.status.state = shoal_proto::task_state::TaskState::Shutdown;
+        assert_eq!(ports(&one), 0);
+    }
 
     #[test]
     fn a_removed_network_has_valid_times() {
