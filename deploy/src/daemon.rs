@@ -101,6 +101,10 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let listeners = sockets::bind(&settings).await?;
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings).await?;
+    if let Err(error) = sockets::check_addresses(&settings) {
+        engine.shutdown().await;
+        return Err(error);
+    }
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
     let describe: Dump = {
         let engine = engine.clone();

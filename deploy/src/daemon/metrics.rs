@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 const CLIENTS: usize = 16;
 
 pub(crate) async fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listener = TcpListener::bind(addr)
+    let listener = super::sockets::bind_tcp(addr)
         .await
         .with_context(|| format!("cannot serve metrics at {addr}"))?;
     tracing::info!(%addr, "serving metrics");

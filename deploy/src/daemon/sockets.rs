@@ -1,5 +1,7 @@
 //! Opens the sockets of the HTTP API.
 
+use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use rustix::net::AddressFamily;
 use rustls::ServerConfig;
 use shoal_api::Listener;
 use shoal_engine_sys::process::adopt;
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
 use super::options::{Guard, Listen, Settings};
 use super::tls::TlsFiles;
@@ -47,7 +49,7 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
                 bound.push(Listener::Unix(socket, Some(path.clone())));
             }
             Listen::Tcp(addr) => {
-                let socket = TcpListener::bind(addr)
+                let socket = bind_tcp(*addr)
                     .await
                     .with_context(|| format!("cannot listen on tcp://{addr}"))?;
                 bound.push(tcp(socket, tls.as_ref(), guard)?);
@@ -56,6 +58,35 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
         }
     }
     Ok(bound)
+}
+
+/// Listens at an address, also at one of IPv4 that the host lacks: it may be that of a bridge which the engine
+/// has not created yet. [`check_addresses`] must follow.
+pub(super) async fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
+    match TcpListener::bind(addr).await {
+        Err(error) if addr.is_ipv4() && error.kind() == io::ErrorKind::AddrNotAvailable => {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+            socket.bind(addr)?;
+            socket.listen(1024)
+        }
+        bound => bound,
+    }
+}
+
+/// Checks that the host has the addresses of the API and of the metrics, now that the bridges exist.
+pub(super) fn check_addresses(settings: &Settings) -> anyhow::Result<()> {
+    let check = |addr: SocketAddr| std::net::UdpSocket::bind((addr.ip(), 0)).map(drop);
+    for address in &settings.listen {
+        if let Listen::Tcp(addr @ SocketAddr::V4(_)) = address {
+            check(*addr).with_context(|| format!("cannot listen on tcp://{addr}"))?;
+        }
+    }
+    match settings.metrics_addr.filter(SocketAddr::is_ipv4) {
+        Some(addr) => check(addr).with_context(|| format!("cannot serve metrics at {addr}")),
+        None => Ok(()),
+    }
 }
 
 fn tcp(

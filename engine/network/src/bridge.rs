@@ -135,7 +135,11 @@ impl Core {
             gateway: given
                 .map(|given| given.addr())
                 .filter(|addr| *addr != subnet.network()),
-            range: local.fixed_cidr.map(|range| range.trunc()),
+            // As in dockerd, a range that is wider than the subnet limits nothing.
+            range: local
+                .fixed_cidr
+                .map(|range| range.trunc())
+                .filter(|range| subnet.contains(range)),
             icc: Some(local.icc),
             masquerade: Some(local.masquerade),
             binding: Some(local.binding),
@@ -216,8 +220,14 @@ impl Core {
         };
 
         let addresses = address::list_of(&mut route, found.index)?;
-        let own = addresses.first();
-        let net = own.and_then(|own| Ipv4Net::new(own.addr, own.prefix_len).ok());
+        let nets = addresses
+            .iter()
+            .filter_map(|own| Ipv4Net::new(own.addr, own.prefix_len).ok());
+        // Among several addresses, the range for containers selects one.
+        let fixed = self.options.local.fixed_cidr;
+        let net = nets.min_by_key(|net| {
+            !fixed.is_some_and(|fixed| net.contains(&fixed) || fixed.contains(net))
+        });
         Ok(net.ok_or_else(|| {
             Failure::invalid(format!(
                 "bridge device {name} has no IPv4 address: assign one to it"
@@ -555,7 +565,7 @@ impl Core {
 fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result<()> {
     if let Some(fixed) = local
         .fixed_cidr
-        .filter(|fixed| !subnet.contains(&fixed.trunc()))
+        .filter(|fixed| !subnet.contains(&fixed.trunc()) && !fixed.contains(subnet))
     {
         return Err(Failure::invalid(format!("no matching subnet for range {fixed}")).into());
     }

@@ -76,8 +76,44 @@ fn a_bridge_of_the_administrator_routes_loopback_only_while_rules_guard_it() -> 
     daemon.stop()?;
     routes_loopback("0\n0")?;
 
-    let daemon = host.start("a", &["--bridge", "mine1", "--iptables=false"])?;
+    host.run(&["ip", "address", "add", "172.30.3.1/24", "dev", "mine1"])?
+        .ok()?;
+    let flags = [
+        "--bridge=mine1",
+        "--iptables=false",
+        "--fixed-cidr=172.30.3.128/25",
+    ];
+    let daemon = host.start("a", &flags)?;
     serve(&daemon, "8080")?;
+    let addr = daemon.line("inspect -f {{.NetworkSettings.IPAddress}} web")?;
+    ensure!(addr.starts_with("172.30.3.1"), "{addr}");
     until(10, "the page is relayed", || fetch(&host, "8080").map(drop))?;
     routes_loopback("0\n0")
+}
+
+#[test]
+fn the_daemon_listens_on_the_address_of_its_own_bridge() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("ownaddr")?;
+    let flags = "--bip 172.30.5.1/24 --fixed-cidr 172.30.0.0/16 --metrics-addr 172.30.5.1:9323 \
+        --host tcp://172.30.5.1:2375 --tls=false";
+    let daemon = host.start("a", &Vec::from_iter(flags.split_whitespace()))?;
+    for url in ["172.30.5.1:9323/metrics", "172.30.5.1:2375/_ping"] {
+        host.run(&["busybox", "wget", "-qO-", url])?.ok()?;
+    }
+    daemon.stop()?;
+
+    let flags = ["--metrics-addr", "172.30.6.1:9323"];
+    let said = host
+        .run(&host.words(&host.dockerd()?, "a", &flags))?
+        .refused()?;
+    ensure!(
+        said.contains("cannot serve metrics at 172.30.6.1"),
+        "{said}"
+    );
+    let links = host.run(&["ip", "-o", "link"])?.ok()?;
+    ensure!(links.lines().count() == 1, "{links}");
+    Ok(())
 }
