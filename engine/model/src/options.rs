@@ -88,6 +88,8 @@ pub struct LocalNetworkOptions {
     pub forwarding: bool,
     /// Whether the host drops forwarded packets of other programs, if the engine has enabled IP forwarding.
     pub drop_strangers: bool,
+    /// Mark with which other programs let packets into local networks.
+    pub accepted_mark: Option<PacketMark>,
     /// Whether the engine writes nftables rules on the host. Without the rules, it relays the traffic of
     /// published ports itself.
     pub rules: bool,
@@ -102,6 +104,33 @@ pub struct LocalNetworkOptions {
     /// Address that replaces `host-gateway` in `--add-host`; `None` selects the address of the
     /// default bridge.
     pub host_gateway: Option<Ipv4Addr>,
+}
+
+/// Bits that a firewall sets in the mark of a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PacketMark {
+    pub value: u32,
+    /// The bits that are compared.
+    pub mask: u32,
+}
+
+impl std::str::FromStr for PacketMark {
+    type Err = ();
+
+    /// Parses `VALUE` or `VALUE/MASK`, with decimal or hexadecimal numbers. Refuses the value 0, which
+    /// unmarked packets have, and a value that no packet can have.
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let number = |text: &str| match text.to_ascii_lowercase().strip_prefix("0x") {
+            Some(digits) => u32::from_str_radix(digits, 16).map_err(drop),
+            None => text.parse().map_err(drop),
+        };
+        let (value, mask) = match text.split_once('/') {
+            Some((value, mask)) => (number(value)?, number(mask)?),
+            None => (number(text)?, u32::MAX),
+        };
+        let is_valid = value != 0 && value & mask == value;
+        is_valid.then_some(Self { value, mask }).ok_or(())
+    }
 }
 
 /// A range of addresses that the engine divides into subnets for new networks.
@@ -137,6 +166,7 @@ impl Default for LocalNetworkOptions {
             binding: Ipv4Addr::UNSPECIFIED,
             forwarding: true,
             drop_strangers: true,
+            accepted_mark: None,
             rules: true,
             proxy: true,
             pools: Vec::new(),

@@ -61,10 +61,14 @@ pub(super) struct Core {
     pub route: Mutex<NetlinkSocket>,
     /// The daemon's nftables table in the host's namespace.
     pub rules: Mutex<Table>,
+    /// Whether the host had Docker's rules for published ports when the daemon started.
+    has_docker_rules: bool,
     /// The elements of bridges in that table.
     bridge_sets: Mutex<BridgeSets>,
     /// The zone of firewalld that contains the links of networks.
     pub firewalld: Mutex<Firewalld>,
+    /// Chains of other programs that the log has named as opened for containers.
+    pub opened_chains: Mutex<BTreeSet<String>>,
     pub state: Mutex<State>,
     /// Overlay networks that exist in the kernel.
     pub overlays: Mutex<BTreeMap<NetworkId, Overlay>>,
@@ -116,9 +120,14 @@ impl Core {
 
         let has_separate_host = options.host_netns.is_some();
         let open = || {
+            let mut netfilter = NetlinkSocket::open(Family::Netfilter)?;
+            let has_docker_rules = options.local.rules
+                && (foreign::has_chain(&mut netfilter, "nat", "DOCKER")
+                    || legacy::has_chain("nat", "DOCKER"));
             Ok((
                 NetlinkSocket::open(Family::Route)?,
-                NetlinkSocket::open(Family::Netfilter)?,
+                netfilter,
+                has_docker_rules,
             ))
         };
 
@@ -128,7 +137,7 @@ impl Core {
             Ok(open())
         };
 
-        let (route, netfilter) = sockets
+        let (route, netfilter, has_docker_rules) = sockets
             .and_then(|opened| opened)
             .map_err(NetworkError::io("open netlink sockets"))?;
         let tag = if options.exec_root.as_os_str() == DEFAULT_EXEC_ROOT {
@@ -156,9 +165,11 @@ impl Core {
             has_separate_host,
             route: Mutex::new(route),
             rules: Mutex::new(Table::new(netfilter, owner.clone())),
+            has_docker_rules,
             bridge_sets: Mutex::default(),
             state: Mutex::default(),
             firewalld: Mutex::default(),
+            opened_chains: Mutex::default(),
             overlays: Mutex::default(),
             applying: Mutex::default(),
             defining: Mutex::default(),
@@ -316,6 +327,8 @@ impl Core {
             mesh: self.mesh_ports(state),
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
+            has_docker_rules: self.has_docker_rules,
+            accepted_mark: self.options.local.accepted_mark,
             ..HostRules::default()
         };
 

@@ -37,6 +37,7 @@ mod disk;
 pub mod dns;
 mod error;
 mod files;
+mod firewalls;
 #[cfg(test)]
 mod golden;
 mod inspect;

@@ -3,16 +3,14 @@
 //! controller created in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
-use shoal_engine_sys::nft::foreign::user_chain;
-use shoal_engine_sys::nft::{Ruleset, Verified, foreign};
-use shoal_engine_sys::{netns, process};
+use shoal_engine_sys::netns;
+use shoal_engine_sys::nft::{Ruleset, Verified};
 use shoal_proto::error::Failure;
 
 use super::cluster::Scope;
@@ -22,14 +20,9 @@ use super::error::{Collected, NetworkError, Result};
 use super::files;
 use super::mesh::ROUTER_FILE;
 use super::overlay::device::Overlay;
-use super::rules::firewalld::Firewalld;
-use super::rules::legacy;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
 use super::types::NetworkStatus;
-
-/// Name of firewalld's nftables table.
-const FIREWALLD_TABLE: &str = "firewalld";
 
 /// Result of one comparison of the kernel's state with the wanted state.
 #[derive(Debug, Default)]
@@ -228,79 +221,6 @@ impl Core {
         Ok(usize::from(verified == Verified::Repaired))
     }
 
-    pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
-        // With this lock, no call removes the rules of a network that a later call knows.
-        let mut firewalld = lock(&self.firewalld);
-        let mut links: BTreeSet<String> = lock(&self.state)
-            .bridges()
-            .map(|(_, bridge)| bridge.link.clone())
-            .collect();
-
-        if lock(&self.state)
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
-        {
-            links.insert(self.ingress_link());
-        }
-
-        if !self.options.local.rules {
-            links.clear();
-        }
-
-        // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
-        // still help.
-        let zone = self.sync_firewalld(&mut firewalld, &links);
-        let skipped = match &zone {
-            Ok(Some(_)) => FIREWALLD_TABLE,
-            _ => "",
-        };
-
-        let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
-        let in_legacy = self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links));
-        let connected = self.connect_user_chain();
-        Ok(zone?.unwrap_or(0) + changed? + in_legacy? + connected?)
-    }
-
-    /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
-    /// nftables need an empty one.
-    fn connect_user_chain(&self) -> Result<usize> {
-        if !self.options.local.rules {
-            return Ok(0);
-        }
-
-        let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
-        Ok(user_chain::connect(&mut lock(&self.rules), creates)?)
-    }
-
-    /// Runs `change` on the host with the name of this daemon's rules.
-    fn change_legacy_rules(
-        &self,
-        change: impl FnOnce(&str) -> io::Result<usize> + Send,
-    ) -> Result<usize> {
-        if !self.options.local.rules {
-            return Ok(0);
-        }
-
-        let owner = lock(&self.rules).name().to_owned();
-        self.in_host_namespace(|| change(&owner))?
-            .map_err(NetworkError::io("change the rules of iptables-legacy"))
-    }
-
-    /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
-    fn sync_firewalld(
-        &self,
-        firewalld: &mut Firewalld,
-        links: &BTreeSet<String>,
-    ) -> Result<Option<usize>> {
-        let read_table = || {
-            let mut rules = lock(&self.rules);
-            Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
-        };
-
-        firewalld.sync(links, read_table)
-    }
-
     fn verify_sandboxes(&self) -> Result<usize> {
         let live: Vec<_> = lock(&self.state)
             .live
@@ -481,14 +401,7 @@ impl Core {
             drop(self.route_loopback(&bridge.link, false));
         }
         errors.note(lock(&self.rules).apply(&Ruleset::default()));
-        errors.note(foreign::accept_forwarding(
-            &mut lock(&self.rules),
-            &BTreeSet::new(),
-            "",
-        ));
-        errors.note(self.sync_firewalld(&mut lock(&self.firewalld), &BTreeSet::new()));
-        errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
-        errors.note(user_chain::remove_if_unused(&mut lock(&self.rules)));
+        self.clear_foreign_chains(errors);
 
         match lock(&self.route).request(link::delete_group(self.group)) {
             Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),

@@ -293,6 +293,8 @@ pub enum Match {
     Established,
     /// The destination of the packet's connection was translated.
     Translated,
+    /// The bits `mask` of the packet's mark have this `value`.
+    Mark { value: u32, mask: u32 },
     /// The first of so many packets that reach this condition.
     OneOf(u32),
 }

@@ -251,6 +251,7 @@ fn everything() -> Ruleset {
                         Match::Interface(Field::Output, "shoal0".to_owned()),
                         Match::NotSubnet(Field::Source, ip("172.17.16.0"), 20),
                         Match::Translated,
+                        Match::Mark { value: 1, mask: 5 },
                     ],
                     Action::Masquerade,
                 ),

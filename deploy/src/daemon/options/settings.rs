@@ -415,6 +415,9 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         binding: reader.parsed("ip")?.unwrap_or(Ipv4Addr::UNSPECIFIED),
         forwarding: reader.switch("ip-forward").unwrap_or(true),
         drop_strangers: !reader.switch("ip-forward-no-drop").unwrap_or(false),
+        accepted_mark: reader.parsed("bridge-accept-fwmark").map_err(|error| {
+            anyhow::anyhow!("{error}: expected VALUE or VALUE/MASK, where VALUE is not 0 and has only bits of MASK")
+        })?,
         rules,
         proxy: reader.switch("userland-proxy").unwrap_or(true),
         pools: pools(reader)?,

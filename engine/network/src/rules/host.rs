@@ -10,6 +10,7 @@ use ipnet::Ipv4Net;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Verdict,
 };
+use shoal_model::options::PacketMark;
 use shoal_proto::spec::{PortConfig, Protocol};
 
 use super::bridge_sets::BridgeSets;
@@ -32,6 +33,10 @@ pub struct HostRules {
     pub rotation: u64,
     /// Whether the kernel has loaded `br_netfilter`, which applies the rules inside of bridges, too.
     pub bridge_netfilter: bool,
+    /// Whether the host has Docker's rules for published ports. Saved copies of them lead to containers that are gone.
+    pub has_docker_rules: bool,
+    /// Mark of packets that may enter all networks except internal ones.
+    pub accepted_mark: Option<PacketMark>,
 }
 
 /// Settings of a local network's bridge that affect the rules.
@@ -313,12 +318,12 @@ impl HostRules {
             Chain::base(Purpose::Filter, Hook::Prerouting, PRIORITY_RAW, vec![guard]),
         );
 
+        // The administrator's own translations come first. Among chains with the priority of iptables, the order
+        // would change with each start of the daemon.
+        let priority = PRIORITY_DESTINATION + if self.has_docker_rules { -1 } else { 1 };
         for (name, hook) in [("prerouting", Hook::Prerouting), ("output", Hook::Output)] {
             let rule = Rule::new([Match::LocalDestination], jump("ports"));
-            ruleset.chain(
-                name,
-                Chain::base(Purpose::Nat, hook, PRIORITY_DESTINATION, vec![rule]),
-            );
+            ruleset.chain(name, Chain::base(Purpose::Nat, hook, priority, vec![rule]));
         }
 
         ruleset.set(names::BRIDGES, sets.set(names::BRIDGES, &[Kind::Interface]));
@@ -335,16 +340,18 @@ impl HostRules {
             rules.extend(Self::masquerade(length, sets, ruleset));
         }
 
-        rules.extend(
-            self.ingress
-                .as_deref()
-                .map(|link| Rule::new([to(link), Match::Translated], Action::Masquerade)),
-        );
-
-        ruleset.chain(
-            "postrouting",
-            Chain::base(Purpose::Nat, Hook::Postrouting, PRIORITY_SOURCE, rules),
-        );
+        let mut chain = |name, priority, rules| {
+            ruleset.chain(
+                name,
+                Chain::base(Purpose::Nat, Hook::Postrouting, priority, rules),
+            );
+        };
+        chain("postrouting", PRIORITY_SOURCE + 1, rules);
+        // With another source address, the answers of tasks would not come back through this host.
+        if let Some(link) = &self.ingress {
+            let rule = Rule::new([to(link), Match::Translated], Action::Masquerade);
+            chain("to_mesh", PRIORITY_SOURCE - 1, vec![rule]);
+        }
     }
 
     /// Adds the sets of the networks whose subnets have this prefix length, and returns the rules that
@@ -390,7 +397,7 @@ impl HostRules {
         let (mut inward, mut outward) =
             (sets.verdicts(names::INWARD), sets.verdicts(names::OUTWARD));
 
-        Self::networks(sets, ruleset);
+        self.networks(sets, ruleset);
         if let Some(link) = &self.ingress {
             let rules = vec![
                 accept([Match::Established]),
@@ -428,22 +435,18 @@ impl HostRules {
     }
 
     /// Adds the chains for packets from and to bridges.
-    fn networks(sets: &BridgeSets, ruleset: &mut Ruleset) {
+    fn networks(&self, sets: &BridgeSets, ruleset: &mut Ruleset) {
         for name in [names::NEIGHBOURS, names::INTERNAL] {
             ruleset.set(name, sets.set(name, &[Kind::Interface, Kind::Interface]));
         }
         let within = || vec![Field::Input, Field::Output];
         let established = || accept([Match::Established]);
         let neighbours = || accept([Match::In(within(), names::NEIGHBOURS.to_owned())]);
-        ruleset.chain(
-            names::TO_NETWORK,
-            Chain::regular(vec![
-                established(),
-                accept([Match::Translated]),
-                neighbours(),
-                discard([]),
-            ]),
-        );
+        let marked = |PacketMark { value, mask }| accept([Match::Mark { value, mask }]);
+        let mut rules = vec![established(), accept([Match::Translated]), neighbours()];
+        rules.extend(self.accepted_mark.map(marked));
+        rules.push(discard([]));
+        ruleset.chain(names::TO_NETWORK, Chain::regular(rules));
 
         ruleset.chain(
             names::TO_INTERNAL,

@@ -4,10 +4,12 @@
 //! programs read and write them, and run only if the host has such rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 use std::process::Stdio;
 use std::sync::Once;
 
+use shoal_engine_sys::nft::foreign::ending::{Effect, ending};
 use shoal_engine_sys::nft::foreign::user_chain;
 use shoal_engine_sys::process;
 
@@ -53,8 +55,7 @@ pub(crate) fn clear(owner: &str) -> io::Result<()> {
 
 /// Returns the rules of the table `filter`. A missing table is created only if `creates` is set.
 fn read(creates: bool) -> io::Result<Option<String>> {
-    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
-    if !creates && !tables.lines().any(|table| table == "filter") {
+    if !creates && !has_table("filter") {
         return Ok(None);
     }
 
@@ -65,6 +66,20 @@ fn read(creates: bool) -> io::Result<Option<String>> {
         return Ok(None);
     }
     run(READER, &["--table", "filter"]).map(Some)
+}
+
+fn has_table(name: &str) -> bool {
+    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
+    tables.lines().any(|table| table == name)
+}
+
+/// Returns whether a table is known to have this chain.
+pub(crate) fn has_chain(table: &str, chain: &str) -> bool {
+    has_table(table) && run(READER, &["--table", table]).is_ok_and(|saved| declares(&saved, chain))
+}
+
+fn declares(saved: &str, chain: &str) -> bool {
+    saved.contains(&format!("\n:{chain} "))
 }
 
 /// Returns whether the host's `iptables` is the legacy program. Other programs then accept their packets there.
@@ -80,9 +95,16 @@ pub(crate) fn drop_forwarded() -> io::Result<()> {
 
 /// Returns the arguments of the commands that correct the rules in the output of [`READER`].
 fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String>> {
-    let rules: Vec<&str> = forward_rules(saved).collect();
-    let last = rules.iter().position(|rule| refuses_all(rule));
-    let is_refusing = last.is_some() || saved.contains("\n:FORWARD DROP ");
+    let rules: Vec<&str> = rules_in(saved, "FORWARD").collect();
+    let effects = |chain: &str| {
+        let effect =
+            |rule| own_rule(rule, owner).map_or_else(|| effect(saved, rule), |_| Effect::None);
+        Vec::from_iter(rules_in(saved, chain).map(effect))
+    };
+    let drops = saved.contains("\n:FORWARD DROP ");
+    let mut read = |chain: &str| Ok::<_, Infallible>(effects(chain));
+    let Ok(last) = ending(&effects("FORWARD"), drops, &mut read);
+    let is_refusing = last.is_some();
 
     // A final plus sign would match other links, too.
     let links = links
@@ -132,18 +154,21 @@ fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String
 /// Returns the commands that leave one jump to the chain `DOCKER-USER` before the rules of `owner`.
 fn user_chain_changes(saved: &str, owner: &str, creates: bool) -> Vec<Vec<String>> {
     let name = user_chain::NAME;
-    if !saved.contains(&format!("\n:{name} ")) {
+    if !declares(saved, name) {
         let creation = [command(&["-N", name]), jump_command("-I")];
         return creation.into_iter().filter(|_| creates).collect();
     }
 
     let own = own_jump();
-    let reached = forward_rules(saved)
-        .take_while(|rule| !refuses_all(rule) && own_rule(rule, owner).is_none());
+    let reached = rules_in(saved, "FORWARD").take_while(|rule| {
+        effect(saved, rule) != Effect::Refuses && own_rule(rule, owner).is_none()
+    });
     let jumps: Vec<&str> = reached
-        .filter(|rule| target_of_all(rule) == Some(name))
+        .filter(|rule| effect(saved, rule) == Effect::Jumps(name.to_owned()))
         .collect();
-    let count = forward_rules(saved).filter(|rule| *rule == own).count();
+    let count = rules_in(saved, "FORWARD")
+        .filter(|rule| *rule == own)
+        .count();
     if count == 1 && jumps == [&own] {
         return Vec::new();
     }
@@ -180,22 +205,49 @@ fn command(words: &[&str]) -> Vec<String> {
     words.map(|word| (*word).to_owned()).collect()
 }
 
-fn forward_rules(saved: &str) -> impl Iterator<Item = &str> {
-    saved
-        .lines()
-        .filter_map(|line| line.strip_prefix("-A FORWARD "))
+fn rules_in<'a>(saved: &'a str, chain: &'a str) -> impl Iterator<Item = &'a str> {
+    let rule = move |line: &'a str| {
+        line.strip_prefix("-A ")?
+            .strip_prefix(chain)?
+            .strip_prefix(' ')
+    };
+    saved.lines().filter_map(rule)
 }
 
-/// Returns the target of a rule that has no conditions. A comment does not matter.
-fn target_of_all(rule: &str) -> Option<&str> {
-    let (conditions, target) = rule.rsplit_once("-j ")?;
-    let is_comment = conditions.starts_with("-m comment ") && !conditions.contains(" -m ");
-    (conditions.is_empty() || is_comment).then_some(target)
+/// Returns the words of a rule. Quotes keep words together, as in comments.
+fn words(rule: &str) -> Vec<&str> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let ends_word = |letter| {
+        is_quoted ^= letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        letter == ' ' && !is_quoted
+    };
+    rule.split(ends_word)
+        .filter(|word| !word.is_empty())
+        .collect()
 }
 
-/// Returns whether a rule refuses every packet.
-fn refuses_all(rule: &str) -> bool {
-    target_of_all(rule).is_some_and(|target| target == "DROP" || target.starts_with("REJECT"))
+/// Returns what a rule of the table `saved` does.
+fn effect(saved: &str, rule: &str) -> Effect {
+    let words = words(rule);
+    let (mut rest, mut has_protocol, mut has_limit) = (words.as_slice(), false, false);
+    let target = loop {
+        match rest {
+            [] => break "LOG",
+            ["-j" | "-g", target, ..] => break *target,
+            ["-m", "comment", ..] | ["--comment", _, ..] => {}
+            ["-m", "limit", ..] | ["--limit" | "--limit-burst", _, ..] => has_limit = true,
+            ["-p", _, ..] => has_protocol = true,
+            _ => return Effect::Selects,
+        }
+        rest = &rest[2..];
+    };
+    match (target, has_protocol, has_limit) {
+        ("LOG" | "NFLOG", ..) | ("REJECT", true, false) => Effect::Prepares,
+        ("DROP" | "REJECT", false, false) => Effect::Refuses,
+        (chain, false, false) if declares(saved, chain) => Effect::Jumps(chain.to_owned()),
+        _ => Effect::Selects,
+    }
 }
 
 /// Returns the direction and the link of a rule that `owner` has added.
@@ -247,6 +299,22 @@ mod tests {
         assert_eq!(changed("DROP", &[other, FROM]), ["-I FORWARD 3 -o lan"]);
         assert_eq!(changed("ACCEPT", &[FROM]), ["-D FORWARD -i lan"]);
         assert!(changed("ACCEPT", &[&FROM.replace("shoal", "shoal-2")]).is_empty());
+    }
+
+    #[test]
+    fn rules_come_before_chains_that_only_log_and_refuse() {
+        let rules = [
+            ":OUT - [0:0]",
+            r#"-A OUT -m limit --limit 3/min -j LOG --log-prefix "a \" -j DROP ""#,
+            "-A OUT -p tcp -j REJECT --reject-with tcp-reset",
+            r#"-A OUT -m comment --comment "the -s end" -j DROP"#,
+            "-A FORWARD -p udp -j DROP",
+            "-A FORWARD -j OUT",
+        ];
+        let added = ["-I FORWARD 2 -i lan", "-I FORWARD 2 -o lan"];
+        assert_eq!(changed("ACCEPT", &rules), added);
+        let guard = [&["-A OUT -s 192.0.2.7/32 -j RETURN"], &rules[..]].concat();
+        assert!(changed("ACCEPT", &guard).is_empty());
     }
 
     #[test]

@@ -69,6 +69,7 @@ pub(super) enum SetName {
 
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
+const META_MARK: u32 = 3;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_L4PROTO: u32 = 16;
@@ -217,6 +218,18 @@ fn bits(load: Expression, mask: u32, out: &mut Vec<Expression>) {
     });
 }
 
+fn mark(value: u32, mask: u32, out: &mut Vec<Expression>) {
+    out.push(Expression::Meta {
+        key: META_MARK,
+        register: 1,
+    });
+    out.push(keep(1, mask.to_ne_bytes()));
+    out.push(Expression::Compare {
+        equal: true,
+        data: value.to_ne_bytes().to_vec(),
+    });
+}
+
 fn protocol(number: u8, out: &mut Vec<Expression>) {
     out.push(Field::Protocol.load(1));
     out.push(Expression::Compare {
@@ -263,6 +276,7 @@ impl Match {
                     data: vec![0; 4],
                 });
             }
+            Self::Mark { value, mask } => mark(*value, *mask, out),
             Self::LocalDestination => {
                 out.push(Expression::AddressType { register: 1 });
                 out.push(Expression::Compare {

@@ -4,17 +4,20 @@
 //! - A packet must pass all chains of a hook. A packet that Shoal's own chain accepts is still
 //!   dropped if the chain of another program drops it. Docker and ufw drop all forwarded packets by
 //!   default. The images of some clouds, and firewalld, end their chain with a rule that rejects them.
-//! - Shoal therefore adds rules at the end of such chains, before a last rule without conditions. These
+//! - Shoal therefore adds rules at the end of such chains, before their [`ending`](mod@ending). These
 //!   rules accept the packets of Shoal's links. Explicit rules of the chain's owner still come first, so
 //!   only the default is overridden.
 //! - Each added rule carries a comment, by which Shoal finds the rule again.
 //! - Listing a chain takes longer with each network. The rules of a new link are therefore added without a
 //!   listing if no other program has changed nftables since the last one.
 
+pub mod ending;
+mod rule;
 pub mod user_chain;
 
 use std::collections::BTreeSet;
 
+use self::ending::{Effect, ending};
 use super::expression::interface_bytes;
 use super::{Table, wire};
 use crate::netlink::{
@@ -23,8 +26,6 @@ use crate::netlink::{
 
 const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
-const VERDICT_DROP: u32 = 0;
-const VERDICT_ACCEPT: u32 = 1;
 const INET: u8 = 1;
 const IPV4: u8 = 2;
 const FAMILIES: [u8; 2] = [INET, IPV4];
@@ -41,17 +42,14 @@ struct Found {
 struct Listed {
     handle: u64,
     comment: Option<String>,
-    /// Whether the rule drops or rejects all packets.
-    is_last: bool,
-    /// Whether the rule sends all packets to [`user_chain::NAME`].
-    is_user_jump: bool,
+    effect: Effect,
 }
 
 /// The position of Shoal's rules in a chain that refuses packets by default.
 #[derive(Debug)]
 struct Position {
     chain: Found,
-    /// Handle of the rule that refuses all packets; `None` if the chain's policy does so.
+    /// Handle of the first rule of the chain's ending; `None` if only the policy refuses packets.
     before: Option<u64>,
 }
 
@@ -101,6 +99,25 @@ pub fn accept_forwarding(
             accept_in_all_chains(table, accepted)
         }
     }
+}
+
+/// Returns the chains in which the last call of [`accept_forwarding`] has left rules, and which dockerd would not
+/// have changed. They are named as in the commands of `nft`.
+pub fn opened_chains(table: &Table) -> BTreeSet<String> {
+    let accepted = table
+        .accepted
+        .iter()
+        .filter(|known| !known.links.is_empty());
+    let chains = accepted
+        .flat_map(|known| &known.positions)
+        .map(|position| &position.chain);
+    chains
+        .filter(|found| (found.family, &*found.table, &*found.chain) != (IPV4, "filter", "FORWARD"))
+        .map(|found| {
+            let family = if found.family == INET { "inet" } else { "ip" };
+            format!("{family} {} {}", found.table, found.chain)
+        })
+        .collect()
 }
 
 /// Adds the rules of those `links` that are not `known`. Returns the number of added rules.
@@ -166,23 +183,36 @@ fn accept_in_chain(
     let mut messages = Vec::new();
     let owner = table.name().to_owned();
     let rules = rules_of(table.socket(), &found)?;
-    let last = rules.iter().position(|rule| rule.is_last);
-    let is_refusing = drops || last.is_some();
+    let effect = |rule: &Listed| match is_rule_of(rule, &owner) {
+        true => Effect::None,
+        false => rule.effect.clone(),
+    };
+    let mut read = |chain: &str| {
+        let chain = chain.to_owned();
+        let rules = rules_of(
+            table.socket(),
+            &Found {
+                chain,
+                ..found.clone()
+            },
+        )?;
+        Ok::<_, NetlinkError>(Vec::from_iter(rules.into_iter().map(|rule| rule.effect)))
+    };
+    let end = ending(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
     let mut have = BTreeSet::new();
     for (position, rule) in rules.iter().enumerate() {
         let Some(comment) = rule.comment.as_ref().filter(|_| is_rule_of(rule, &owner)) else {
             continue;
         };
-        let is_wanted =
-            is_refusing && last.is_none_or(|last| position < last) && wanted.contains(comment);
+        let is_wanted = end.is_some_and(|end| position < end) && wanted.contains(comment);
         if !is_wanted || !have.insert(comment) {
             messages.push(remove_rule(&found, rule.handle));
         }
     }
 
-    let position = is_refusing.then(|| Position {
+    let position = end.map(|end| Position {
         chain: found,
-        before: last.map(|last| rules[last].handle),
+        before: rules.get(end).map(|rule| rule.handle),
     });
     if let Some(position) = &position {
         messages.extend(missing_rules(&owner, position, links, &have));
@@ -230,6 +260,14 @@ pub fn table_handle(socket: &mut NetlinkSocket, name: &str) -> Result<Option<u64
     Ok(handle
         .and_then(|(_, value)| value.first_chunk::<8>())
         .map(|bytes| u64::from_be_bytes(*bytes)))
+}
+
+/// Returns whether a table of iptables is known to have this chain.
+pub fn has_chain(socket: &mut NetlinkSocket, table: &str, chain: &str) -> bool {
+    let request = message(IPV4, wire::GETCHAIN, 0, format!("find chain {chain}"));
+    socket
+        .get(&request.attr_str(1, table).attr_str(3, chain))
+        .is_ok()
 }
 
 /// Drops forwarded packets that no rule accepts, as `iptables --policy FORWARD DROP` does. Other programs
@@ -334,65 +372,22 @@ fn rules_of(socket: &mut NetlinkSocket, found: &Found) -> Result<Vec<Listed>, Ne
 
         let comment = match find(7) {
             Some([0, _, comment @ ..]) => Some(text_of(comment)),
-            _ => find(4).and_then(comment_of_iptables),
+            _ => find(4).and_then(rule::comment_of_iptables),
         };
         rules.push(Listed {
             handle: find(3)
                 .and_then(|value| value.first_chunk::<8>())
                 .map_or(0, |bytes| u64::from_be_bytes(*bytes)),
             comment,
-            is_last: find(4).is_some_and(refuses_all),
-            is_user_jump: find(4).is_some_and(user_chain::is_jump),
+            effect: find(4).map_or(Effect::None, rule::effect),
         });
     }
 
     Ok(rules)
 }
 
-/// Returns the comment among the expressions of a rule. `iptables-restore` writes comments so.
-fn comment_of_iptables(expressions: &[u8]) -> Option<String> {
-    attributes(expressions).find_map(|(_, expression)| {
-        let text = attribute(attribute(expression, 2)?, 3)?;
-        is_extension(expression, "match", "comment").then(|| text_of(text))
-    })
-}
-
 fn attribute(data: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(data).find_map(|(kind, value)| (kind == wanted).then_some(value))
-}
-
-/// Returns whether the expressions of a rule refuse every packet.
-fn refuses_all(expressions: &[u8]) -> bool {
-    let mut deciding = attributes(expressions).filter(|(_, expression)| !is_remark(expression));
-    deciding.next().is_some_and(|(_, expression)| {
-        let code = verdict(expression).and_then(|verdict| attribute(verdict, 1));
-        code.map(be32) == Some(VERDICT_DROP)
-            || is_of_kind(expression, "reject")
-            || is_extension(expression, "target", "REJECT")
-    })
-}
-
-/// Returns whether an expression is a counter, a log or a comment, which decide nothing.
-fn is_remark(expression: &[u8]) -> bool {
-    is_of_kind(expression, "counter")
-        || is_of_kind(expression, "log")
-        || is_extension(expression, "match", "comment")
-}
-
-fn is_of_kind(expression: &[u8], kind: &str) -> bool {
-    attribute(expression, 1).is_some_and(|name| text_of(name) == kind)
-}
-
-/// Returns whether an expression is the match or the target of iptables with this name.
-fn is_extension(expression: &[u8], kind: &str, name: &str) -> bool {
-    let found = attribute(expression, 2).and_then(|data| attribute(data, 1));
-    is_of_kind(expression, kind) && found.is_some_and(|found| text_of(found) == name)
-}
-
-/// Returns the attributes of the verdict that an expression sets.
-fn verdict(expression: &[u8]) -> Option<&[u8]> {
-    let data = attribute(expression, 2).filter(|_| is_of_kind(expression, "immediate"))?;
-    attribute(attribute(data, 2)?, 2)
 }
 
 fn remove_rule(found: &Found, handle: u64) -> Request {
@@ -439,7 +434,7 @@ fn accept_rule(position: &Position, link: &str, input: bool, comment: &str) -> R
             });
         });
 
-        put_verdict(list, |verdict| verdict.put_be32(1, VERDICT_ACCEPT));
+        put_verdict(list, |verdict| verdict.put_be32(1, rule::VERDICT_ACCEPT));
     });
     put_comment(&mut request, comment);
     request

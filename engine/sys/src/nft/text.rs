@@ -190,6 +190,7 @@ impl Display for Match {
             Self::LocalDestination => f.write_str("fib daddr type local"),
             Self::Established => f.write_str("ct state established,related"),
             Self::Translated => f.write_str("ct status dnat"),
+            Self::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
             Self::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
         }
     }

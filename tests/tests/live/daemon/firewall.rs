@@ -135,3 +135,73 @@ fn guard_with(kind: &str) -> anyhow::Result<()> {
     ensure!(!rules.contains("DOCKER-USER"), "{rules}");
     Ok(())
 }
+
+#[test]
+fn translations_of_the_administrator_come_first_and_those_of_docker_last() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("nat")?;
+    let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
+    shell(
+        "ip address add 172.30.8.1/32 dev lo
+        iptables -t nat -A OUTPUT -p tcp --dport 8080 -j DNAT --to 127.0.0.1:1
+        iptables -t nat -A POSTROUTING -p tcp --dport 80 -j SNAT --to 172.30.8.1",
+    )?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --name web -p 8080:80 -p 8081:80 IMAGE httpd -f -vv -h /etc")?;
+    let fetch = |port| {
+        shell(&format!(
+            "timeout 2 busybox wget -qO- 127.0.0.1:{port}/hosts"
+        ))
+    };
+    until(10, "the page is served", || fetch(8081).map(drop))?;
+    ensure!(fetch(8080).is_err(), "the rule in OUTPUT has no effect");
+    let log = daemon.docker(&["logs", "web"])?.err;
+    ensure!(log.contains("172.30.8.1"), "{log}");
+
+    daemon.stop()?;
+    shell(
+        "iptables -t nat -F OUTPUT; iptables -t nat -N DOCKER; iptables -t nat -A OUTPUT -j DOCKER
+        iptables -t nat -A DOCKER -p tcp --dport 8080 -j DNAT --to 127.0.0.1:1",
+    )?;
+    let _daemon = host.start("a", &[])?;
+    until(10, "the page is served", || fetch(8080).map(drop))?;
+    Ok(())
+}
+
+#[test]
+fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("marked")?;
+    let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
+    for wrong in ["0", "3/1", "one"] {
+        let flags = ["--validate", "--bridge-accept-fwmark", wrong];
+        host.write("a.json", "{}")?;
+        let said = host
+            .run(&host.words(&host.dockerd()?, "a", &flags))?
+            .refused()?;
+        ensure!(said.contains("VALUE/MASK"), "{said}");
+    }
+    let endings = "for it in iptables-nft iptables-legacy; do
+        $it -N LOGS; $it -A LOGS -m limit --limit 3/min; $it -N OUT; $it -A OUT -j DROP; $it -N EMPTY
+        $it -A FORWARD -j LOGS; $it -A FORWARD -p tcp -j REJECT; $it -A FORWARD -j OUT; $it -A FORWARD -j EMPTY
+        done
+        nft 'table inet own { chain out { limit rate 1/second counter; reject with tcp reset; drop; }
+            chain forward { type filter hook forward priority 5; goto out; }; }'";
+    shell(endings)?;
+    let daemon = host.start("a", &["--bridge-accept-fwmark", "0x10/0xf0"])?;
+    daemon.load_image()?;
+    daemon.line("network create --subnet 172.30.6.0/24 far")?;
+    daemon.line("run -d --network far --ip 172.30.6.9 IMAGE httpd -f -h /etc")?;
+    let fetch = || daemon.script("--rm", "timeout 1 wget -qO- 172.30.6.9/hosts || exit");
+    ensure!(fetch().is_err(), "networks are open to each other");
+    shell("iptables -t mangle -A FORWARD -d 172.30.6.9 -j MARK --set-mark 0x11")?;
+    until(10, "the marked packets arrive", || fetch().map(drop))?;
+    let log = daemon.log();
+    ensure!(log.matches("inet own forward").count() == 1, "{log}");
+    Ok(())
+}

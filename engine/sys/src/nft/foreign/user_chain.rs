@@ -7,11 +7,13 @@
 //!   therefore replaces that of Shoal, which is known by its comment.
 //! - A chain with rules outlasts the daemon. These rules may accept the packets of a VPN.
 
+use super::ending::Effect;
+use super::rule::VERDICT_JUMP;
 use super::{
     Found, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
     put_comment, remove_rule, rules_of,
 };
-use crate::netlink::{NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attributes, text_of};
+use crate::netlink::{NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, text_of};
 use crate::nft::{Table, wire};
 
 /// Name of the chain.
@@ -21,7 +23,6 @@ pub const COMMENT: &str = "added by shoal";
 
 const TABLE: &str = "filter";
 const FORWARD: &str = "FORWARD";
-const VERDICT_JUMP: u32 = (-3_i32).cast_unsigned();
 /// With this flag, the kernel refuses to delete a table or a chain that is not empty.
 const NLM_F_NONREC: u16 = 0x100;
 
@@ -62,9 +63,9 @@ pub fn connect(table: &mut Table, creates: bool) -> Result<usize, NetlinkError> 
 fn corrections(rules: &[Listed], owner: &str) -> Vec<Request> {
     let reached = rules
         .iter()
-        .take_while(|rule| !rule.is_last && !is_rule_of(rule, owner));
+        .take_while(|rule| rule.effect != Effect::Refuses && !is_rule_of(rule, owner));
     let kept = reached
-        .filter(|rule| rule.is_user_jump)
+        .filter(|rule| is_jump(rule))
         .min_by_key(|rule| is_own_jump(rule))
         .map(|rule| rule.handle);
     let needless = rules
@@ -113,24 +114,12 @@ pub fn remove_if_unused(table: &mut Table) -> Result<(), NetlinkError> {
     }
 }
 
-/// Returns whether the expressions of a rule send every packet to the chain.
-pub(super) fn is_jump(expressions: &[u8]) -> bool {
-    let mut jumps = false;
-    for (_, expression) in attributes(expressions) {
-        if super::is_remark(expression) {
-            continue;
-        }
-        let Some(verdict) = super::verdict(expression) else {
-            return false;
-        };
-        jumps = attribute(verdict, 1).map(be32) == Some(VERDICT_JUMP)
-            && attribute(verdict, 2).is_some_and(|chain| text_of(chain) == NAME);
-    }
-    jumps
+fn is_jump(rule: &Listed) -> bool {
+    matches!(&rule.effect, Effect::Jumps(chain) if chain == NAME)
 }
 
 fn is_own_jump(rule: &Listed) -> bool {
-    rule.is_user_jump && rule.comment.as_deref() == Some(COMMENT)
+    is_jump(rule) && rule.comment.as_deref() == Some(COMMENT)
 }
 
 /// A chain of the table.

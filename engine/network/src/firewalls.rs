@@ -1,0 +1,119 @@
+//! Lets the packets of containers pass the firewalls of other programs: nftables, `iptables-legacy` and firewalld.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use shoal_engine_sys::nft::foreign::{self, user_chain};
+use shoal_engine_sys::process;
+
+use super::core::Core;
+use super::error::{Collected, NetworkError, Result};
+use super::rules::firewalld::Firewalld;
+use super::rules::legacy;
+use super::state::lock;
+
+/// Name of firewalld's nftables table.
+const FIREWALLD_TABLE: &str = "firewalld";
+
+impl Core {
+    pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
+        // With this lock, no call removes the rules of a network that a later call knows.
+        let mut firewalld = lock(&self.firewalld);
+        let mut links: BTreeSet<String> = lock(&self.state)
+            .bridges()
+            .map(|(_, bridge)| bridge.link.clone())
+            .collect();
+
+        if lock(&self.state)
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
+        {
+            links.insert(self.ingress_link());
+        }
+
+        if !self.options.local.rules {
+            links.clear();
+        }
+
+        // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
+        // still help.
+        let zone = self.sync_firewalld(&mut firewalld, &links);
+        let skipped = match &zone {
+            Ok(Some(_)) => FIREWALLD_TABLE,
+            _ => "",
+        };
+
+        let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
+        self.name_opened_chains();
+        let in_legacy = self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links));
+        let connected = self.connect_user_chain();
+        Ok(zone?.unwrap_or(0) + changed? + in_legacy? + connected?)
+    }
+
+    /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
+    /// nftables need an empty one.
+    fn connect_user_chain(&self) -> Result<usize> {
+        if !self.options.local.rules {
+            return Ok(0);
+        }
+
+        let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
+        Ok(user_chain::connect(&mut lock(&self.rules), creates)?)
+    }
+
+    /// Runs `change` on the host with the name of this daemon's rules.
+    fn change_legacy_rules(
+        &self,
+        change: impl FnOnce(&str) -> io::Result<usize> + Send,
+    ) -> Result<usize> {
+        if !self.options.local.rules {
+            return Ok(0);
+        }
+
+        let owner = lock(&self.rules).name().to_owned();
+        self.in_host_namespace(|| change(&owner))?
+            .map_err(NetworkError::io("change the rules of iptables-legacy"))
+    }
+
+    /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
+    fn sync_firewalld(
+        &self,
+        firewalld: &mut Firewalld,
+        links: &BTreeSet<String>,
+    ) -> Result<Option<usize>> {
+        let read_table = || {
+            let mut rules = lock(&self.rules);
+            Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
+        };
+
+        firewalld.sync(links, read_table)
+    }
+
+    /// Warns once of each chain that may have been written to guard the published ports of dockerd.
+    fn name_opened_chains(&self) {
+        let chains = foreign::opened_chains(&lock(&self.rules));
+        let mut named = lock(&self.opened_chains);
+        for chain in chains {
+            if named.insert(chain.clone()) {
+                tracing::warn!(
+                    chain,
+                    "added rules that let containers and all published ports pass this firewall chain: \
+                     if it has to guard them, end it with the rule 'ct state new drop'"
+                );
+            }
+        }
+    }
+
+    /// Removes what this daemon has added to the firewalls.
+    pub(super) fn clear_foreign_chains(&self, errors: &mut Collected) {
+        errors.note(foreign::accept_forwarding(
+            &mut lock(&self.rules),
+            &BTreeSet::new(),
+            "",
+        ));
+        errors.note(self.sync_firewalld(&mut lock(&self.firewalld), &BTreeSet::new()));
+        errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
+        errors.note(user_chain::remove_if_unused(&mut lock(&self.rules)));
+    }
+}
