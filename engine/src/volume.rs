@@ -281,6 +281,16 @@ impl VolumeStore {
             .unwrap_or_else(PoisonError::into_inner) = Some(users);
     }
 
+    /// Gives a request without a name a random one, and the label of anonymous volumes.
+    pub fn named(&self, mut request: VolumeCreate) -> VolumeCreate {
+        if request.name.is_empty() {
+            request.name = name::random(&self.inner.options.entropy);
+            let labels = request.labels.get_or_insert_default();
+            labels.insert(ANONYMOUS.to_owned(), String::new());
+        }
+        request
+    }
+
     /// Creates a volume. If a volume of this name exists, returns the existing volume unchanged. That
     /// includes a folder that was restored while the daemon runs.
     ///
@@ -295,12 +305,8 @@ impl VolumeStore {
                  driver is local, which also mounts NFS and CIFS with the options type, device and o"
             )));
         }
-        let anonymous = request.name.is_empty();
-        let name = if anonymous {
-            name::random(&inner.options.entropy)
-        } else {
-            request.name
-        };
+        let request = self.named(request);
+        let name = request.name;
         name::check(&name)?;
         // The lock prevents other threads from creating or removing a volume at the same time.
         let mut known = inner.known();
@@ -317,15 +323,9 @@ impl VolumeStore {
         }
         let options = request.driver_opts;
         let source = options::parse(options.as_ref().unwrap_or(&BTreeMap::new()))?;
-        let mut labels = request.labels;
-        if anonymous {
-            labels
-                .get_or_insert_default()
-                .insert(ANONYMOUS.to_owned(), String::new());
-        }
         let record = Record {
             created: inner.options.clock.now(),
-            labels,
+            labels: request.labels,
             options,
         };
         inner

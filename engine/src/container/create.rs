@@ -396,24 +396,18 @@ fn make_volumes(
         .iter_mut()
         .filter(|mount| mount.kind == MountKind::Volume)
     {
-        if !mount.volume.is_empty() {
-            inner.volumes.hold(&mount.volume, &id);
-        }
-        let existed = !mount.volume.is_empty() && inner.volumes.inspect(&mount.volume).is_ok();
-        let volume = volumes::create(
-            inner,
-            VolumeCreate {
-                name: mount.volume.clone(),
-                driver: mount.driver.clone(),
-                driver_opts: mount.volume_options.clone(),
-                labels: mount.volume_labels.clone(),
-            },
-        )?;
+        let request = inner.volumes.named(VolumeCreate {
+            name: mount.volume.clone(),
+            driver: mount.driver.clone(),
+            driver_opts: mount.volume_options.clone(),
+            labels: mount.volume_labels.clone(),
+        });
+        // A prune may run at any time.
+        inner.volumes.hold(&request.name, &id);
+        let existed = inner.volumes.inspect(&request.name).is_ok();
+        let volume = volumes::create(inner, request)?;
         if !existed {
             made.push(volume.name.clone());
-        }
-        if mount.volume.is_empty() {
-            inner.volumes.hold(&volume.name, &id);
         }
         mount.volume = volume.name;
         mount.source = volume.mountpoint;

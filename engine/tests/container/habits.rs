@@ -364,6 +364,27 @@ pub(crate) async fn containers_that_share_a_new_volume_fill_it_once(host: Host) 
     host
 }
 
+pub(crate) async fn a_prune_leaves_the_volumes_of_a_new_container(host: Host) -> Host {
+    let volumes = host.engine.volumes();
+    let pruning = async {
+        loop {
+            let report = volumes.prune(&Default::default()).await.unwrap();
+            assert_eq!(report.volumes_deleted, Some(Vec::new()));
+        }
+    };
+    let creating = async {
+        for _ in 0..20 {
+            let anonymous = with(|host| host.binds = Some(vec!["/data".to_owned()]));
+            host.create("", &["true"], anonymous).await;
+        }
+    };
+    tokio::select! {
+        () = pruning => {}
+        () = creating => {}
+    }
+    host
+}
+
 pub(crate) async fn the_log_since_the_start_has_the_first_line(host: Host) -> Host {
     let containers = host.engine.containers();
     for _ in 0..10 {

@@ -77,6 +77,7 @@ const TESTS: &[(&str, Test)] = tests![
     habits::a_restarted_container_is_never_seen_stopped,
     habits::overlapping_restarts_all_succeed,
     habits::containers_that_share_a_new_volume_fill_it_once,
+    habits::a_prune_leaves_the_volumes_of_a_new_container,
     habits::localhost_has_no_ipv6_address_if_ipv6_is_off,
     habits::mounts_of_the_user_cover_the_defaults,
     habits::killed_helpers_are_told_at_once,
