@@ -219,7 +219,7 @@ impl Inner {
         let heir = self
             .reachable()
             .into_iter()
-            .find(|id| *id != own && view.is_voter(*id));
+            .find(|id| *id != own && view.is_voter(*id) && !self.raft.lags(*id));
         let heir = heir.ok_or_else(|| {
             Failure::conflict("no other manager that could become the leader responds")
         })?;

@@ -31,6 +31,16 @@ impl DueEntries {
 impl RaftNode {
     /// Returns whether this leader knows that a voter lacks an entry that was committed seconds ago.
     pub(crate) fn lags(&self, member: u64) -> bool {
+        self.lacks(member, self.due.index())
+    }
+
+    /// Returns the index of the last entry that this manager has applied.
+    pub(super) fn applied_index(&self) -> u64 {
+        self.cell().load().applied.map_or(0, |id| id.index)
+    }
+
+    /// Returns whether this leader knows that a voter lacks the entry with this index.
+    pub(super) fn lacks(&self, member: u64, index: u64) -> bool {
         let Ok(raft) = self.raft() else {
             return false;
         };
@@ -40,6 +50,6 @@ impl RaftNode {
         let metrics = raft.metrics();
         let now = metrics.borrow_watched();
         let matched = now.replication.as_ref().and_then(|all| all.get(&member));
-        matched.is_some_and(|matched| matched.map_or(0, |id| id.index) < self.due.index())
+        matched.is_some_and(|matched| matched.map_or(0, |id| id.index) < index)
     }
 }

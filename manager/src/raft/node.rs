@@ -606,7 +606,7 @@ impl RaftNode {
                         return stop_reason(raft);
                     }
 
-                    self.due.note(self.cell.load().applied.map_or(0, |id| id.index));
+                    self.due.note(self.applied_index());
                     compact(running, &self.cell, &self.pace).await;
                 }
             }

@@ -98,16 +98,18 @@ impl RaftNode {
             && self.pulses.send(&others, pulse)
     }
 
-    /// Sends a heartbeat, and returns those of the members that answer it. A member that has just failed still
+    /// Sends a heartbeat, and returns the members that answer it and have all committed entries.
+    /// A member that has just failed still
     /// counts as reachable for some seconds, which is too vague for a change that could cost the majority.
     pub(crate) async fn roll_call(&self, mut members: Vec<u64>) -> Vec<u64> {
-        let begin = Instant::now();
+        let (begin, applied) = (Instant::now(), self.applied_index());
         if let Ok(raft) = self.raft() {
             let _ = raft.trigger().heartbeat().await;
         }
 
-        let is_present =
-            |id: &u64| *id == self.id() || (self.have_answered(&[*id], begin) && !self.lags(*id));
+        let is_present = |id: &u64| {
+            *id == self.id() || (self.have_answered(&[*id], begin) && !self.lacks(*id, applied))
+        };
         while !members.iter().all(is_present) && begin.elapsed() < ROLL_CALL {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
