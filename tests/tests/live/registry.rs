@@ -458,6 +458,44 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
     lab.down()
 }
 
+#[test]
+fn a_single_node_keeps_the_digest_while_the_registry_is_away() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with(
+        "kept",
+        1,
+        0,
+        &["--daemon-argument=--insecure-registry=10.201.0.0/16"],
+    )?;
+    let address = format!("{}:5000", lab.address("m1")?);
+    let registry = Registry::start_shoal(&lab, "m1", &address, &["--insecure"])?;
+    let page = format!("{address}/{NAME}");
+    import(&lab, "m1", &page)?;
+    ok(&lab, &format!("push {page}"))?;
+    ok(&lab, &format!("rmi {page}"))?;
+    ok(
+        &lab,
+        &format!("service create -d --replicas 0 --name web {page} true"),
+    )?;
+    let deploy = || {
+        ok(&lab, &format!("service update -d --image {page} web"))?;
+        ok(
+            &lab,
+            "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} web",
+        )
+    };
+    let pinned = deploy()?;
+    drop(registry);
+    ensure!(pinned.contains('@') && deploy()? == pinned, "{pinned}");
+
+    // A new image of the node counts.
+    import(&lab, "m1", &page)?;
+    ensure!(deploy()? == page);
+    lab.down()
+}
+
 /// The credentials of cloud registries expire after some hours. A program on the managers' hosts renews them.
 #[test]
 fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {

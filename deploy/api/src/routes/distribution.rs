@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json as value};
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
-use shoal_engine::registry::Credentials;
+use shoal_engine::registry::{Credentials, Distribution};
 use shoal_manager::{ManagerHandle, TagSearch};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -19,6 +19,9 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
+
+/// Time that a registry and its mirrors have for an answer. A deployment waits so long for each service.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let name = request.id();
@@ -51,14 +54,14 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     let refusal = if own.is_some_and(is_plain) {
         None
     } else {
-        let mut found = registry.distribution(name, login).await;
+        let mut found = ask(&context, name, login).await;
         if is_anonymous
             && found.as_ref().is_err_and(is_denied)
             && let Some(login) = reference
                 .as_ref()
                 .and_then(|name| stored_login(&context, name))
         {
-            found = registry.distribution(name, login).await;
+            found = ask(&context, name, login).await;
         }
         match found {
             Ok(found) => {
@@ -90,6 +93,15 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
         None => json(&answer("", "", 0, &[])),
     }
+}
+
+async fn ask(context: &Context, name: &str, login: Credentials) -> Result<Distribution, Failure> {
+    let registry = context.engine.registry();
+    let answer = tokio::time::timeout(PATIENCE, registry.distribution(name, login)).await;
+    answer.unwrap_or_else(|_| {
+        let message = format!("the registry of {name} has not answered within {PATIENCE:?}");
+        Err(Failure::unavailable(message))
+    })
 }
 
 /// Returns the login of the newest service with an image of this repository. An update without
@@ -153,10 +165,6 @@ async fn find_in_cluster(
     }
     let name = tag.to_string();
     let mut search = manager.find_tag(&name).await;
-    // A single node needs no digest for a tag that it has.
-    if is_alone && search.latest.is_some() {
-        return Ok(None);
-    }
     // The nodes may have a login that the client lacks, and pull a newer image by the tag.
     let is_private = refusal.is_some_and(is_denied);
     if is_private && is_anonymous && !is_plain(tag) && search.is_complete && search.latest.is_none()
@@ -199,7 +207,8 @@ async fn find_in_cluster(
         return Ok(Some(answer("", &deployed.digest, 0, &deployed.platforms)));
     }
 
-    let Some((node, _)) = search.latest else {
+    // A single node needs no digest for a tag that it has.
+    let Some((node, _)) = search.latest.filter(|_| !is_alone) else {
         return Ok(None);
     };
     let image = manager.describe_tag(node, &name).await?;
