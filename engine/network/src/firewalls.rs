@@ -92,14 +92,14 @@ impl Core {
 
     /// Warns once of each chain that may have been written to guard the published ports of dockerd.
     fn name_opened_chains(&self) {
-        let chains = foreign::opened_chains(&lock(&self.rules));
+        let chains = foreign::opened_chains(&lock(&self.rules)).clone();
         let mut named = lock(&self.opened_chains);
         for chain in chains {
             if named.insert(chain.clone()) {
                 tracing::warn!(
                     chain,
                     "added rules that let containers and all published ports pass this firewall chain: \
-                     if it has to guard them, end it with the rule 'ct state new drop'"
+                     if it accepts all that they need, end it with the rule 'ct state new drop'"
                 );
             }
         }

@@ -1,7 +1,7 @@
 //! Lets forwarded packets of containers pass the rules of `iptables-legacy`, which nftables does not show.
 //!
 //! The rules are those that `shoal_engine_sys::nft::foreign` adds to chains of nftables. The host's own
-//! programs read and write them, and run only if the host has such rules.
+//! programs read and write them, and run only if the host has such rules or its `iptables` is the legacy program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -9,7 +9,7 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Once;
 
-use shoal_engine_sys::nft::foreign::ending::{Effect, ending};
+use shoal_engine_sys::nft::foreign::ending::{self, Effect, is_comment_of_shoal};
 use shoal_engine_sys::nft::foreign::user_chain;
 use shoal_engine_sys::process;
 
@@ -96,15 +96,13 @@ pub(crate) fn drop_forwarded() -> io::Result<()> {
 /// Returns the arguments of the commands that correct the rules in the output of [`READER`].
 fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String>> {
     let rules: Vec<&str> = rules_in(saved, "FORWARD").collect();
-    let effects = |chain: &str| {
-        let effect =
-            |rule| own_rule(rule, owner).map_or_else(|| effect(saved, rule), |_| Effect::None);
-        Vec::from_iter(rules_in(saved, chain).map(effect))
-    };
+    let effects =
+        |chain: &str| Vec::from_iter(rules_in(saved, chain).map(|rule| effect(saved, rule)));
     let drops = saved.contains("\n:FORWARD DROP ");
     let mut read = |chain: &str| Ok::<_, Infallible>(effects(chain));
-    let Ok(last) = ending(&effects("FORWARD"), drops, &mut read);
-    let is_refusing = last.is_some();
+    let Ok(right) = ending::place(&effects("FORWARD"), drops, &mut read);
+    let is_refusing = right.is_some();
+    let right = right.unwrap_or_default();
 
     // A final plus sign would match other links, too.
     let links = links
@@ -115,21 +113,20 @@ fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String
 
     // A rule is removed by its text, which finds the first of equal rules. So all of them are replaced.
     let ours: Vec<_> = rules.iter().map(|rule| own_rule(rule, owner)).collect();
-    let reached = last.unwrap_or(rules.len());
     let mut is_right = BTreeMap::new();
     for (position, rule) in ours.iter().enumerate() {
         if let Some(rule) = rule {
             let is_first = !is_right.contains_key(rule);
             is_right.insert(
                 rule,
-                is_first && position < reached && wanted.contains(rule),
+                is_first && right.contains(&position) && wanted.contains(rule),
             );
         }
     }
     let is_wrong = |rule: &&(&str, String)| is_right.get(rule) != Some(&true);
     let removed = ours.iter().flatten().filter(is_wrong);
     let missing = wanted.iter().filter(is_wrong);
-    let place = 1 + reached - ours[..reached].iter().flatten().filter(is_wrong).count();
+    let place = 1 + right.end - ours[..right.end].iter().flatten().filter(is_wrong).count();
 
     let change = |action: &[&str], (direction, link): &(&str, String)| {
         let flag = if *direction == "from" { "-i" } else { "-o" };
@@ -230,6 +227,12 @@ fn words(rule: &str) -> Vec<&str> {
 /// Returns what a rule of the table `saved` does.
 fn effect(saved: &str, rule: &str) -> Effect {
     let words = words(rule);
+    if words
+        .iter()
+        .any(|word| word.strip_prefix('"').is_some_and(is_comment_of_shoal))
+    {
+        return Effect::None;
+    }
     let (mut rest, mut has_protocol, mut has_limit) = (words.as_slice(), false, false);
     let target = loop {
         match rest {
@@ -243,7 +246,8 @@ fn effect(saved: &str, rule: &str) -> Effect {
         rest = &rest[2..];
     };
     match (target, has_protocol, has_limit) {
-        ("LOG" | "NFLOG", ..) | ("REJECT", true, false) => Effect::Prepares,
+        ("LOG" | "NFLOG", ..) => Effect::Logs,
+        ("REJECT", true, false) => Effect::RejectsProtocol,
         ("DROP" | "REJECT", false, false) => Effect::Refuses,
         (chain, false, false) if declares(saved, chain) => Effect::Jumps(chain.to_owned()),
         _ => Effect::Selects,
@@ -295,7 +299,10 @@ mod tests {
     fn rules_are_added_only_where_packets_are_refused() {
         let other = "-A FORWARD -s 192.0.2.7/32 -j DROP";
         assert!(changed("ACCEPT", &[other]).is_empty());
-        assert!(changed("DROP", &[FROM, TO, other]).is_empty());
+        let second = FROM.replace("shoal", "shoal_2");
+        assert!(changed("DROP", &[other, FROM, TO, &second]).is_empty());
+        let moved = changed("DROP", &[FROM, other, TO]);
+        assert_eq!(moved, ["-D FORWARD -i lan", "-I FORWARD 3 -i lan"]);
         assert_eq!(changed("DROP", &[other, FROM]), ["-I FORWARD 3 -o lan"]);
         assert_eq!(changed("ACCEPT", &[FROM]), ["-D FORWARD -i lan"]);
         assert!(changed("ACCEPT", &[&FROM.replace("shoal", "shoal-2")]).is_empty());

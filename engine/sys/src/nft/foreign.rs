@@ -4,7 +4,7 @@
 //! - A packet must pass all chains of a hook. A packet that Shoal's own chain accepts is still
 //!   dropped if the chain of another program drops it. Docker and ufw drop all forwarded packets by
 //!   default. The images of some clouds, and firewalld, end their chain with a rule that rejects them.
-//! - Shoal therefore adds rules at the end of such chains, before their [`ending`](mod@ending). These
+//! - Shoal therefore adds rules at the end of such chains, before their [`ending`]. These
 //!   rules accept the packets of Shoal's links. Explicit rules of the chain's owner still come first, so
 //!   only the default is overridden.
 //! - Each added rule carries a comment, by which Shoal finds the rule again.
@@ -17,7 +17,7 @@ pub mod user_chain;
 
 use std::collections::BTreeSet;
 
-use self::ending::{Effect, ending};
+use self::ending::{Effect, is_comment_of_shoal};
 use super::expression::interface_bytes;
 use super::{Table, wire};
 use crate::netlink::{
@@ -103,15 +103,17 @@ pub fn accept_forwarding(
 
 /// Returns the chains in which the last call of [`accept_forwarding`] has left rules, and which dockerd would not
 /// have changed. They are named as in the commands of `nft`.
-pub fn opened_chains(table: &Table) -> BTreeSet<String> {
-    let accepted = table
-        .accepted
+pub fn opened_chains(table: &Table) -> &BTreeSet<String> {
+    &table.opened
+}
+
+fn unusual_chains(accepted: &Accepted) -> BTreeSet<String> {
+    let positions = accepted
+        .positions
         .iter()
-        .filter(|known| !known.links.is_empty());
-    let chains = accepted
-        .flat_map(|known| &known.positions)
-        .map(|position| &position.chain);
-    chains
+        .filter(|_| !accepted.links.is_empty());
+    positions
+        .map(|position| &position.chain)
         .filter(|found| (found.family, &*found.table, &*found.chain) != (IPV4, "filter", "FORWARD"))
         .map(|found| {
             let family = if found.family == INET { "inet" } else { "ip" };
@@ -139,6 +141,7 @@ fn accept_new_links(
 
     let count = change(table, messages)?;
     known.links.extend(new);
+    table.opened = unusual_chains(&known);
     table.accepted = Some(known);
     Ok(count)
 }
@@ -167,6 +170,7 @@ fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usi
     }
 
     drop(wanted);
+    table.opened = unusual_chains(&accepted);
     table.accepted = result.is_ok().then_some(accepted);
     result
 }
@@ -183,7 +187,7 @@ fn accept_in_chain(
     let mut messages = Vec::new();
     let owner = table.name().to_owned();
     let rules = rules_of(table.socket(), &found)?;
-    let effect = |rule: &Listed| match is_rule_of(rule, &owner) {
+    let effect = |rule: &Listed| match rule.comment.as_deref().is_some_and(is_comment_of_shoal) {
         true => Effect::None,
         false => rule.effect.clone(),
     };
@@ -198,21 +202,24 @@ fn accept_in_chain(
         )?;
         Ok::<_, NetlinkError>(Vec::from_iter(rules.into_iter().map(|rule| rule.effect)))
     };
-    let end = ending(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
+    let place = ending::place(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
     let mut have = BTreeSet::new();
     for (position, rule) in rules.iter().enumerate() {
         let Some(comment) = rule.comment.as_ref().filter(|_| is_rule_of(rule, &owner)) else {
             continue;
         };
-        let is_wanted = end.is_some_and(|end| position < end) && wanted.contains(comment);
+        let is_wanted = place
+            .as_ref()
+            .is_some_and(|place| place.contains(&position))
+            && wanted.contains(comment);
         if !is_wanted || !have.insert(comment) {
             messages.push(remove_rule(&found, rule.handle));
         }
     }
 
-    let position = end.map(|end| Position {
+    let position = place.map(|place| Position {
         chain: found,
-        before: rules.get(end).map(|rule| rule.handle),
+        before: rules.get(place.end).map(|rule| rule.handle),
     });
     if let Some(position) = &position {
         messages.extend(missing_rules(&owner, position, links, &have));

@@ -1,5 +1,6 @@
 //! Applies a ruleset to a table in the kernel, and detects changes by other programs.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher};
 
 use super::Ruleset;
@@ -35,6 +36,8 @@ pub struct Table {
     own_transactions: u32,
     /// Rules in the chains of other programs, as last written; `None` if they are not known.
     pub(super) accepted: Option<Accepted>,
+    /// See [`super::foreign::opened_chains`].
+    pub(super) opened: BTreeSet<String>,
     /// The value of [`Self::other_transactions`] when the chain `DOCKER-USER` was last right, and whether the chain
     /// was to be created then.
     pub(super) user_chain: Option<(u32, bool)>,
@@ -52,6 +55,7 @@ impl Table {
             fingerprint: None,
             own_transactions: 0,
             accepted: None,
+            opened: BTreeSet::new(),
             user_chain: None,
         }
     }

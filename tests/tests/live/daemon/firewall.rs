@@ -190,7 +190,7 @@ fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Re
         $it -N LOGS; $it -A LOGS -m limit --limit 3/min; $it -N OUT; $it -A OUT -j DROP; $it -N EMPTY
         $it -A FORWARD -j LOGS; $it -A FORWARD -p tcp -j REJECT; $it -A FORWARD -j OUT; $it -A FORWARD -j EMPTY
         done
-        nft 'table inet own { chain out { limit rate 1/second counter; reject with tcp reset; drop; }
+        nft 'table inet own { chain out { limit rate 1/second counter; reject with tcp reset; reject with icmp type host-prohibited; }
             chain forward { type filter hook forward priority 5; goto out; }; }'";
     shell(endings)?;
     let daemon = host.start("a", &["--bridge-accept-fwmark", "0x10/0xf0"])?;
@@ -203,5 +203,15 @@ fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Re
     until(10, "the marked packets arrive", || fetch().map(drop))?;
     let log = daemon.log();
     ensure!(log.matches("inet own forward").count() == 1, "{log}");
+
+    // A rule that is added later decides first, too.
+    shell("nft flush chain inet own forward; nft 'chain inet own forward { policy drop; }'")?;
+    daemon.line("network create one")?;
+    fetch()?;
+    shell("nft add rule inet own forward ct state new drop")?;
+    until(10, "the guard works", || {
+        ensure!(fetch().is_err(), "the packets arrive");
+        Ok(())
+    })?;
     Ok(())
 }

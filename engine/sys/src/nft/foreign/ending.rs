@@ -5,6 +5,8 @@
 //! or with jumps to chains that log and drop. Packets of containers have to be accepted before all of this, or they
 //! would be refused or logged as refused. A chain that accepts or returns some packets is a guard, and is never skipped.
 
+use std::ops::Range;
+
 use super::user_chain;
 
 /// Number of jumps that are followed from one rule.
@@ -13,10 +15,12 @@ const DEPTH: u8 = 4;
 /// What a rule does with the packets that reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing that matters here, as with the daemon's own rules.
+    /// Nothing that matters here, as with the rules of Shoal's daemons.
     None,
-    /// It logs or counts all packets, or rejects those of one protocol in the way of that protocol.
-    Prepares,
+    /// It logs or counts packets.
+    Logs,
+    /// It rejects the packets of one protocol. Before a rule that refuses all, this only selects the kind of answer.
+    RejectsProtocol,
     /// It drops or rejects all packets.
     Refuses,
     /// It sends all packets to this chain.
@@ -25,28 +29,46 @@ pub enum Effect {
     Selects,
 }
 
-/// Returns the index of the first rule of a chain's ending, or `None` if the chain does not refuse packets by default.
-/// `drops` tells whether its policy does so, and `read` lists another chain of its table.
+/// Returns the indexes at which the daemon's rules belong: after all rules that select packets, and before the chain's
+/// ending. Returns `None` if the chain does not refuse packets by default. `drops` tells whether its policy does so, and
+/// `read` lists another chain of its table.
 ///
 /// # Errors
 /// `read` fails.
-pub fn ending<E>(
+pub fn place<E>(
     rules: &[Effect],
     drops: bool,
     read: &mut impl FnMut(&str) -> Result<Vec<Effect>, E>,
-) -> Result<Option<usize>, E> {
-    let last = rules.iter().position(|rule| *rule == Effect::Refuses);
-    let mut refuses = drops || last.is_some();
-    let mut start = last.unwrap_or(rules.len());
-    for (index, rule) in rules[..start].iter().enumerate().rev() {
-        match resolve(rule, DEPTH, read)? {
-            Effect::None => {}
-            Effect::Prepares => start = index,
-            Effect::Refuses => (start, refuses) = (index, true),
-            Effect::Jumps(_) | Effect::Selects => break,
+) -> Result<Option<Range<usize>>, E> {
+    let mut reached = Vec::new();
+    let mut is_refused = false;
+    for rule in rules {
+        let effect = resolve(rule, DEPTH, read)?;
+        is_refused = effect == Effect::Refuses;
+        if is_refused {
+            break;
         }
+        reached.push(effect);
     }
-    Ok(refuses.then_some(start))
+
+    let selects = |effect: &Effect| match effect {
+        Effect::None | Effect::Logs => false,
+        Effect::RejectsProtocol => !is_refused,
+        _ => true,
+    };
+    let start = reached.iter().rposition(selects).map_or(0, |last| last + 1);
+    let free = reached[start..]
+        .iter()
+        .take_while(|effect| **effect == Effect::None);
+    Ok((drops || is_refused).then_some(start..start + free.count()))
+}
+
+/// Returns whether a daemon of Shoal has written this comment for one of its links. Several daemons
+/// would never stop moving their rules behind those of each other.
+pub fn is_comment_of_shoal(comment: &str) -> bool {
+    let mut words = comment.split(' ');
+    words.next().is_some_and(|owner| owner.starts_with("shoal"))
+        && matches!(words.next(), Some("from" | "to"))
 }
 
 /// Returns the effect of a rule together with the chains that it jumps to.
@@ -66,7 +88,8 @@ fn resolve<E>(
     for rule in read(chain)? {
         match resolve(&rule, depth - 1, read)? {
             Effect::None => {}
-            Effect::Prepares => effect = Effect::Prepares,
+            Effect::Logs if effect == Effect::RejectsProtocol => {}
+            mild @ (Effect::Logs | Effect::RejectsProtocol) => effect = mild,
             decided => return Ok(decided),
         }
     }
@@ -80,7 +103,8 @@ mod tests {
     fn rules(text: &str) -> Vec<Effect> {
         let effect = |word: &str| match word {
             "own" => Effect::None,
-            "log" => Effect::Prepares,
+            "log" => Effect::Logs,
+            "tcp" => Effect::RejectsProtocol,
             "drop" => Effect::Refuses,
             "some" => Effect::Selects,
             chain => Effect::Jumps(chain.to_owned()),
@@ -102,16 +126,18 @@ mod tests {
         };
         for (chain, drops, expected) in [
             ("some log", false, None),
-            ("some own", true, Some(2)),
-            ("log some log log drop some", false, Some(2)),
-            ("some LOGDROP own own", false, Some(1)),
-            ("some EMPTY LOG EMPTY own", true, Some(2)),
+            ("some own", true, Some(1..2)),
+            ("own some", true, Some(2..2)),
+            ("log some log tcp drop some", false, Some(2..2)),
+            ("some tcp", true, Some(2..2)),
+            ("some own LOGDROP own some", false, Some(1..2)),
+            ("some EMPTY LOG EMPTY own", true, Some(1..2)),
             ("GUARD", false, None),
-            ("log GUARD", true, Some(2)),
-            ("LOOP", true, Some(1)),
+            ("own log GUARD", true, Some(3..3)),
+            ("LOOP", true, Some(1..1)),
             ("DOCKER-USER", false, None),
         ] {
-            let found = ending(&rules(chain), drops, &mut read);
+            let found = place(&rules(chain), drops, &mut read);
             assert_eq!(found, Ok(expected), "{chain}");
         }
     }

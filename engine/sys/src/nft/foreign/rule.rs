@@ -25,15 +25,23 @@ pub(super) fn comment_of_iptables(expressions: &[u8]) -> Option<String> {
 pub(super) fn effect(expressions: &[u8]) -> Effect {
     let all = attributes(expressions).map(|(_, expression)| expression);
     let all: Vec<&[u8]> = all.filter(|one| !is_remark(one)).collect();
-    let (has_protocol, rest) = match all.as_slice() {
+    let all = match all.as_slice() {
+        [load, test, rest @ ..]
+            if loads_meta(load, META_NFPROTO) && is_equal(test, &[super::IPV4]) =>
+        {
+            rest
+        }
+        all => all,
+    };
+    let (has_protocol, rest) = match all {
         [load, test, rest @ ..] if loads_protocol(load) && is_of_kind(test, "cmp") => (true, rest),
         all => (false, all),
     };
     let is_limit = |one: &&[u8]| is_of_kind(one, "limit") || is_extension(one, "match", "limit");
     let rejects = |one| is_of_kind(one, "reject") || is_extension(one, "target", "REJECT");
     match *rest {
-        _ if rest.iter().all(is_limit) => Effect::Prepares,
-        [one] if rejects(one) && has_protocol => Effect::Prepares,
+        _ if rest.iter().all(is_limit) => Effect::Logs,
+        [one] if rejects(one) && has_protocol => Effect::RejectsProtocol,
         [one] if rejects(one) => Effect::Refuses,
         [one] if !has_protocol => verdict(one).unwrap_or(Effect::Selects),
         _ => Effect::Selects,
@@ -51,10 +59,21 @@ fn is_remark(expression: &[u8]) -> bool {
 
 fn loads_protocol(expression: &[u8]) -> bool {
     let number = |kind| member(expression, kind).map(be32);
-    if is_of_kind(expression, "meta") {
-        return matches!(number(2), Some(META_NFPROTO | META_L4PROTO));
-    }
-    is_of_kind(expression, "payload") && [2, 3, 4].map(number) == PAYLOAD_PROTOCOL.map(Some)
+    let is_payload =
+        is_of_kind(expression, "payload") && [2, 3, 4].map(number) == PAYLOAD_PROTOCOL.map(Some);
+    is_payload || loads_meta(expression, META_L4PROTO) || loads_meta(expression, META_NFPROTO)
+}
+
+fn loads_meta(expression: &[u8], key: u32) -> bool {
+    is_of_kind(expression, "meta") && member(expression, 2).map(be32) == Some(key)
+}
+
+/// Returns whether an expression tests that the loaded bytes are `value`.
+fn is_equal(expression: &[u8], value: &[u8]) -> bool {
+    let data = member(expression, 3).and_then(|data| attribute(data, 1));
+    is_of_kind(expression, "cmp")
+        && member(expression, 2).map(be32) == Some(0)
+        && data == Some(value)
 }
 
 /// Returns the effect of an expression that drops packets or leads to another chain.
