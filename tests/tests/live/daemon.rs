@@ -41,6 +41,9 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
         unknown.contains("don't match any configuration option: lables"),
         "{unknown}"
     );
+    let two = host.write("two.json", r#"{"ipv6": true, "selinux-enabled": true}"#)?;
+    let said = refused(&["--validate", "--config-file", &two])?;
+    ensure!(said.matches("is not supported").count() == 2, "{said}");
     let both = refused(&["--validate", "--config-file", &good, "-D"])?;
     ensure!(
         both.contains(

@@ -63,9 +63,7 @@ impl Source {
             .and_then(known)
             .with_context(in_file)?;
         check_conflicts(&self.given, &file).with_context(in_file)?;
-        for (key, value) in &file {
-            check(key, value, key).with_context(in_file)?;
-        }
+        check_all(&file).with_context(in_file)?;
         for (key, value) in &self.given {
             let flag = of_key(key)
                 .and_then(|directive| directive.flag)
@@ -182,6 +180,18 @@ fn check_conflicts(given: &Map<String, Value>, file: &Map<String, Value>) -> any
              file: {}",
             both.join(", ")
         );
+    }
+    Ok(())
+}
+
+/// Checks the options of a file. The error names all wrong ones.
+fn check_all(file: &Map<String, Value>) -> anyhow::Result<()> {
+    let errors = file
+        .iter()
+        .filter_map(|(key, value)| check(key, value, key).err());
+    let errors = Vec::from_iter(errors.map(|error| error.to_string()));
+    if !errors.is_empty() {
+        bail!("{}", errors.join("; "));
     }
     Ok(())
 }
