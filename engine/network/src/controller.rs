@@ -418,6 +418,15 @@ impl NetworkController {
         self.run(|core| Ok(core.resync())).await.unwrap_or_default()
     }
 
+    /// Returns a warning about the host's firewall for `docker info`.
+    pub fn firewall_warning(&self) -> Option<&'static str> {
+        let are_left = self
+            .core
+            .has_docker_leftovers
+            .load(std::sync::atomic::Ordering::Relaxed);
+        are_left.then_some(crate::firewalls::LEFTOVERS)
+    }
+
     /// Returns the result of the last comparison with the kernel.
     pub fn status(&self) -> NetworkStatus {
         let repaired = self

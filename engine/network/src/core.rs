@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use super::companion::Companion;
 use super::disk::Disk;
 use super::error::{NetworkError, Result};
+use super::firewalls;
 use super::mesh::Ingress;
 use super::overlay::device::Overlay;
 use super::rules::bridge_sets::BridgeSets;
@@ -63,6 +64,8 @@ pub(super) struct Core {
     pub rules: Mutex<Table>,
     /// Whether the host had Docker's rules for published ports when the daemon started.
     has_docker_rules: bool,
+    /// Whether these rules are still there, and Docker has not been seen since.
+    pub has_docker_leftovers: AtomicBool,
     /// The elements of bridges in that table.
     bridge_sets: Mutex<BridgeSets>,
     /// The zone of firewalld that contains the links of networks.
@@ -121,9 +124,8 @@ impl Core {
         let has_separate_host = options.host_netns.is_some();
         let open = || {
             let mut netfilter = NetlinkSocket::open(Family::Netfilter)?;
-            let has_docker_rules = options.local.rules
-                && (foreign::has_chain(&mut netfilter, "nat", "DOCKER")
-                    || legacy::has_chain("nat", "DOCKER"));
+            let has_docker_rules =
+                options.local.rules && firewalls::has_docker_rules(&mut netfilter);
             Ok((
                 NetlinkSocket::open(Family::Route)?,
                 netfilter,
@@ -166,6 +168,7 @@ impl Core {
             route: Mutex::new(route),
             rules: Mutex::new(Table::new(netfilter, owner.clone())),
             has_docker_rules,
+            has_docker_leftovers: AtomicBool::new(has_docker_rules),
             bridge_sets: Mutex::default(),
             state: Mutex::default(),
             firewalld: Mutex::default(),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::Ordering;
 
+use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_engine_sys::nft::foreign::{self, user_chain};
 use shoal_engine_sys::process;
 
@@ -15,7 +17,32 @@ use super::state::lock;
 /// Name of firewalld's nftables table.
 const FIREWALLD_TABLE: &str = "firewalld";
 
+/// Warning about a saved copy of Docker's rules, as `iptables-persistent` loads it.
+pub(super) const LEFTOVERS: &str = "The firewall has rules of a Docker that does not run. They can expose containers \
+    or cut them off: remove them, also from the saved rules (see \"Moving from Docker and Swarm\")";
+
+/// Returns whether the thread's network namespace, to which `socket` belongs, has Docker's rules for published ports.
+pub(super) fn has_docker_rules(socket: &mut NetlinkSocket) -> bool {
+    foreign::has_chain(socket, "nat", "DOCKER") || legacy::has_chain("nat", "DOCKER")
+}
+
 impl Core {
+    /// Checks whether Docker's rules are still there without its bridge. Logs this if the check `is_first`.
+    pub(super) fn check_docker_leftovers(&self, is_first: bool) -> Result<usize> {
+        if !self.has_docker_leftovers.load(Ordering::Relaxed) {
+            return Ok(0);
+        }
+
+        let has_bridge = link::find(&mut lock(&self.route), "docker0")?.is_some();
+        let are_left = !has_bridge
+            && self.in_host_namespace(|| has_docker_rules(lock(&self.rules).socket()))?;
+        self.has_docker_leftovers.store(are_left, Ordering::Relaxed);
+        if are_left && is_first {
+            tracing::warn!("{LEFTOVERS}");
+        }
+        Ok(0)
+    }
+
     pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
         // With this lock, no call removes the rules of a network that a later call knows.
         let mut firewalld = lock(&self.firewalld);

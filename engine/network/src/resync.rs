@@ -76,6 +76,10 @@ impl Core {
         );
         findings.note("rules", self.verify_host_rules());
         findings.note("rules of others", self.accept_in_foreign_chains());
+        findings.note(
+            "rules of Docker",
+            self.check_docker_leftovers(findings.is_first),
+        );
         findings.note("sandboxes", self.verify_sandboxes());
         if self.cluster_dirty.swap(false, Ordering::AcqRel) {
             let cluster = lock(&self.state).cluster.clone();

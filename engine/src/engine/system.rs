@@ -93,7 +93,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         default_address_pools: address_pools(options),
         warnings: None,
     };
-    info.warnings = warnings(&info, options);
+    info.warnings = warnings(&info, options, inner.networks.firewall_warning());
     info
 }
 
@@ -109,7 +109,11 @@ fn address_pools(options: &EngineOptions) -> Vec<AddressPoolInfo> {
 
 /// Returns warnings about features that this host or the options do not support, with dockerd's
 /// wording where dockerd has the same warning.
-fn warnings(info: &EngineInfo, options: &EngineOptions) -> Option<Vec<String>> {
+fn warnings(
+    info: &EngineInfo,
+    options: &EngineOptions,
+    firewall: Option<&str>,
+) -> Option<Vec<String>> {
     let local = &options.local_networks;
     let missing = [
         (!info.memory_limit, "No memory limit support"),
@@ -134,13 +138,15 @@ fn warnings(info: &EngineInfo, options: &EngineOptions) -> Option<Vec<String>> {
         (
             !local.rules,
             "Firewall rules are disabled (--iptables=false): \
-             no published ports, no masquerading",
+             no masquerading, and published ports hide the addresses of their clients",
         ),
     ];
     let warnings: Vec<_> = missing
         .iter()
         .filter(|(is_missing, _)| *is_missing)
-        .map(|(_, text)| format!("WARNING: {text}"))
+        .map(|(_, text)| *text)
+        .chain(firewall)
+        .map(|text| format!("WARNING: {text}"))
         .collect();
     (!warnings.is_empty()).then_some(warnings)
 }

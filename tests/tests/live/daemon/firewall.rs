@@ -166,8 +166,23 @@ fn translations_of_the_administrator_come_first_and_those_of_docker_last() -> an
         "iptables -t nat -F OUTPUT; iptables -t nat -N DOCKER; iptables -t nat -A OUTPUT -j DOCKER
         iptables -t nat -A DOCKER -p tcp --dport 8080 -j DNAT --to 127.0.0.1:1",
     )?;
-    let _daemon = host.start("a", &[])?;
+    let daemon = host.start("a", &[])?;
     until(10, "the page is served", || fetch(8080).map(drop))?;
+    let warns = |expected: bool| {
+        let warnings = daemon.line("info -f {{.Warnings}}")?;
+        ensure!(
+            warnings.contains("rules of a Docker") == expected,
+            "{warnings}"
+        );
+        ensure!(
+            daemon.log().contains("rules of a Docker"),
+            "the log lacks the warning"
+        );
+        Ok(())
+    };
+    until(10, "the rules are named", || warns(true))?;
+    shell("iptables -t nat -F; iptables -t nat -X")?;
+    until(10, "the warning is gone", || warns(false))?;
     Ok(())
 }
 
