@@ -449,13 +449,17 @@ impl VolumeStore {
                 users.join(" ")
             )));
         }
-        if volume.source.is_some() {
-            mount::detach(&inner.data_path(name))
-                .map_err(|error| failed("unmount", name, &error))?;
+        // Somebody may have deleted the folder to free space.
+        let folder = inner.root.stat(OsStr::new(name));
+        if !matches!(folder, Ok(None)) {
+            if volume.source.is_some() {
+                mount::detach(&inner.data_path(name))
+                    .map_err(|error| failed("unmount", name, &error))?;
+            }
+            inner
+                .remove_directory(name)
+                .map_err(|error| failed("remove", name, &error))?;
         }
-        inner
-            .remove_directory(name)
-            .map_err(|error| failed("remove", name, &error))?;
         known.remove(name);
         Ok(())
     }

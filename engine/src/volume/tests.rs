@@ -253,6 +253,15 @@ fn volumes_that_mount_a_file_system_are_not_pruned() {
 }
 
 #[test]
+fn a_volume_whose_folder_was_deleted_can_be_removed() {
+    let fixture = Fixture::new();
+    let volume = fixture.store.create(request("data", &[])).unwrap();
+    std::fs::remove_dir_all(Path::new(&volume.mountpoint).parent().unwrap()).unwrap();
+    fixture.store.remove("data", false).unwrap();
+    assert!(fixture.names(&Filters::default()).is_empty());
+}
+
+#[test]
 fn subpaths_stay_inside() {
     let fixture = Fixture::new();
     let volume = fixture.store.create(request("data", &[])).unwrap();
