@@ -432,7 +432,7 @@ impl Core {
         };
 
         let addresses = address::list_of(&mut route, found.index)?;
-        if !addresses.contains(&own) {
+        if !bridge.has_no_address && !addresses.contains(&own) {
             // The link can still have the address of an earlier default bridge with another subnet.
             // Remove such addresses, but only if the daemon created the link.
             let stale = addresses.iter().filter(|_| is_own);

@@ -19,6 +19,9 @@ const OPTION_ICC: &str = "com.docker.network.bridge.enable_icc";
 const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const OPTION_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 const OPTION_GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
+const OPTION_NO_ADDRESS: &str = "com.docker.network.bridge.inhibit_ipv4";
+/// Name of the auxiliary address that containers use as their default gateway.
+const AUXILIARY_GATEWAY: &str = "DefaultGatewayIPv4";
 const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
 /// Driver of a local network.
@@ -96,6 +99,9 @@ pub(super) struct Bridge {
     /// Default gateway of the containers, if it differs from the bridge's address.
     #[serde(default)]
     pub route_via: Option<Ipv4Addr>,
+    /// Whether `gateway` is the address of another machine, so that the bridge gets none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_address: bool,
 }
 
 impl LocalNetwork {
@@ -172,6 +178,8 @@ pub(super) struct RequestedBridge {
     pub masquerade: Option<bool>,
     /// Host address for published ports that do not specify an address.
     pub binding: Option<Ipv4Addr>,
+    /// Whether the bridge gets no address.
+    pub has_no_address: bool,
 }
 
 fn asks_for_isolation(options: &BTreeMap<String, String>) -> bool {
@@ -378,6 +386,7 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
         }
         OPTION_ICC => requested.icc = Some(boolean()?),
         OPTION_MASQUERADE => requested.masquerade = Some(boolean()?),
+        OPTION_NO_ADDRESS => requested.has_no_address = boolean()?,
         OPTION_BINDING => requested.binding = parse_addr(name, value)?,
         OPTION_MTU => {
             let mtu: u32 = parse("MTU", value)?;
@@ -429,6 +438,7 @@ impl RequestedBridge {
             subnet_given: self.subnet.is_some(),
             gateway: self.gateway.unwrap_or_else(|| first_host(&subnet)),
             gateway_given: self.gateway.is_some(),
+            route_via: self.reserved.get(AUXILIARY_GATEWAY).copied(),
             reserved: self.reserved,
             ipam_options: None,
             mtu: self.mtu.unwrap_or(mtu),
@@ -436,7 +446,7 @@ impl RequestedBridge {
             masquerade: self.masquerade.unwrap_or(true),
             binding: self.binding.unwrap_or(Ipv4Addr::UNSPECIFIED),
             mtu_given: self.mtu.is_some(),
-            route_via: None,
+            has_no_address: self.has_no_address,
         }
     }
 }

@@ -398,12 +398,17 @@ impl Core {
         errors.finish()
     }
 
-    /// Removes the links and the packet filter rules of this daemon from the host.
-    fn clear_host(&self, errors: &mut Collected) {
-        // Bridges of the administrator stay, without the protection of the rules. A bridge may be missing.
+    /// Ends the routing of loopback addresses on all bridges. Those of the administrator stay, without the
+    /// protection of the rules. A bridge may be missing.
+    fn close_loopback(&self) {
         for (_, bridge) in self.named_bridges() {
             drop(self.route_loopback(&bridge.link, false));
         }
+    }
+
+    /// Removes the links and the packet filter rules of this daemon from the host.
+    fn clear_host(&self, errors: &mut Collected) {
+        self.close_loopback();
         errors.note(lock(&self.rules).apply(&Ruleset::default()));
         self.clear_foreign_chains(errors);
 
@@ -441,6 +446,7 @@ impl Core {
             errors.note(Overlay::remove(overlay));
         }
 
+        self.close_loopback();
         {
             let mut state = lock(&self.state);
             state.networks.clear();

@@ -43,7 +43,10 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
     );
     let two = host.write("two.json", r#"{"ipv6": true, "selinux-enabled": true}"#)?;
     let said = refused(&["--validate", "--config-file", &two])?;
-    ensure!(said.matches("is not supported").count() == 2, "{said}");
+    ensure!(
+        said.contains("ipv6 is") && said.contains("selinux-enabled is"),
+        "{said}"
+    );
     let both = refused(&["--validate", "--config-file", &good, "-D"])?;
     ensure!(
         both.contains(

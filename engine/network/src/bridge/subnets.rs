@@ -155,7 +155,10 @@ impl Core {
         let mut socket = lock(&self.route);
         let route = address::route_to(&mut socket, addr).ok()??;
         let rival = link::find_index(&mut socket, route.link).ok()??.name;
-        if rival == bridge.link || route.prefix_len < bridge.subnet.prefix_len() {
+        if bridge.has_no_address
+            || rival == bridge.link
+            || route.prefix_len < bridge.subnet.prefix_len()
+        {
             return None;
         }
 

@@ -117,3 +117,37 @@ fn the_daemon_listens_on_the_address_of_its_own_bridge() -> anyhow::Result<()> {
     ensure!(links.lines().count() == 1, "{links}");
     Ok(())
 }
+
+#[test]
+fn containers_join_the_network_of_another_router() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("router")?;
+    let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
+    shell("ip link add lan up type bridge; ip address add 172.30.1.9/24 dev lan")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line(
+        "network create --subnet 172.30.1.0/24 -o com.docker.network.bridge.name=lan \
+         -o com.docker.network.bridge.inhibit_ipv4=true lan",
+    )?;
+    daemon.line(
+        "network create --subnet 172.30.2.0/24 --aux-address DefaultGatewayIPv4=172.30.2.7 via",
+    )?;
+    for (network, gateway) in [("lan", "172.30.1.1"), ("via", "172.30.2.7")] {
+        let routes = daemon.script(&format!("--rm --network {network}"), "ip route")?;
+        ensure!(
+            routes.contains(&format!("default via {gateway} ")),
+            "{routes}"
+        );
+    }
+    let addresses = shell("ip -4 -o address show lan")?;
+    ensure!(addresses.lines().count() == 1, "{addresses}");
+
+    daemon.stop()?;
+    host.run(&host.words(&host.dockerd()?, "a", &["--teardown"]))?
+        .ok()?;
+    ensure!(shell("cat /proc/sys/net/ipv4/conf/lan/route_localnet")? == "0");
+    Ok(())
+}
