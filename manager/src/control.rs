@@ -408,7 +408,8 @@ fn no_manager() -> Failure {
 
 fn lags_behind() -> Failure {
     Failure::unavailable(
-        "this manager has not received the latest state from the leader yet: try again, or ask another manager",
+        "this manager has not received the latest state from the leader yet: try again, or ask another manager. \
+         If this lasts, look for a full disk in its log",
     )
 }
 
