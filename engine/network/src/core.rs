@@ -70,6 +70,8 @@ pub(super) struct Core {
     bridge_sets: Mutex<BridgeSets>,
     /// The zone of firewalld that contains the links of networks.
     pub firewalld: Mutex<Firewalld>,
+    /// Whether this daemon has updated the firewalls of other programs before.
+    pub has_met_firewalls: AtomicBool,
     /// Chains of other programs that the log has named as opened for containers.
     pub opened_chains: Mutex<BTreeSet<String>>,
     pub state: Mutex<State>,
@@ -172,6 +174,7 @@ impl Core {
             bridge_sets: Mutex::default(),
             state: Mutex::default(),
             firewalld: Mutex::default(),
+            has_met_firewalls: AtomicBool::new(false),
             opened_chains: Mutex::default(),
             overlays: Mutex::default(),
             applying: Mutex::default(),

@@ -73,20 +73,26 @@ impl Core {
 
         let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
         self.name_opened_chains();
-        let in_legacy = self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links));
-        let connected = self.connect_user_chain();
+        let is_first = !self.has_met_firewalls.swap(true, Ordering::Relaxed);
+        let in_legacy =
+            self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links, is_first));
+        let connected = self.connect_user_chain(is_first);
         Ok(zone?.unwrap_or(0) + changed? + in_legacy? + connected?)
     }
 
     /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
     /// nftables need an empty one.
-    fn connect_user_chain(&self) -> Result<usize> {
+    fn connect_user_chain(&self, is_first: bool) -> Result<usize> {
         if !self.options.local.rules {
             return Ok(0);
         }
 
         let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
-        Ok(user_chain::connect(&mut lock(&self.rules), creates)?)
+        Ok(user_chain::connect(
+            &mut lock(&self.rules),
+            creates,
+            is_first,
+        )?)
     }
 
     /// Runs `change` on the host with the name of this daemon's rules.

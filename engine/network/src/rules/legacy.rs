@@ -21,13 +21,17 @@ const READER: &str = "iptables-legacy-save";
 
 /// Updates the rules of `owner` that accept the packets of `links`, and the jump to the chain `DOCKER-USER`.
 /// Returns the number of changes.
-pub(crate) fn accept_forwarding(owner: &str, links: &BTreeSet<String>) -> io::Result<usize> {
+pub(crate) fn accept_forwarding(
+    owner: &str,
+    links: &BTreeSet<String>,
+    is_first: bool,
+) -> io::Result<usize> {
     let creates = is_selected();
     let Some(saved) = read(creates)? else {
         return Ok(0);
     };
     let mut changes = changes(&saved, owner, links);
-    changes.extend(user_chain_changes(&saved, owner, creates));
+    changes.extend(user_chain_changes(&saved, owner, creates, is_first));
     for change in &changes {
         run(PROGRAM, change)?;
     }
@@ -148,21 +152,35 @@ fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String
     removals.chain(additions).collect()
 }
 
-/// Returns the commands that leave one jump to the chain `DOCKER-USER` before the rules of `owner`.
-fn user_chain_changes(saved: &str, owner: &str, creates: bool) -> Vec<Vec<String>> {
+/// Returns the commands that leave one jump to the chain `DOCKER-USER` before the rules of `owner`. If the call
+/// `is_first`, it becomes the first rule.
+fn user_chain_changes(saved: &str, owner: &str, creates: bool, is_first: bool) -> Vec<Vec<String>> {
     let name = user_chain::NAME;
     if !declares(saved, name) {
         let creation = [command(&["-N", name]), jump_command("-I")];
         return creation.into_iter().filter(|_| creates).collect();
     }
 
+    let is_jump = |rule: &&str| effect(saved, rule) == Effect::Jumps(name.to_owned());
+    if is_first
+        && !rules_in(saved, "FORWARD")
+            .next()
+            .as_ref()
+            .is_some_and(is_jump)
+    {
+        let removal = |rule| {
+            let words = words(rule).into_iter().map(|word| word.trim_matches('"'));
+            command(&Vec::from_iter(["-D", "FORWARD"].into_iter().chain(words)))
+        };
+        let removals = rules_in(saved, "FORWARD").filter(is_jump).map(removal);
+        return removals.chain([jump_command("-I")]).collect();
+    }
+
     let own = own_jump();
     let reached = rules_in(saved, "FORWARD").take_while(|rule| {
         effect(saved, rule) != Effect::Refuses && own_rule(rule, owner).is_none()
     });
-    let jumps: Vec<&str> = reached
-        .filter(|rule| effect(saved, rule) == Effect::Jumps(name.to_owned()))
-        .collect();
+    let jumps: Vec<&str> = reached.filter(is_jump).collect();
     let count = rules_in(saved, "FORWARD")
         .filter(|rule| *rule == own)
         .count();
@@ -344,7 +362,7 @@ mod tests {
         let other = "-A FORWARD -j DOCKER-USER";
         let actions = |chain: &str, rules: &[&str], creates| {
             let saved = format!("*filter\n{chain}\n{}\n", rules.join("\n"));
-            let changes = user_chain_changes(&saved, "shoal", creates);
+            let changes = user_chain_changes(&saved, "shoal", creates, false);
             Vec::from_iter(changes.iter().map(|words| words[2].clone())).join(" ")
         };
         assert_eq!(actions("", &[FROM], true), "-N -I");

@@ -129,8 +129,12 @@ fn guard_with(kind: &str) -> anyhow::Result<()> {
     daemon.line("rm -f web client")?;
     daemon.stop()?;
     has_one_jump("added by shoal")?;
-    shell("iptables -w -F DOCKER-USER")?;
-    start()?.stop()?;
+    shell("iptables -w -F; iptables -w -A FORWARD -p udp; iptables -w -A FORWARD -j DOCKER-USER")?;
+    let daemon = start()?;
+    until(10, "a start moves the jump to the top", || {
+        has_one_jump("added by shoal")
+    })?;
+    daemon.stop()?;
     let rules = shell("iptables -w -S")?;
     ensure!(!rules.contains("DOCKER-USER"), "{rules}");
     Ok(())

@@ -5,6 +5,8 @@
 //!   jump to it from `FORWARD`. Without the jump, their rules would be accepted and protect nothing.
 //! - Packets must pass the chain only once, because its rules may count them. The jump of dockerd or of a script
 //!   therefore replaces that of Shoal, which is known by its comment.
+//! - As in dockerd, a start of the daemon makes the jump the first rule. Later, other programs may take this place;
+//!   some of them would take it back again and again.
 //! - A chain with rules outlasts the daemon. These rules may accept the packets of a VPN.
 
 use super::ending::Effect;
@@ -27,11 +29,12 @@ const FORWARD: &str = "FORWARD";
 const NLM_F_NONREC: u16 = 0x100;
 
 /// Makes forwarded packets pass the chain before the rules that accept them for the daemon of `table`. A missing
-/// chain is created only if `creates` is set. Returns the number of changes.
+/// chain is created only if `creates` is set. If the call `is_first`, the jump becomes the first rule.
+/// Returns the number of changes.
 ///
 /// # Errors
 /// The kernel refuses the change.
-pub fn connect(table: &mut Table, creates: bool) -> Result<usize, NetlinkError> {
+pub fn connect(table: &mut Table, creates: bool, is_first: bool) -> Result<usize, NetlinkError> {
     let state = (table.other_transactions()?, creates);
     if table.user_chain.take() == Some(state) {
         table.user_chain = Some(state);
@@ -51,7 +54,7 @@ pub fn connect(table: &mut Table, creates: bool) -> Result<usize, NetlinkError> 
         if !has(NAME) {
             messages.push(chain_request(wire::NEWCHAIN, NLM_F_CREATE, NAME));
         }
-        messages.extend(corrections(&rules, table.name()));
+        messages.extend(corrections(&rules, table.name(), is_first));
     }
 
     let count = change(table, messages)?;
@@ -60,17 +63,18 @@ pub fn connect(table: &mut Table, creates: bool) -> Result<usize, NetlinkError> 
 }
 
 /// Returns the requests that leave one jump among the `rules` that all packets of `owner` reach.
-fn corrections(rules: &[Listed], owner: &str) -> Vec<Request> {
+fn corrections(rules: &[Listed], owner: &str, is_first: bool) -> Vec<Request> {
+    let moves = is_first && !rules.first().is_some_and(is_jump);
     let reached = rules
         .iter()
         .take_while(|rule| rule.effect != Effect::Refuses && !is_rule_of(rule, owner));
     let kept = reached
-        .filter(|rule| is_jump(rule))
+        .filter(|rule| !moves && is_jump(rule))
         .min_by_key(|rule| is_own_jump(rule))
         .map(|rule| rule.handle);
     let needless = rules
         .iter()
-        .filter(|rule| is_own_jump(rule) && Some(rule.handle) != kept);
+        .filter(|rule| (is_own_jump(rule) || moves && is_jump(rule)) && Some(rule.handle) != kept);
     needless
         .map(|rule| remove_rule(&found(FORWARD), rule.handle))
         .chain(kept.is_none().then(jump))
