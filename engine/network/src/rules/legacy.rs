@@ -177,9 +177,12 @@ fn user_chain_changes(saved: &str, owner: &str, creates: bool, is_first: bool) -
     }
 
     let own = own_jump();
-    let reached = rules_in(saved, "FORWARD").take_while(|rule| {
-        effect(saved, rule) != Effect::Refuses && own_rule(rule, owner).is_none()
-    });
+    let effects = Vec::from_iter(rules_in(saved, "FORWARD").map(|rule| effect(saved, rule)));
+    let reached = rules_in(saved, "FORWARD")
+        .skip(ending::leading_blocks(&effects))
+        .take_while(|rule| {
+            effect(saved, rule) != Effect::Refuses && own_rule(rule, owner).is_none()
+        });
     let jumps: Vec<&str> = reached.filter(is_jump).collect();
     let count = rules_in(saved, "FORWARD")
         .filter(|rule| *rule == own)
@@ -367,13 +370,14 @@ mod tests {
         };
         assert_eq!(actions("", &[FROM], true), "-N -I");
         assert_eq!(actions("", &[FROM], false), "");
-        let cases: [(&[&str], &str); 7] = [
+        let cases: [(&[&str], &str); 8] = [
             (&[FROM], "-I"),
             (&[&own, FROM], ""),
             (&[other, FROM], ""),
             (&[other, &own], "-D"),
             (&[FROM, other], "-I"),
-            (&[REJECT, &own], "-D -I"),
+            (&[FROM, REJECT, &own], "-D -I"),
+            (&[REJECT, &own], ""),
             (&["-A FORWARD -i tun0 -j DOCKER-USER"], "-I"),
         ];
         for (rules, expected) in cases {

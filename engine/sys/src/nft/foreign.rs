@@ -203,6 +203,8 @@ fn accept_in_chain(
         Ok::<_, NetlinkError>(Vec::from_iter(rules.into_iter().map(|rule| rule.effect)))
     };
     let place = ending::place(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
+    // No firewall has its default there. These chains are written to guard what dockerd accepts in `filter`.
+    let place = place.filter(|_| !matches!(found.table.as_str(), "mangle" | "security"));
     let mut have = BTreeSet::new();
     for (position, rule) in rules.iter().enumerate() {
         let Some(comment) = rule.comment.as_ref().filter(|_| is_rule_of(rule, &owner)) else {

@@ -125,6 +125,17 @@ fn guard_with(kind: &str) -> anyhow::Result<()> {
     shell("iptables -w -D FORWARD -j DOCKER-USER")?;
     daemon.line("network create three")?;
 
+    // Rules that are meant to stop all traffic stay in effect.
+    shell("iptables -w -F DOCKER-USER")?;
+    for table in ["filter", "mangle"] {
+        fetch()?;
+        shell(&format!("iptables -w -t {table} -I FORWARD -j DROP"))?;
+        daemon.line(&format!("network create {table}"))?;
+        ensure!(fetch().is_err(), "the rule in {table} is overtaken");
+        shell(&format!("iptables -w -t {table} -D FORWARD -j DROP"))?;
+    }
+    shell("iptables -w -I DOCKER-USER -i near -j REJECT")?;
+
     // Only an empty chain goes with the daemon.
     daemon.line("rm -f web client")?;
     daemon.stop()?;

@@ -40,9 +40,10 @@ pub fn place<E>(
     drops: bool,
     read: &mut impl FnMut(&str) -> Result<Vec<Effect>, E>,
 ) -> Result<Option<Range<usize>>, E> {
-    let mut reached = Vec::new();
+    let blocks = leading_blocks(rules);
+    let mut reached = vec![Effect::Selects; blocks];
     let mut is_refused = false;
-    for rule in rules {
+    for rule in &rules[blocks..] {
         let effect = resolve(rule, DEPTH, read)?;
         is_refused = effect == Effect::Refuses;
         if is_refused {
@@ -61,6 +62,17 @@ pub fn place<E>(
         .iter()
         .take_while(|effect| **effect == Effect::None);
     Ok((drops || is_refused).then_some(start..start + free.count()))
+}
+
+/// Returns the number of rules that refuse everything and were inserted in front of the jump to `DOCKER-USER`.
+/// `iptables -I FORWARD -j DROP` is meant to stop all traffic, and is no ending.
+pub fn leading_blocks(rules: &[Effect]) -> usize {
+    let count = rules
+        .iter()
+        .take_while(|rule| **rule == Effect::Refuses)
+        .count();
+    let is_jump = |rule: &Effect| matches!(rule, Effect::Jumps(chain) if chain == user_chain::NAME);
+    if rules.iter().any(is_jump) { count } else { 0 }
 }
 
 /// Returns whether a daemon of Shoal has written this comment for one of its links. Several daemons
@@ -136,6 +148,8 @@ mod tests {
             ("own log GUARD", true, Some(3..3)),
             ("LOOP", true, Some(1..1)),
             ("DOCKER-USER", false, None),
+            ("drop DOCKER-USER own", true, Some(2..3)),
+            ("drop own", true, Some(0..0)),
         ] {
             let found = place(&rules(chain), drops, &mut read);
             assert_eq!(found, Ok(expected), "{chain}");

@@ -9,7 +9,7 @@
 //!   some of them would take it back again and again.
 //! - A chain with rules outlasts the daemon. These rules may accept the packets of a VPN.
 
-use super::ending::Effect;
+use super::ending::{Effect, leading_blocks};
 use super::rule::VERDICT_JUMP;
 use super::{
     Found, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
@@ -65,7 +65,8 @@ pub fn connect(table: &mut Table, creates: bool, is_first: bool) -> Result<usize
 /// Returns the requests that leave one jump among the `rules` that all packets of `owner` reach.
 fn corrections(rules: &[Listed], owner: &str, is_first: bool) -> Vec<Request> {
     let moves = is_first && !rules.first().is_some_and(is_jump);
-    let reached = rules
+    let effects = Vec::from_iter(rules.iter().map(|rule| rule.effect.clone()));
+    let reached = rules[leading_blocks(&effects)..]
         .iter()
         .take_while(|rule| rule.effect != Effect::Refuses && !is_rule_of(rule, owner));
     let kept = reached
