@@ -101,10 +101,6 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let listeners = sockets::bind(&settings).await?;
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings).await?;
-    if let Err(error) = sockets::check_addresses(&settings) {
-        engine.shutdown().await;
-        return Err(error);
-    }
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
     let describe: Dump = {
         let engine = engine.clone();
@@ -226,6 +222,10 @@ async fn open_engine(settings: &Settings) -> anyhow::Result<Engine> {
     let engine = Engine::open(settings.engine.clone())
         .await
         .context("cannot open the engine")?;
+    if let Err(error) = sockets::check_addresses(settings) {
+        engine.shutdown().await;
+        return Err(error);
+    }
     engine.registry().configure(settings.registry_options());
     let builder = engine.builder().services();
     builder.cache.set_rules(settings.cache_rules.clone());
