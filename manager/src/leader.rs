@@ -21,7 +21,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::corrections;
 use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::NodeId;
-use shoal_proto::object::NodeState;
+use shoal_proto::object::{NodeState, Service, UpdateState};
 use shoal_proto::time::Timestamp;
 use tokio::time::Instant;
 
@@ -274,6 +274,7 @@ impl Inner {
             let store = self.store();
             if store.version() != before.version() {
                 log_node_states(&before, &store);
+                log_failed_updates(&before, &store);
                 before = store.clone();
             }
 
@@ -363,6 +364,31 @@ fn log_node_states(before: &Store, now: &Store) {
                 tracing::info!(node = node(), "a node is ready again");
             }
             _ => {}
+        }
+    }
+}
+
+/// Tells the log which updates have been paused or rolled back.
+fn log_failed_updates(before: &Store, now: &Store) {
+    // A rollback is named once, in whichever of its states it is first seen.
+    let failure = |service: &Service| {
+        let status = service.update_status.as_ref()?;
+        let is_paused = matches!(
+            status.state,
+            UpdateState::Paused | UpdateState::RollbackPaused
+        );
+        (is_paused || !status.rollback_reason.is_empty()).then_some((status.started_at, is_paused))
+    };
+    for service in now.services() {
+        let earlier = before.service(service.id).and_then(|one| failure(one));
+        if let Some(status) = &service.update_status
+            && failure(service).is_some_and(|found| Some(found) != earlier)
+        {
+            tracing::warn!(
+                service = service.spec.name,
+                reason = status.message,
+                "an update has failed"
+            );
         }
     }
 }

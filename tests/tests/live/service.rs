@@ -390,6 +390,14 @@ fn a_failed_update_rolls_back() -> anyhow::Result<()> {
         })?;
         converged(&lab, "m1", "r", "2/2")?;
     }
+    until(10, "the leader's log names the failure", || {
+        let log = std::fs::read_to_string(format!("{}/m1/daemon.log", lab.dir()))?;
+        let mut failures = log
+            .lines()
+            .filter(|line| line.contains("an update has failed"));
+        ensure!(failures.any(&says_why), "{log}");
+        Ok(())
+    })?;
     lab.down()
 }
 
