@@ -161,39 +161,27 @@ fn user_chain_changes(saved: &str, owner: &str, creates: bool, is_first: bool) -
         return creation.into_iter().filter(|_| creates).collect();
     }
 
-    let is_jump = |rule: &&str| effect(saved, rule) == Effect::Jumps(name.to_owned());
-    if is_first
-        && !rules_in(saved, "FORWARD")
-            .next()
-            .as_ref()
-            .is_some_and(is_jump)
-    {
-        let removal = |rule| {
-            let words = words(rule).into_iter().map(|word| word.trim_matches('"'));
-            command(&Vec::from_iter(["-D", "FORWARD"].into_iter().chain(words)))
-        };
-        let removals = rules_in(saved, "FORWARD").filter(is_jump).map(removal);
-        return removals.chain([jump_command("-I")]).collect();
-    }
-
+    let rules = Vec::from_iter(rules_in(saved, "FORWARD"));
+    let effects = Vec::from_iter(rules.iter().map(|rule| effect(saved, rule)));
+    let accepting = rules
+        .iter()
+        .position(|rule| own_rule(rule, owner).is_some());
     let own = own_jump();
-    let effects = Vec::from_iter(rules_in(saved, "FORWARD").map(|rule| effect(saved, rule)));
-    let reached = rules_in(saved, "FORWARD")
-        .skip(ending::leading_blocks(&effects))
-        .take_while(|rule| {
-            effect(saved, rule) != Effect::Refuses && own_rule(rule, owner).is_none()
-        });
-    let jumps: Vec<&str> = reached.filter(is_jump).collect();
-    let count = rules_in(saved, "FORWARD")
-        .filter(|rule| *rule == own)
-        .count();
-    if count == 1 && jumps == [&own] {
-        return Vec::new();
-    }
-    let is_needed = jumps.iter().all(|rule| *rule == own);
-    let removals = std::iter::repeat_n(jump_command("-D"), count);
+    let (mut kept, mut needless) =
+        user_chain::select_jump(&effects, accepting, |index| rules[index] == own, is_first);
+    // A rule is removed by its text, which finds the first of equal rules.
+    let twin = kept.take_if(|kept| needless.iter().any(|index| rules[*index] == rules[*kept]));
+    needless.extend(twin);
+
+    let removal = |index: usize| {
+        let words = words(rules[index])
+            .into_iter()
+            .map(|word| word.trim_matches('"'));
+        command(&Vec::from_iter(["-D", "FORWARD"].into_iter().chain(words)))
+    };
+    let removals = needless.into_iter().map(removal);
     removals
-        .chain(is_needed.then(|| jump_command("-I")))
+        .chain(kept.is_none().then(|| jump_command("-I")))
         .collect()
 }
 
@@ -370,7 +358,7 @@ mod tests {
         };
         assert_eq!(actions("", &[FROM], true), "-N -I");
         assert_eq!(actions("", &[FROM], false), "");
-        let cases: [(&[&str], &str); 8] = [
+        let cases: [(&[&str], &str); 9] = [
             (&[FROM], "-I"),
             (&[&own, FROM], ""),
             (&[other, FROM], ""),
@@ -378,6 +366,7 @@ mod tests {
             (&[FROM, other], "-I"),
             (&[FROM, REJECT, &own], "-D -I"),
             (&[REJECT, &own], ""),
+            (&[&own, FROM, &own], "-D -D -I"),
             (&["-A FORWARD -i tun0 -j DOCKER-USER"], "-I"),
         ];
         for (rules, expected) in cases {

@@ -29,6 +29,12 @@ pub enum Effect {
     Selects,
 }
 
+impl Effect {
+    pub(super) fn is_user_jump(&self) -> bool {
+        matches!(self, Self::Jumps(chain) if chain == user_chain::NAME)
+    }
+}
+
 /// Returns the indexes at which the daemon's rules belong: after all rules that select packets, and before the chain's
 /// ending. Returns `None` if the chain does not refuse packets by default. `drops` tells whether its policy does so, and
 /// `read` lists another chain of its table.
@@ -66,13 +72,16 @@ pub fn place<E>(
 
 /// Returns the number of rules that refuse everything and were inserted in front of the jump to `DOCKER-USER`.
 /// `iptables -I FORWARD -j DROP` is meant to stop all traffic, and is no ending.
-pub fn leading_blocks(rules: &[Effect]) -> usize {
+pub(super) fn leading_blocks(rules: &[Effect]) -> usize {
     let count = rules
         .iter()
         .take_while(|rule| **rule == Effect::Refuses)
         .count();
-    let is_jump = |rule: &Effect| matches!(rule, Effect::Jumps(chain) if chain == user_chain::NAME);
-    if rules.iter().any(is_jump) { count } else { 0 }
+    if rules.iter().any(Effect::is_user_jump) {
+        count
+    } else {
+        0
+    }
 }
 
 /// Returns whether a daemon of Shoal has written this comment for one of its links. Several daemons

@@ -64,22 +64,37 @@ pub fn connect(table: &mut Table, creates: bool, is_first: bool) -> Result<usize
 
 /// Returns the requests that leave one jump among the `rules` that all packets of `owner` reach.
 fn corrections(rules: &[Listed], owner: &str, is_first: bool) -> Vec<Request> {
-    let moves = is_first && !rules.first().is_some_and(is_jump);
     let effects = Vec::from_iter(rules.iter().map(|rule| rule.effect.clone()));
-    let reached = rules[leading_blocks(&effects)..]
-        .iter()
-        .take_while(|rule| rule.effect != Effect::Refuses && !is_rule_of(rule, owner));
-    let kept = reached
-        .filter(|rule| !moves && is_jump(rule))
-        .min_by_key(|rule| is_own_jump(rule))
-        .map(|rule| rule.handle);
-    let needless = rules
-        .iter()
-        .filter(|rule| (is_own_jump(rule) || moves && is_jump(rule)) && Some(rule.handle) != kept);
+    let accepting = rules.iter().position(|rule| is_rule_of(rule, owner));
+    let is_own = |index: usize| is_own_jump(&rules[index]);
+    let (kept, needless) = select_jump(&effects, accepting, is_own, is_first);
     needless
-        .map(|rule| remove_rule(&found(FORWARD), rule.handle))
+        .into_iter()
+        .map(|index| remove_rule(&found(FORWARD), rules[index].handle))
         .chain(kept.is_none().then(jump))
         .collect()
+}
+
+/// Returns the index of the jump that stays among the rules of `FORWARD`, and those of the jumps to remove. If none
+/// stays, a new one is needed. `accepting` is the index of the daemon's first rule for a link, and `is_own` tells
+/// whether Shoal has added a jump.
+pub fn select_jump(
+    rules: &[Effect],
+    accepting: Option<usize>,
+    is_own: impl Fn(usize) -> bool,
+    is_first: bool,
+) -> (Option<usize>, Vec<usize>) {
+    let moves = is_first && !rules.first().is_some_and(Effect::is_user_jump);
+    let is_jump = |index: &usize| rules[*index].is_user_jump();
+    let reached = (leading_blocks(rules)..accepting.unwrap_or(rules.len()))
+        .take_while(|index| rules[*index] != Effect::Refuses);
+    let kept = reached
+        .filter(|index| !moves && is_jump(index))
+        .min_by_key(|index| is_own(*index));
+    let needless = (0..rules.len())
+        .filter(is_jump)
+        .filter(|index| (moves || is_own(*index)) && Some(*index) != kept);
+    (kept, needless.collect())
 }
 
 /// Removes the chain if it is empty and only Shoal jumps to it. The table goes too if nothing else is in it.
@@ -119,12 +134,8 @@ pub fn remove_if_unused(table: &mut Table) -> Result<(), NetlinkError> {
     }
 }
 
-fn is_jump(rule: &Listed) -> bool {
-    matches!(&rule.effect, Effect::Jumps(chain) if chain == NAME)
-}
-
 fn is_own_jump(rule: &Listed) -> bool {
-    is_jump(rule) && rule.comment.as_deref() == Some(COMMENT)
+    rule.effect.is_user_jump() && rule.comment.as_deref() == Some(COMMENT)
 }
 
 /// A chain of the table.
