@@ -11,6 +11,7 @@ pub(crate) mod pulse;
 mod record;
 pub mod runtime;
 pub mod snapshot_file;
+mod spare_room;
 pub mod state;
 pub mod state_machine;
 pub mod types;

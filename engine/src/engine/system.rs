@@ -107,7 +107,7 @@ fn address_pools(options: &EngineOptions) -> Vec<AddressPoolInfo> {
         .collect()
 }
 
-/// Returns warnings about features that this host or the options do not support, with dockerd's
+/// Returns warnings about the host, and about features that the options switch off. They have dockerd's
 /// wording where dockerd has the same warning.
 fn warnings(
     info: &EngineInfo,
@@ -134,6 +134,10 @@ fn warnings(
             info.driver == "vfs",
             "overlayfs does not work in the data root: each container gets a copy of its image",
         ),
+        (
+            rustix::fs::statvfs(&options.data_root).is_ok_and(|disk| is_nearly_full(&disk)),
+            "The disk of the data root is full or nearly full: changes may fail, and log lines may get lost",
+        ),
         (!info.ipv4_forwarding, "IPv4 forwarding is disabled"),
         (
             !local.rules,
@@ -149,6 +153,12 @@ fn warnings(
         .map(|text| format!("WARNING: {text}"))
         .collect();
     (!warnings.is_empty()).then_some(warnings)
+}
+
+/// Returns whether less than 16 MiB or 100 files are left. File systems without such a limit report a total of 0.
+fn is_nearly_full(disk: &rustix::fs::StatVfs) -> bool {
+    let lacks_space = disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < 16 << 20;
+    lacks_space || (disk.f_files > 0 && disk.f_favail < 100)
 }
 
 fn runtimes(inner: &Arc<Inner>) -> BTreeMap<String, RuntimeInfo> {

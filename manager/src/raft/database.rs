@@ -8,6 +8,8 @@ use std::sync::Arc;
 use redb::{Builder, Database, DatabaseError};
 use rustix::fs::{Advice, fadvise};
 
+use crate::raft::spare_room::RoomyFile;
+
 /// Function that opens the database file. Tests replace it to simulate a disk.
 pub type OpenDatabase = Arc<dyn Fn(&Path) -> Result<Database, DatabaseError> + Send + Sync>;
 
@@ -24,7 +26,9 @@ pub fn builder() -> Builder {
 pub fn open_file() -> OpenDatabase {
     Arc::new(|path| {
         drop_cached_pages(path)?;
-        builder().create(path)
+        let mut options = File::options();
+        let file = options.read(true).write(true).create(true).open(path)?;
+        builder().create_with_backend(RoomyFile::new(file)?)
     })
 }
 

@@ -635,18 +635,15 @@ const DAMAGED: &str = "the files of this manager are damaged: it replaces them w
 fn explain(reason: String) -> String {
     // The raft core does not preserve the kind of an I/O error, so a full disk is recognised by the
     // text of the error.
-    if [
+    let causes = [
         "No space left on device",
         "no storage space",
         "quota exceeded",
-    ]
-    .iter()
-    .any(|words| reason.contains(words))
-    {
-        return format!("{FULL_DISK} ({reason})");
+    ];
+    match causes.iter().find(|cause| reason.contains(*cause)) {
+        Some(cause) => format!("{FULL_DISK} ({cause})"),
+        None => reason,
     }
-
-    reason
 }
 
 /// Beginning of the reason why a manager with a full disk has stopped.

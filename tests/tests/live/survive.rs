@@ -198,13 +198,38 @@ fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
     let secret = |name: &str| {
         run_with_input(
             lab.docker_command("m1", &["secret", "create", name, "-"]),
-            b"a secret of some length",
+            &vec![b's'; 200_000],
         )
     };
     secret("before")?.ok()?;
+    lab.load_image(&["m1"])?;
+    let create =
+        format!("service create -d --no-resolve-image --init --name chatty {NAME} sleep 1000");
+    lab.ok("m1", &create)?;
+    let containers = |options: &str, wanted: usize| {
+        until(30, "the containers follow the service", || {
+            let ids = lab.ok("m1", &format!("ps {options}"))?;
+            ensure!(ids.lines().count() == wanted, "{ids}");
+            Ok(())
+        })
+    };
+    containers("-q", 1)?;
+    let warnings = || lab.ok("m1", "info --format {{.Warnings}}");
+    ensure!(!warnings()?.contains("is full"));
+
+    // The log has spare room for the changes with which an administrator frees space.
+    fill(&filler)?;
+    ensure!(warnings()?.contains("is full"));
+    for number in 0..20 {
+        lab.ok(
+            "m1",
+            &format!("service update -d --label-add try={number} chatty"),
+        )?;
+    }
+    lab.ok("m1", "service rm chatty")?;
+    containers("-aq", 0)?;
 
     fill(&filler)?;
-    // Some writes may still succeed in the remaining space of the last blocks.
     let mut acknowledged = vec!["before".to_owned()];
     let mut refusal = String::new();
     for number in 0..2_000 {
@@ -217,7 +242,7 @@ fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
         acknowledged.push(name);
     }
     ensure!(
-        refusal.contains("disk is full"),
+        refusal.contains("the disk is full: free some space (No space left on device)"),
         "the error does not contain the reason: {refusal:?}"
     );
     ensure!(
