@@ -83,6 +83,21 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
         .err
         .matches("on node w1): the node is not connected");
     ensure!(named.count() == 1, "{}", partial.err);
+
+    // After the removal of a container, only a client that wants old lines hears of the lost ones.
+    lab.ok("m1", &format!("rm -f {}", lab.ok("m1", "ps -q")?))?;
+    let names_loss = |options: &str| -> anyhow::Result<bool> {
+        let words: Vec<_> = ["service", "logs", "l"]
+            .into_iter()
+            .chain(options.split(' '))
+            .collect();
+        Ok(lab.docker("m1", &words)?.err.contains("the log is gone"))
+    };
+    until(10, "the loss is named", || {
+        ensure!(names_loss("--since 1h")?);
+        ensure!(!names_loss("--since 0s")? && !names_loss("--tail 0")?);
+        Ok(())
+    })?;
     lab.down()
 }
 

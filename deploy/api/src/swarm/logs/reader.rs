@@ -10,6 +10,7 @@ use shoal_kit::clock::Clock;
 use shoal_kit::merge::{Merge, Merged, Piece};
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
+use shoal_proto::object::Task;
 use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -176,13 +177,22 @@ impl Reader {
             }
             return None;
         }
+        let store = self.manager.local();
+        let gone = gone(&store, &chunk.task_id, &chunk.error);
+        let has_nothing_wanted = |id| {
+            store
+                .task(id)
+                .is_some_and(|task| ended_too_early(task, &self.wanted))
+        };
+        if gone.is_some() && task.is_some_and(has_nothing_wanted) {
+            return None;
+        }
         if !self.wanted.follow {
             self.failures.insert(chunk.task_id, chunk.error);
             return None;
         }
         let is_news = task.is_none_or(|task| self.reading.cut_off(task, Instant::now()));
-        let text = gone(&self.manager.local(), &chunk.task_id, &chunk.error);
-        let text = text.unwrap_or_else(|| {
+        let text = gone.unwrap_or_else(|| {
             format!("(the log cannot be read: {}; trying again)\n", chunk.error)
         });
         is_news.then(|| self.note(chunk.task_id, text))
@@ -253,6 +263,11 @@ fn piece(chunk: LogChunk) -> Piece<LogChunk> {
     } else {
         Piece::At(chunk.timestamp, chunk)
     }
+}
+
+/// Returns whether a task ended before the first line that the client wants.
+fn ended_too_early(task: &Task, wanted: &LogSubscription) -> bool {
+    task.status.state.is_terminal() && (wanted.tail == 0 || task.status.timestamp.0 < wanted.since)
 }
 
 /// Returns the line for a task whose log is gone for good. `error` is the reason why it cannot be read.
