@@ -120,8 +120,10 @@ pub(crate) async fn run<C: Controller>(
             outcome = carry_out(operation, life.state, &mut controller) => outcome,
         };
         let failed = matches!(outcome, Outcome::Failed(_));
+        let before = life.state;
         if life.finish(operation, outcome) {
             report(&life, &controller, task.id, &shared);
+            log_failure(&task, before, &life);
         }
         if failed && !life.state.is_terminal() {
             tracing::warn!(
@@ -137,6 +139,13 @@ pub(crate) async fn run<C: Controller>(
         if shared.shutdown.is_cancelled() {
             return;
         }
+    }
+}
+
+/// Logs why a task has just failed. The managers keep only the last few tasks of a slot.
+fn log_failure(task: &Task, before: TaskState, life: &Life) {
+    if !before.is_terminal() && matches!(life.state, TaskState::Failed | TaskState::Rejected) {
+        tracing::warn!(task = task.name(), error = life.error, "a task has failed");
     }
 }
 

@@ -390,12 +390,14 @@ fn a_failed_update_rolls_back() -> anyhow::Result<()> {
         })?;
         converged(&lab, "m1", "r", "2/2")?;
     }
-    until(10, "the leader's log names the failure", || {
-        let log = std::fs::read_to_string(format!("{}/m1/daemon.log", lab.dir()))?;
+    until(10, "the logs name the failure", || {
+        let read = |host| std::fs::read_to_string(format!("{}/{host}/daemon.log", lab.dir()));
+        let log = read("m1")? + &read("w1")?;
         let mut failures = log
             .lines()
             .filter(|line| line.contains("an update has failed"));
         ensure!(failures.any(&says_why), "{log}");
+        ensure!(log.contains("a task has failed task=\"r."), "{log}");
         Ok(())
     })?;
     lab.down()
