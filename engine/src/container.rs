@@ -458,7 +458,7 @@ impl Containers {
         let container = self.inner.containers.find(id)?;
         container.running_shim()?;
         let cgroup = launch::cgroup(&self.inner, &container);
-        let arguments = ps_args.to_owned();
+        let listing = top::Listing::parse(ps_args)?;
         let now = self.inner.now();
         let read = tokio::task::spawn_blocking(move || {
             let host = top::read_host(now.0.div_euclid(1_000_000_000));
@@ -467,11 +467,11 @@ impl Containers {
                 .unwrap_or_default();
             pids.sort_unstable();
             pids.dedup();
-            let processes: Vec<_> = pids.into_iter().filter_map(top::read_process).collect();
-            top::table(&arguments, &host, &processes)
+            let processes: Vec<_> = pids.into_iter().flat_map(|pid| listing.read(pid)).collect();
+            listing.table(&host, &processes)
         });
 
-        let table = read.await.map_err(|error| Failure::internal(&error))??;
+        let table = read.await.map_err(|error| Failure::internal(&error))?;
         tell(&self.inner, &container, "top", &[]);
         Ok(table)
     }

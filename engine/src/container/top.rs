@@ -14,6 +14,8 @@ const HERTZ: u64 = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Process {
     pub pid: u32,
+    /// Id of the thread that the data describes. For a whole process, it is the process id.
+    pub tid: u32,
     /// Process id of the parent.
     pub ppid: u32,
     /// Process group id.
@@ -67,6 +69,7 @@ enum Column {
     Group,
     GroupNumber,
     Pid,
+    Tid,
     Ppid,
     Pgid,
     Sid,
@@ -124,6 +127,9 @@ const NAMED: &[(&[&str], &str, Column)] = &[
     (&["group", "egroup"], "GROUP", Column::Group),
     (&["gid", "egid"], "GID", Column::GroupNumber),
     (&["pid", "tgid"], "PID", Column::Pid),
+    (&["tid"], "TID", Column::Tid),
+    (&["lwp"], "LWP", Column::Tid),
+    (&["spid"], "SPID", Column::Tid),
     (&["ppid"], "PPID", Column::Ppid),
     (&["pgid", "pgrp"], "PGID", Column::Pgid),
     (&["sid", "sess", "session"], "SID", Column::Sid),
@@ -150,25 +156,121 @@ const NAMED: &[(&[&str], &str, Column)] = &[
     (&["args", "command"], "COMMAND", Column::Args),
 ];
 
-/// Builds the process table. `ps_args` are arguments of `ps`, such as `-ef`, `aux` or `-o
-/// pid,args`. An empty string selects `-ef`.
-///
-/// # Errors
-/// An argument or column is not supported.
-pub fn table(ps_args: &str, host: &Host, processes: &[Process]) -> Result<Top, Failure> {
-    let columns = columns(ps_args)?;
-    Ok(Top {
-        titles: columns.iter().map(|(head, _)| head.clone()).collect(),
-        processes: processes
-            .iter()
-            .map(|process| {
-                columns
-                    .iter()
-                    .map(|(_, column)| cell(*column, host, process))
-                    .collect()
-            })
-            .collect(),
-    })
+/// What the arguments of `ps` ask for.
+#[derive(Debug)]
+pub struct Listing {
+    columns: Vec<(String, Column)>,
+    /// Whether each thread has a row.
+    has_threads: bool,
+}
+
+impl Listing {
+    /// Parses arguments of `ps`, such as `-ef`, `aux` or `-o pid,args`. An empty string selects `-ef`.
+    ///
+    /// # Errors
+    /// An argument or column is not supported.
+    pub fn parse(ps_args: &str) -> Result<Self, Failure> {
+        let mut chosen: Vec<(String, Column)> = Vec::new();
+        let mut format = if ps_args.trim().is_empty() {
+            FULL
+        } else {
+            SHORT
+        };
+        let mut threads = None;
+        let mut words = ps_args.split_whitespace();
+        while let Some(word) = words.next() {
+            if let Some(names) = word.strip_prefix("--format=") {
+                chosen.extend(named(names)?);
+                continue;
+            }
+            let has_dash = word.starts_with('-');
+            let letters = word.trim_start_matches('-');
+            let own_columns = letters.split_once('o').filter(|_| !word.starts_with("--"));
+            let flags = own_columns.map_or(letters, |(flags, _)| flags);
+            let thread_flags: &[char] = if has_dash { &['L', 'T'] } else { &['H'] };
+            threads = threads.or(flags.chars().find(|flag| thread_flags.contains(flag)));
+
+            if let Some((_, names)) = own_columns {
+                let names = if names.is_empty() {
+                    words.next().unwrap_or_default()
+                } else {
+                    names
+                };
+                chosen.extend(named(names)?);
+            } else if letters.contains('u') && (!has_dash || word.starts_with("-aux")) {
+                format = BSD;
+            } else if has_dash && letters.contains(['f', 'F']) {
+                format = FULL;
+            } else if !letters.chars().all(|letter| "aAefFwxLTHj".contains(letter)) {
+                return Err(Failure::invalid(format!(
+                    "ps: unsupported option {word}: use -ef, aux, or -o with a list of columns"
+                )));
+            }
+        }
+
+        if chosen.is_empty() {
+            chosen = fixed(format);
+            add_thread_columns(&mut chosen, threads);
+        }
+        // As in dockerd, the process id must be among the columns. dockerd needs it to select the
+        // container's processes from the output of `ps`.
+        if !chosen.iter().any(|(_, column)| *column == Column::Pid) {
+            return Err(Failure::invalid("Couldn't find PID field in ps output"));
+        }
+
+        Ok(Self {
+            columns: chosen,
+            has_threads: threads.is_some(),
+        })
+    }
+
+    /// Reads the rows of a process; none if it has exited. Blocks.
+    pub fn read(&self, pid: u32) -> Vec<Process> {
+        if !self.has_threads {
+            return Vec::from_iter(read_process(pid, &format!("/proc/{pid}")));
+        }
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten();
+        threads
+            .filter_map(|thread| read_process(pid, thread.ok()?.path().to_str()?))
+            .collect()
+    }
+
+    pub fn table(&self, host: &Host, processes: &[Process]) -> Top {
+        let row = |process| {
+            let cells = self
+                .columns
+                .iter()
+                .map(|(_, column)| cell(*column, host, process));
+            cells.collect()
+        };
+        Top {
+            titles: self.columns.iter().map(|(head, _)| head.clone()).collect(),
+            processes: processes.iter().map(row).collect(),
+        }
+    }
+}
+
+/// Adds the columns that the option `-L` or `-T` adds to a fixed format.
+fn add_thread_columns(columns: &mut Vec<(String, Column)>, option: Option<char>) {
+    let mut add = |title: &str, column, after: &[Column]| {
+        if let Some(index) = columns.iter().rposition(|(_, known)| after.contains(known)) {
+            columns.insert(index + 1, (title.to_owned(), column));
+        }
+    };
+    match option {
+        Some('L') => {
+            add("LWP", Column::Tid, &[Column::Pid, Column::Ppid]);
+            add(
+                "NLWP",
+                Column::Threads,
+                &[Column::CpuInteger, Column::CpuPercent],
+            );
+        }
+        Some('T') => add("SPID", Column::Tid, &[Column::Pid]),
+        _ => {}
+    }
 }
 
 fn fixed(columns: &[(&str, Column)]) -> Vec<(String, Column)> {
@@ -176,48 +278,6 @@ fn fixed(columns: &[(&str, Column)]) -> Vec<(String, Column)> {
         .iter()
         .map(|(head, column)| ((*head).to_owned(), *column))
         .collect()
-}
-
-fn columns(ps_args: &str) -> Result<Vec<(String, Column)>, Failure> {
-    let mut chosen: Vec<(String, Column)> = Vec::new();
-    let mut format = SHORT;
-    let mut words = ps_args.split_whitespace();
-    if ps_args.trim().is_empty() {
-        format = FULL;
-    }
-    while let Some(word) = words.next() {
-        let letters = word.trim_start_matches('-');
-        if let Some(names) = word.strip_prefix("--format=") {
-            chosen.extend(named(names)?);
-        } else if let Some(position) = letters.find('o').filter(|_| !word.starts_with("--")) {
-            let rest = &letters[position + 1..];
-            let names = if rest.is_empty() {
-                words.next().unwrap_or_default()
-            } else {
-                rest
-            };
-            chosen.extend(named(names)?);
-        } else if letters.contains('u') && (!word.starts_with('-') || word.starts_with("-aux")) {
-            format = BSD;
-        } else if word.starts_with('-') && letters.contains(['f', 'F']) {
-            format = FULL;
-        } else if !letters.chars().all(|letter| "aAefFwxTHj".contains(letter)) {
-            return Err(Failure::invalid(format!(
-                "ps: unsupported option {word}: use -ef, aux, or -o with a list of columns"
-            )));
-        }
-    }
-
-    if chosen.is_empty() {
-        return Ok(fixed(format));
-    }
-    // As in dockerd, the process id must be among the columns. dockerd needs it to select the
-    // container's processes from the output of `ps`.
-    if !chosen.iter().any(|(_, column)| *column == Column::Pid) {
-        return Err(Failure::invalid("Couldn't find PID field in ps output"));
-    }
-
-    Ok(chosen)
 }
 
 fn named(names: &str) -> Result<Vec<(String, Column)>, Failure> {
@@ -257,6 +317,7 @@ fn cell(column: Column, host: &Host, process: &Process) -> String {
         Column::Group => name(&host.groups, process.gid),
         Column::GroupNumber => process.gid.to_string(),
         Column::Pid => process.pid.to_string(),
+        Column::Tid => process.tid.to_string(),
         Column::Ppid => process.ppid.to_string(),
         Column::Pgid => process.pgid.to_string(),
         Column::Sid => process.sid.to_string(),
@@ -354,9 +415,9 @@ fn names(path: &str) -> BTreeMap<u32, String> {
         .collect()
 }
 
-/// Reads the data of one process; `None` if the process has exited. Blocks.
-pub fn read_process(pid: u32) -> Option<Process> {
-    let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}")).ok();
+/// Reads a process or one of its threads from its folder in `/proc`; `None` if it has exited. Blocks.
+fn read_process(pid: u32, folder: &str) -> Option<Process> {
+    let read = |name: &str| std::fs::read(format!("{folder}/{name}")).ok();
     let stat = String::from_utf8_lossy(&read("stat")?).into_owned();
     let status = String::from_utf8_lossy(&read("status")?).into_owned();
     let cmdline = read("cmdline").unwrap_or_default();
@@ -407,6 +468,7 @@ fn parse(pid: u32, stat: &str, status: &str, cmdline: &[u8]) -> Option<Process> 
 
     Some(Process {
         pid,
+        tid: stat.get(..open)?.trim().parse().ok()?,
         ppid: id(4),
         pgid: group,
         sid: session,
@@ -449,6 +511,10 @@ mod tests {
     const STAT: &str =
         "42 (a (b) c) S 7 42 42 34816 42 4194304 100 0 0 0 150 50 0 0 20 0 3 0 10000 8192000 250 0";
     const STATUS: &str = "Name:\tx\nUid:\t0\t1000\t0\t0\nGid:\t0\t100\t0\t0\n";
+
+    fn table(ps_args: &str, host: &Host, processes: &[Process]) -> Result<Top, Failure> {
+        Ok(Listing::parse(ps_args)?.table(host, processes))
+    }
 
     fn host() -> Host {
         Host {
@@ -518,9 +584,32 @@ mod tests {
     }
 
     #[test]
+    fn threads_have_rows_and_columns_on_request() {
+        let own = std::process::id();
+        for (arguments, titles, has_threads) in [
+            ("-eLf", "UID PID PPID LWP C NLWP STIME TTY TIME CMD", true),
+            ("-e -T", "PID SPID TTY TIME CMD", true),
+            ("-eLo pid,tid", "PID TID", true),
+            ("H -o pid", "PID", true),
+            ("-H -o pid=TL", "TL", false),
+        ] {
+            let listing = Listing::parse(arguments).unwrap();
+            assert_eq!(listing.table(&host(), &[]).titles.join(" "), titles);
+            let rows =
+                std::thread::scope(|scope| scope.spawn(|| listing.read(own)).join().unwrap());
+            assert!(rows.iter().all(|row| row.pid == own));
+            assert_eq!(
+                rows.iter().any(|row| row.tid != own),
+                has_threads,
+                "{arguments}"
+            );
+        }
+    }
+
+    #[test]
     fn own_process_can_be_read() {
-        let process = read_process(std::process::id()).unwrap();
-        assert_eq!(process.pid, std::process::id());
+        let rows = Listing::parse("").unwrap().read(std::process::id());
+        assert_eq!(rows[0].pid, std::process::id());
         assert!(read_host(0).memory_kib > 0);
     }
 }
