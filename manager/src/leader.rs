@@ -21,11 +21,12 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::corrections;
 use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{NodeState, Service, UpdateState};
+use shoal_proto::object::NodeState;
 use shoal_proto::time::Timestamp;
 use tokio::time::Instant;
 
 use crate::dispatcher::standing::RETURN;
+use crate::incidents;
 use crate::inner::Inner;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
@@ -273,8 +274,7 @@ impl Inner {
         while self.raft.leading() == Some(term) {
             let store = self.store();
             if store.version() != before.version() {
-                log_node_states(&before, &store);
-                log_failed_updates(&before, &store);
+                incidents::log(&before, &store);
                 before = store.clone();
             }
 
@@ -345,50 +345,6 @@ impl Inner {
                 (period / 5).clamp(Duration::from_millis(20), longest)
             };
             tokio::time::sleep_until(self.raft.pace.next(pause)).await;
-        }
-    }
-}
-
-/// Tells the log which nodes have gone down or have come back.
-fn log_node_states(before: &Store, now: &Store) {
-    for one in now.nodes() {
-        let earlier = before.node(one.id).map(|earlier| earlier.status.state);
-        let node = || now.node_name(one.id);
-        match (earlier, one.status.state) {
-            (Some(earlier), NodeState::Down) if earlier != NodeState::Down => tracing::warn!(
-                node = node(),
-                reason = one.status.message,
-                "a node is down: its tasks are replaced"
-            ),
-            (Some(NodeState::Down), NodeState::Ready) => {
-                tracing::info!(node = node(), "a node is ready again");
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Tells the log which updates have been paused or rolled back.
-fn log_failed_updates(before: &Store, now: &Store) {
-    // A rollback is named once, in whichever of its states it is first seen.
-    let failure = |service: &Service| {
-        let status = service.update_status.as_ref()?;
-        let is_paused = matches!(
-            status.state,
-            UpdateState::Paused | UpdateState::RollbackPaused
-        );
-        (is_paused || !status.rollback_reason.is_empty()).then_some((status.started_at, is_paused))
-    };
-    for service in now.services() {
-        let earlier = before.service(service.id).and_then(|one| failure(one));
-        if let Some(status) = &service.update_status
-            && failure(service).is_some_and(|found| Some(found) != earlier)
-        {
-            tracing::warn!(
-                service = service.spec.name,
-                reason = status.message,
-                "an update has failed"
-            );
         }
     }
 }

@@ -17,6 +17,7 @@ mod control;
 mod dispatcher;
 mod docker_swarm;
 mod handle;
+mod incidents;
 mod inner;
 mod leader;
 mod level;

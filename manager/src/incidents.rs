@@ -1,0 +1,115 @@
+//! Tells the leader's log of the changes in the store that an operator looks for after a bad hour.
+
+use shoal_manager_core::change::Object;
+use shoal_manager_core::store::{Event, Store};
+use shoal_proto::object::{Node, NodeState, Service, UpdateState};
+
+/// Logs what happened between two states of the store, also if it is over by now.
+pub(crate) fn log(before: &Store, now: &Store) {
+    for event in changes(before, now) {
+        match (&event.before, &event.after) {
+            (Some(Object::Node(earlier)), Some(Object::Node(node))) => log_node(earlier, node, now),
+            (Some(Object::Service(earlier)), Some(Object::Service(service))) => {
+                log_update(earlier, service)
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the changes between two states. If the store has forgotten some, returns their net result for nodes and
+/// services.
+fn changes(before: &Store, now: &Store) -> Vec<Event> {
+    now.changes_since(before.version()).unwrap_or_else(|| {
+        let event = |before, after| Event {
+            version: now.version(),
+            before,
+            after: Some(after),
+        };
+        let nodes = now.nodes().map(|node| {
+            event(
+                before.node(node.id).cloned().map(Object::Node),
+                Object::Node(node.clone()),
+            )
+        });
+        let services = now.services().map(|service| {
+            event(
+                before.service(service.id).cloned().map(Object::Service),
+                Object::Service(service.clone()),
+            )
+        });
+        nodes.chain(services).collect()
+    })
+}
+
+fn log_node(earlier: &Node, node: &Node, store: &Store) {
+    match (earlier.status.state, node.status.state) {
+        (NodeState::Down, NodeState::Down) => {}
+        (_, NodeState::Down) => tracing::warn!(
+            node = store.node_name(node.id),
+            reason = node.status.message,
+            "a node is down: its tasks are replaced"
+        ),
+        (NodeState::Down, NodeState::Ready) => {
+            tracing::info!(node = store.node_name(node.id), "a node is ready again");
+        }
+        _ => {}
+    }
+}
+
+/// Logs an update that has been paused or rolled back.
+fn log_update(earlier: &Service, service: &Service) {
+    // A rollback is named once, in whichever of its states it is first seen.
+    let failure = |service: &Service| {
+        let status = service.update_status.as_ref()?;
+        let is_paused = matches!(
+            status.state,
+            UpdateState::Paused | UpdateState::RollbackPaused
+        );
+        (is_paused || !status.rollback_reason.is_empty()).then_some((status.started_at, is_paused))
+    };
+    if let Some(status) = &service.update_status
+        && failure(service).is_some_and(|found| Some(found) != failure(earlier))
+    {
+        tracing::warn!(
+            service = service.spec.name,
+            reason = status.message,
+            "an update has failed"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_manager_core::change::Change;
+    use shoal_proto::id::NodeId;
+    use shoal_proto::time::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_was_down_between_two_looks_is_seen() {
+        let mut store = Store::default();
+        let mut before = None;
+        for (version, state) in (1..).zip([NodeState::Ready, NodeState::Down, NodeState::Ready]) {
+            let mut node = Node {
+                id: NodeId::from_bits(1),
+                ..Node::default()
+            };
+            node.status.state = state;
+            store
+                .apply(version, Timestamp::ZERO, &[Change::put(node)])
+                .unwrap();
+            before.get_or_insert_with(|| store.clone());
+        }
+
+        let states: Vec<_> = changes(&before.unwrap(), &store)
+            .into_iter()
+            .filter_map(|event| match event.after? {
+                Object::Node(node) => Some(node.status.state),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(states, [NodeState::Down, NodeState::Ready]);
+    }
+}
