@@ -25,15 +25,15 @@ use std::time::Duration;
 
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Task, UNHEALTHY, UpdateState, UpdateStatus};
-use shoal_proto::spec::{FailureAction, RestartCondition, TaskSpec, UpdateConfig};
+use shoal_proto::spec::{FailureAction, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::allocator;
 use crate::change::ServicePatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{self, Freshness, Slots, is_alive, is_finished, is_runnable, newest};
+use crate::{allocator, validate};
 pub(crate) use replace::keeps_old_task;
 
 /// A task of an update fails if no node begins to prepare it within this time.
@@ -339,34 +339,35 @@ fn fail(
         return Arc::clone(service);
     };
     let rollback = is_rollback(service);
-    let may_go_back =
-        service.previous_spec.is_some() && !paused::is_catching_up(service, &status, slots);
-    match action {
-        FailureAction::Continue => Arc::clone(service),
-        FailureAction::Rollback if !rollback && may_go_back => {
-            roll_back(draft, service, slots, culprit)
+    let mut obstacle = String::new();
+    match (action, &service.previous_spec) {
+        (FailureAction::Continue, _) => return Arc::clone(service),
+        (FailureAction::Rollback, Some(previous))
+            if !rollback && !paused::is_catching_up(service, &status, slots) =>
+        {
+            // Since the update began, a port may have gone to another service, or a secret may have been removed.
+            match validate::service_update(service, previous, &draft.store) {
+                Ok(()) => return roll_back(draft, service, previous, slots, culprit),
+                Err(failure) => {
+                    obstacle = format!("; it cannot be rolled back: {}", failure.message)
+                }
+            }
         }
-        FailureAction::Rollback | FailureAction::Pause => {
-            let (state, what) = if rollback {
-                (UpdateState::RollbackPaused, "rollback")
-            } else {
-                (UpdateState::Paused, "update")
-            };
-            let message = format!(
-                "{what} paused due to {}",
-                reason::reason(&draft.store, culprit)
-            );
-            set_status(
-                draft,
-                service,
-                UpdateStatus {
-                    state,
-                    message,
-                    ..status
-                },
-            )
-        }
+        _ => {}
     }
+
+    let (state, what) = if rollback {
+        (UpdateState::RollbackPaused, "rollback")
+    } else {
+        (UpdateState::Paused, "update")
+    };
+    let reason = reason::reason(&draft.store, culprit);
+    let paused = UpdateStatus {
+        state,
+        message: format!("{what} paused due to {reason}{obstacle}"),
+        ..status
+    };
+    set_status(draft, service, paused)
 }
 
 /// Replaces the spec by the previous one. As in Swarm, the failed spec is not kept, so only a new
@@ -374,15 +375,13 @@ fn fail(
 fn roll_back(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
+    previous: &ServiceSpec,
     slots: &Slots,
     culprit: &Task,
 ) -> Arc<Service> {
-    let Some(previous) = &service.previous_spec else {
-        return Arc::clone(service);
-    };
     let reason = reason::reason(&draft.store, culprit);
     let mut rolled_back = Service::clone(service);
-    rolled_back.spec = (**previous).clone();
+    rolled_back.spec = previous.clone();
     rolled_back.previous_spec = None;
     rolled_back.spec_version = service.spec_version + 1;
     rolled_back.previous_spec_version = 0;

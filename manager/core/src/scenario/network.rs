@@ -7,7 +7,8 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{
-    EndpointMode, IpamConfig, NetworkSpec, Protocol, PublishMode, ServiceSpec,
+    EndpointMode, FailureAction, IpamConfig, NetworkSpec, Protocol, PublishMode, ServiceSpec,
+    UpdateConfig,
 };
 use shoal_proto::task_state::TaskState;
 
@@ -424,6 +425,49 @@ fn automatic_ports_are_distinct_and_run_out() {
     world.run();
     assert_eq!(world.service(udp).endpoint.ports.len(), 1);
     assert_eq!(world.running(udp).len(), 1);
+}
+
+#[test]
+fn an_update_pauses_if_its_old_port_has_gone_to_another_service() {
+    let mut world = World::new(1);
+    let publishing = |name| {
+        let mut spec = replicated(name, 2);
+        spec.endpoint.ports = vec![port(80, 8080)];
+        spec.update = Some(UpdateConfig {
+            failure_action: FailureAction::Rollback,
+            ..Default::default()
+        });
+        spec
+    };
+    let web = world.create(publishing("web"));
+    world.run();
+    world.update(web, |spec| {
+        spec.endpoint.ports.clear();
+        std::sync::Arc::make_mut(&mut spec.task).container.image = "web:2".into();
+    });
+    world.run();
+    world.create(publishing("proxy"));
+    world.run();
+    let running = world.running(web);
+    let new = running
+        .iter()
+        .find(|task| task.spec.container.image == "web:2");
+    let new = new.expect("a new task").id;
+    world.report(new, TaskState::Failed);
+    world.run();
+
+    assert_eq!(world.update_state(web), "paused");
+    let message = world
+        .service(web)
+        .update_status
+        .clone()
+        .expect("a status")
+        .message;
+    let obstacle = "cannot be rolled back: port '80' is already in use by service 'proxy'";
+    assert!(message.contains(obstacle), "{message}");
+    world.pass(60);
+    world.run();
+    assert_eq!(world.running(web).len(), 2);
 }
 
 #[test]
