@@ -133,6 +133,7 @@ impl Inner {
         // An earlier leader may have had a wrong clock.
         let mut planned_at = Timestamp::MAX;
         let mut resync_at = Instant::now() + RESYNC;
+        let mut logged = None;
         loop {
             states.borrow_and_update();
             let began = Instant::now();
@@ -162,6 +163,13 @@ impl Inner {
                 Ok(planned) => planned,
                 Err(error) => return PassError::Planner(error.to_string()),
             };
+            if plan.invalid.is_some() && plan.invalid != logged {
+                tracing::warn!(
+                    reason = plan.invalid,
+                    "a plan is incomplete, because one of its changes is invalid"
+                );
+                logged.clone_from(&plan.invalid);
+            }
             match self.write_plan(plan, term).await {
                 Ok(true) => {}
                 Ok(false) => planner.reset(),

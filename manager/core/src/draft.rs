@@ -90,13 +90,14 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn finish(mut self) -> Plan {
-        if let Some(error) = self.failed {
+        let invalid = self.failed.map(|error| error.to_string());
+        if let Some(reason) = invalid.clone() {
             // The plan keeps the changes before the invalid one, because they can still be applied.
             // The next pass plans the rest.
             self.waiting.push(Waiting {
                 service: None,
                 task: None,
-                reason: error.to_string(),
+                reason,
             });
         }
 
@@ -104,6 +105,7 @@ impl<'a> Draft<'a> {
             changes: self.changes,
             waiting: self.waiting,
             timers: self.timers,
+            invalid,
         }
     }
 

@@ -65,6 +65,8 @@ pub struct Plan {
     pub waiting: Vec<Waiting>,
     /// The objects that have to be looked at again, and when.
     pub timers: BTreeMap<Due, Timestamp>,
+    /// Why the pass ended early: a planner made a change that the store refuses.
+    pub invalid: Option<String>,
 }
 
 impl Plan {
