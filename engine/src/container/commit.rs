@@ -116,10 +116,10 @@ fn plan(
         &request.changes,
     )?;
 
-    let merged = merge::merge(
+    let merged = merge::fill(
         ContainerConfig::from(config),
         &ImageConfig::from(&record.config),
-    )?;
+    );
 
     Ok(NewImageRequest {
         repository: request.repository.clone(),

@@ -11,7 +11,18 @@ use shoal_model::{ContainerConfig, HealthConfig, ImageConfig};
 ///
 /// # Errors
 /// Neither the request nor the image names a command.
-pub fn merge(mut config: ContainerConfig, image: &ImageConfig) -> Result<ContainerConfig, Failure> {
+pub fn merge(config: ContainerConfig, image: &ImageConfig) -> Result<ContainerConfig, Failure> {
+    let config = fill(config, image);
+    let empty = |words: &Option<Vec<String>>| words.as_deref().is_none_or(<[String]>::is_empty);
+    if empty(&config.entrypoint) && empty(&config.cmd) {
+        return Err(Failure::invalid("no command specified"));
+    }
+    Ok(config)
+}
+
+/// Works like [`merge`], but needs no command. The image's `SHELL` is left out: it is meant for builds, and its
+/// options, such as `pipefail`, would fail health checks.
+pub fn fill(mut config: ContainerConfig, image: &ImageConfig) -> ContainerConfig {
     if config.user.is_empty() {
         config.user.clone_from(&image.user);
     }
@@ -22,9 +33,6 @@ pub fn merge(mut config: ContainerConfig, image: &ImageConfig) -> Result<Contain
     }
     if config.stop_signal.is_empty() {
         config.stop_signal.clone_from(&image.stop_signal);
-    }
-    if config.shell.is_none() {
-        config.shell.clone_from(&image.shell);
     }
     // An image may have `VOLUME data`, which means `/data`.
     let rooted = |path: &String| match path.starts_with('/') {
@@ -60,9 +68,9 @@ pub fn merge(mut config: ContainerConfig, image: &ImageConfig) -> Result<Contain
             .or_insert_with(|| value.clone());
     }
 
-    merge_command(&mut config, image)?;
+    merge_command(&mut config, image);
     merge_health(&mut config.healthcheck, image.healthcheck.as_ref());
-    Ok(config)
+    config
 }
 
 fn variable(entry: &str) -> &str {
@@ -75,15 +83,17 @@ fn merge_environment(config: &mut ContainerConfig, image: &ImageConfig) {
     };
     let mine = config.env.get_or_insert_default();
     let mut known: HashSet<&str> = mine.iter().map(|entry| variable(entry)).collect();
+    // If the image names a variable twice, the last value counts.
     let missing: Vec<String> = theirs
         .iter()
+        .rev()
         .filter(|entry| known.insert(variable(entry)))
         .cloned()
         .collect();
-    mine.extend(missing);
+    mine.extend(missing.into_iter().rev());
 }
 
-fn merge_command(config: &mut ContainerConfig, image: &ImageConfig) -> Result<(), Failure> {
+fn merge_command(config: &mut ContainerConfig, image: &ImageConfig) {
     if config
         .entrypoint
         .as_deref()
@@ -106,11 +116,6 @@ fn merge_command(config: &mut ContainerConfig, image: &ImageConfig) -> Result<()
     {
         config.entrypoint = None;
     }
-    let empty = |words: &Option<Vec<String>>| words.as_deref().is_none_or(<[String]>::is_empty);
-    if empty(&config.entrypoint) && empty(&config.cmd) {
-        return Err(Failure::invalid("no command specified"));
-    }
-    Ok(())
 }
 
 fn merge_health(mine: &mut Option<HealthConfig>, theirs: Option<&HealthConfig>) {
@@ -160,7 +165,8 @@ mod tests {
     fn image() -> ImageConfig {
         ImageConfig {
             user: "nobody".to_owned(),
-            env: words(&["PATH=/bin", "A=image"]),
+            env: words(&["A=overridden", "PATH=/bin", "A=image"]),
+            shell: words(&["bash", "-o", "pipefail", "-c"]),
             entrypoint: words(&["/entry"]),
             cmd: words(&["serve"]),
             working_dir: "/srv".to_owned(),
@@ -187,6 +193,7 @@ mod tests {
             ("nobody", "/srv")
         );
         assert_eq!(config.env, words(&["PATH=/bin", "A=image"]));
+        assert_eq!(config.shell, None);
         assert!(config.exposed_ports.unwrap().contains_key("80/tcp"));
     }
 
