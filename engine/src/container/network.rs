@@ -575,9 +575,17 @@ pub(crate) async fn connect(
     settings: EndpointSettings,
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
-    check_mode(&mode(&container.record()))?;
+    let found = inner.networks.inspect_network(network);
+    let mode = mode(&container.record());
+    // Scripts that create a container anew connect it to all its former networks.
+    let returns_to_host = matches!(mode, Mode::Host)
+        && !container.phase().has_process()
+        && found.as_ref().is_ok_and(|found| found.name == "host");
+    if !returns_to_host {
+        check_mode(&mode)?;
+    }
     container.check_saving().await?;
-    let found = match inner.networks.inspect_network(network) {
+    let found = match found {
         Ok(found) => found,
         Err(failure) if failure.kind == ErrorKind::NotFound && inner.cluster.is_inside() => {
             check_alone(&container.record(), network)?;
@@ -586,7 +594,9 @@ pub(crate) async fn connect(
         Err(failure) => return Err(failure),
     };
 
-    check_alone(&container.record(), &found.name)?;
+    if !returns_to_host {
+        check_alone(&container.record(), &found.name)?;
+    }
     let (running, taken) = {
         let record = container.record();
         (
