@@ -458,6 +458,23 @@ impl Catalog {
         self.images.values().any(|image| image.parent == Some(*id))
     }
 
+    /// Returns an image and its descendants. Common layers prove nothing: images that differ only in their settings
+    /// have the same.
+    pub(super) fn family(&self, id: Digest) -> BTreeSet<Digest> {
+        let mut children: BTreeMap<Digest, Vec<Digest>> = BTreeMap::new();
+        for image in self.images.values() {
+            if let Some(parent) = image.parent {
+                children.entry(parent).or_default().push(image.id());
+            }
+        }
+        let (mut family, mut found) = (BTreeSet::new(), vec![id]);
+        while let Some(id) = found.pop() {
+            family.insert(id);
+            found.extend(children.remove(&id).into_iter().flatten());
+        }
+        family
+    }
+
     pub(super) fn references_by_image(&self) -> BTreeMap<Digest, Vec<&Reference>> {
         let mut by_image: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (reference, id) in &self.references {

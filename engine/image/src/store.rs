@@ -232,6 +232,14 @@ impl ImageStore {
         Ok(Arc::clone(&image.record))
     }
 
+    /// Returns the ids of an image and of the images that were committed from it, in any number of steps. An unknown
+    /// name has none.
+    pub fn family(&self, name: &str) -> BTreeSet<Digest> {
+        let catalog = self.inner.catalog.load();
+        let image = catalog.find(name);
+        image.map_or_else(|_| BTreeSet::new(), |image| catalog.family(image.id()))
+    }
+
     /// Returns the names of an image in the short form that `docker ps` shows.
     pub fn names_of(&self, image: &Digest) -> Vec<String> {
         self.inner

@@ -40,8 +40,6 @@ const STATES: &[&str] = &[
 
 /// Creation time and id of a container.
 pub type Creation = (Timestamp, String);
-/// Id and layers of an image that the `ancestor` filter names.
-pub type Ancestor = (Digest, Vec<Digest>);
 
 /// Parsed filters of a container list.
 #[derive(Debug)]
@@ -52,13 +50,13 @@ pub struct Selection<'a> {
     since: Option<Creation>,
     exited: BTreeSet<i32>,
     is_task: Option<bool>,
-    /// Images that the `ancestor` filter names.
-    ancestors: Option<Vec<Ancestor>>,
+    /// Images that the `ancestor` filter names, and their descendants.
+    images: Option<BTreeSet<Digest>>,
 }
 
 impl<'a> Selection<'a> {
     /// Parses and checks the filters. `find` returns the creation time and id of a container,
-    /// `image` the id and layers of an image.
+    /// `family` the ids of an image and of its descendants.
     ///
     /// # Errors
     /// A filter is invalid or names a container that does not exist.
@@ -66,7 +64,7 @@ impl<'a> Selection<'a> {
         filters: &'a Filters,
         all: bool,
         find: &dyn Fn(&str) -> Result<Creation, Failure>,
-        image: &dyn Fn(&str) -> Option<Ancestor>,
+        family: &dyn Fn(&str) -> BTreeSet<Digest>,
     ) -> Result<Self, Failure> {
         filters.check(FILTERS)?;
         if let Some(wrong) = filters
@@ -106,9 +104,9 @@ impl<'a> Selection<'a> {
             since: reference("since")?,
             exited,
             is_task: filters.boolean("is-task")?,
-            ancestors: filters
+            images: filters
                 .contains("ancestor")
-                .then(|| filters.get("ancestor").filter_map(image).collect()),
+                .then(|| filters.get("ancestor").flat_map(family).collect()),
         })
     }
 
@@ -145,7 +143,10 @@ impl<'a> Selection<'a> {
                 .as_ref()
                 .is_none_or(|(at, id)| record.created > *at && record.id != *id)
             && self.exit_matches(record)
-            && self.ancestor_matches(record)
+            && self
+                .images
+                .as_ref()
+                .is_none_or(|images| images.contains(&record.image))
             && self.network_matches(record)
             && self.volume_matches(record)
             && self.ports_match(record)
@@ -161,14 +162,6 @@ impl<'a> Selection<'a> {
             || (!state.phase.is_running()
                 && state.started_at != Timestamp::ZERO
                 && self.exited.contains(&state.exit_code))
-    }
-
-    fn ancestor_matches(&self, record: &Record) -> bool {
-        self.ancestors.as_ref().is_none_or(|images| {
-            images.iter().any(|(id, layers)| {
-                *id == record.image || (!layers.is_empty() && record.layers.starts_with(layers))
-            })
-        })
     }
 
     fn network_matches(&self, record: &Record) -> bool {
@@ -298,7 +291,7 @@ mod tests {
                 "old" => Ok((Timestamp::from_seconds(1), "old".to_owned())),
                 _ => Err(Failure::not_found(format!("No such container: {name}"))),
             },
-            &|name| (name == "bb").then(|| (record.image, Vec::new())),
+            &|name| BTreeSet::from_iter((name == "bb").then_some(record.image)),
         )
         .unwrap();
         selection.includes(record, "healthy", false)
@@ -397,7 +390,7 @@ mod tests {
         ] {
             let filters = Filters::default().with(name, value);
             assert!(
-                Selection::new(&filters, false, &none, &|_| None).is_err(),
+                Selection::new(&filters, false, &none, &|_| BTreeSet::new()).is_err(),
                 "{name}={value}"
             );
         }

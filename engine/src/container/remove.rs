@@ -345,12 +345,6 @@ pub(crate) fn selection<'a>(
             let created = found.record().created;
             Ok((created, found.id.clone()))
         },
-        &|name| {
-            inner
-                .images
-                .resolve(name)
-                .ok()
-                .map(|image| (image.id, image.layers.clone()))
-        },
+        &|name| inner.images.family(name),
     )
 }

@@ -367,3 +367,49 @@ fn containers_keep_running_without_their_daemon() -> anyhow::Result<()> {
     );
     lab.down()
 }
+
+#[test]
+fn scripts_that_replace_containers_find_them_and_connect_them_again() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("replace", 1, 0, &["--no-cluster"])?;
+    lab.load_image(&["m1"])?;
+    lab.ok(
+        "m1",
+        &format!("create --name base --network host {} true", image::NAME),
+    )?;
+    // All these images have the same layers.
+    for (parent, name) in [("base", "web"), ("base", "worker"), ("worker", "helper")] {
+        lab.ok("m1", &format!("commit -m {name} {parent} {name}"))?;
+        lab.ok("m1", &format!("create --name {name} {name} true"))?;
+    }
+    for (image, names) in [
+        ("web", "web"),
+        ("worker", "helper worker"),
+        (image::NAME, "helper worker web base"),
+    ] {
+        let found = lab.ok(
+            "m1",
+            &format!("ps -a -f ancestor={image} --format {{{{.Names}}}}"),
+        )?;
+        ensure!(found.replace('\n', " ") == names, "{image}: {found}");
+    }
+
+    lab.docker(
+        "m1",
+        &["commit", "-c", r#"ENTRYPOINT [""]"#, "web", "plain"],
+    )?
+    .ok()?;
+
+    lab.ok("m1", "network disconnect -f host base")?;
+    lab.docker("m1", &["network", "connect", "bridge", "base"])?
+        .refused()?;
+    lab.docker("m1", &["network", "connect", "host", "web"])?
+        .refused()?;
+    lab.ok("m1", "network connect host base")?;
+    let networks = lab.ok("m1", "ps -a -f name=base --format {{.Networks}}")?;
+    ensure!(networks == "host", "{networks}");
+    lab.ok("m1", "start -a base")?;
+    lab.down()
+}
