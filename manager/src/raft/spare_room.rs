@@ -6,24 +6,34 @@
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
-/// Bytes that are allocated beyond the end of the file.
-const SPARE: u64 = 4 << 20;
+/// Limits for the bytes that are allocated beyond the end of the file. Between them, the room is as large as the file,
+/// because redb doubles the file and may write to its very end.
+const LEAST_SPARE: u64 = 4 << 20;
+const MOST_SPARE: u64 = 64 << 20;
 
 #[derive(Debug)]
 pub(super) struct RoomyFile {
     backend: FileBackend,
     file: File,
+    /// Whether the disk had no space for the last allocation. The next sync tries again.
+    lacks_room: AtomicBool,
 }
 
 impl RoomyFile {
     pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
         let backend = FileBackend::new(file.try_clone()?)?;
-        let this = Self { backend, file };
+        let this = Self {
+            backend,
+            file,
+            lacks_room: AtomicBool::new(false),
+        };
         this.allocate(this.len()?);
         Ok(this)
     }
@@ -31,9 +41,10 @@ impl RoomyFile {
     /// Allocates the holes of a file of `len` bytes and the spare room behind it. The log also works without them,
     /// so a full disk or a file system that cannot allocate is no error.
     fn allocate(&self, len: u64) {
-        if let Err(error) = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, len + SPARE) {
-            tracing::debug!(%error, "cannot reserve disk space for the raft log");
-        }
+        let spare = len.clamp(LEAST_SPARE, MOST_SPARE);
+        let result = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, len + spare);
+        let is_full = matches!(result, Err(Errno::NOSPC | Errno::DQUOT));
+        self.lacks_room.store(is_full, Ordering::Relaxed);
     }
 }
 
@@ -57,6 +68,9 @@ impl StorageBackend for RoomyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        if self.lacks_room.load(Ordering::Relaxed) {
+            self.allocate(self.len()?);
+        }
         self.backend.sync_data()
     }
 
