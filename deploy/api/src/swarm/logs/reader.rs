@@ -182,7 +182,7 @@ impl Reader {
         let has_nothing_wanted = |id| {
             store
                 .task(id)
-                .is_some_and(|task| ended_too_early(task, &self.wanted))
+                .is_some_and(|task| ended_too_early(task, &self.wanted, self.reading.began))
         };
         if gone.is_some() && task.is_some_and(has_nothing_wanted) {
             return None;
@@ -265,9 +265,14 @@ fn piece(chunk: LogChunk) -> Piece<LogChunk> {
     }
 }
 
-/// Returns whether a task ended before the first line that the client wants.
-fn ended_too_early(task: &Task, wanted: &LogSubscription) -> bool {
-    task.status.state.is_terminal() && (wanted.tail == 0 || task.status.timestamp.0 < wanted.since)
+/// Returns whether a task ended before the first line that the client wants. `began` is the time of the request.
+fn ended_too_early(task: &Task, wanted: &LogSubscription, began: i64) -> bool {
+    let first = if wanted.tail == 0 {
+        wanted.since.max(began)
+    } else {
+        wanted.since
+    };
+    task.status.state.is_terminal() && task.status.timestamp.0 < first
 }
 
 /// Returns the line for a task whose log is gone for good. `error` is the reason why it cannot be read.

@@ -46,7 +46,7 @@ pub(super) struct Reading {
     tasks: BTreeMap<TaskId, Progress>,
     has_begun: bool,
     /// Time of the client's request, in nanoseconds.
-    began: i64,
+    pub(super) began: i64,
 }
 
 impl Reading {
