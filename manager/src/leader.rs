@@ -140,6 +140,7 @@ impl Inner {
             if began >= resync_at {
                 planner.reset();
                 resync_at = began + RESYNC;
+                logged = None;
             }
 
             let now = self.now();

@@ -563,6 +563,7 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
         Duration::from_secs(5),
         core.options.entropy.clone(),
     );
+    let mut logged = None;
     loop {
         let info = session.borrow_and_update().clone();
         core.remember_managers(&info.managers);
@@ -572,19 +573,20 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
             manager.set_session_managers(if info.connected { &info.managers } else { &[] });
         }
 
-        let pause = match followed {
-            Ok(()) => {
-                backoff.reset();
-                Duration::from_secs(3600)
-            }
-            Err(reason) => {
-                tracing::warn!(
-                    reason,
-                    "cannot apply the role or the CA certificates that the cluster sent; retrying"
-                );
-                backoff.next_delay()
-            }
+        let failure = followed.err();
+        if failure.is_some() && failure != logged {
+            tracing::warn!(
+                reason = failure,
+                "cannot apply the role or the CA certificates that the cluster sent; retrying"
+            );
+        }
+        let pause = if failure.is_some() {
+            backoff.next_delay()
+        } else {
+            backoff.reset();
+            Duration::from_secs(3600)
         };
+        logged = failure;
         tokio::select! {
             () = core.stop.cancelled() => return,
             changed = session.changed() => if changed.is_err() { return },
