@@ -689,10 +689,10 @@ impl ImageStore {
         Ok(blocking(remove).await?.items)
     }
 
-    /// Notes that a container begins or ends to use an image. Does nothing if this was noted less than an
-    /// hour ago.
+    /// Notes that a container begins or ends to use an image. Does nothing if this was noted less than a
+    /// minute ago.
     pub fn note_use(&self, image: &Digest) {
-        const PRECISION: Duration = Duration::from_secs(3600);
+        const PRECISION: Duration = Duration::from_secs(60);
 
         let now = self.inner.options.clock.now();
         let catalog = self.inner.catalog.load();
