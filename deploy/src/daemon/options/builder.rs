@@ -85,7 +85,7 @@ impl OneOrMany {
 
 /// Refuses a value that is no object, and unknown keys in it.
 pub(super) fn check(builder: Option<&Value>) -> anyhow::Result<()> {
-    let Some(builder) = builder else {
+    let Some(builder) = builder.filter(|builder| !builder.is_null()) else {
         return Ok(());
     };
     let keys = builder
@@ -253,6 +253,12 @@ mod tests {
         ] {
             assert!(read(&wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn null_is_like_no_option() {
+        check(Some(&Value::Null)).unwrap();
+        assert!(check(Some(&json!(1))).is_err());
     }
 
     #[test]
