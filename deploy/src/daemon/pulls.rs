@@ -17,12 +17,14 @@ use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::spec::RegistryAuth;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::exchange::IMAGE_PORT;
 
-/// Time in which a registry must tell the digest of an image that other nodes have.
+/// Time in which a registry must tell the digest of an image that this node or other nodes have.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a registry that did not answer is not asked about images that this node has.
+const SILENCE: Duration = Duration::from_secs(60);
 
 type Pull = BoxFuture<'static, Result<(), Failure>>;
 
@@ -35,6 +37,8 @@ pub(crate) struct Pulls {
     /// Finds nodes that have an image. It is missing until the agent exists.
     agent: OnceLock<AgentHandle>,
     running: Mutex<HashMap<(String, RegistryAuth), WeakShared<Pull>>>,
+    /// Registries that did not answer, and when.
+    silent: Mutex<HashMap<String, Instant>>,
 }
 
 impl Pulls {
@@ -44,6 +48,7 @@ impl Pulls {
             identity,
             agent: OnceLock::new(),
             running: Mutex::default(),
+            silent: Mutex::default(),
         }
     }
 
@@ -55,7 +60,7 @@ impl Pulls {
         self.engine.registry().set_peers(finder);
     }
 
-    /// Obtains an image if this node does not have it.
+    /// Obtains an image if this node does not have it, or if its tag has moved in the registry.
     pub(crate) async fn ensure(
         self: &Arc<Self>,
         image: &str,
@@ -64,12 +69,16 @@ impl Pulls {
         // No other node or registry can be asked for an image ID.
         let is_id = matches!(AnyReference::parse(image), Ok(AnyReference::Id(_)));
         let missing = match self.check(image) {
-            Ok(()) if is_id || !self.is_foreign(image) => return Ok(()),
+            Ok(()) if is_id => return Ok(()),
+            Ok(()) if !self.is_foreign(image) => {
+                self.follow_tag(image, auth).await;
+                return Ok(());
+            }
             Ok(()) => None,
             Err(missing) if is_id || missing.kind != ErrorKind::NotFound => return Err(missing),
             Err(missing) => Some(missing),
         };
-        let Err(failure) = self.shared(image, auth).await else {
+        let Err(failure) = self.shared(image, auth, Self::obtain).await else {
             return Ok(());
         };
         match missing {
@@ -100,14 +109,81 @@ impl Pulls {
         !Platform::host().fits(&actual) && !is_own
     }
 
-    fn shared(self: &Arc<Self>, image: &str, auth: &RegistryAuth) -> Shared<Pull> {
+    /// Updates an image that has come from a registry and is named without a digest. A failure only leaves the image
+    /// as it is: tasks have to start while the registry is away.
+    async fn follow_tag(self: &Arc<Self>, image: &str, auth: &RegistryAuth) {
+        let Ok(tag) = Reference::parse(image).map(Reference::or_latest) else {
+            return;
+        };
+        let is_silent = {
+            let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+            silent.retain(|_, since| since.elapsed() < SILENCE);
+            silent.contains_key(tag.domain())
+        };
+        if is_silent || tag.digest().is_some() || self.engine.images().is_own(&tag) {
+            return;
+        }
+        if let Err(failure) = self.shared(image, auth, Self::pull_if_moved).await {
+            tracing::info!(image, %failure, "using the image on this node, because its registry has sent no other");
+        }
+    }
+
+    async fn pull_if_moved(
+        self: Arc<Self>,
+        image: String,
+        auth: RegistryAuth,
+    ) -> Result<(), Failure> {
+        let tag = Reference::parse(&image).map_err(|error| Failure::invalid(error.to_string()))?;
+        let ask = async {
+            let credentials = self.credentials(&image, &auth).await;
+            let digest = self
+                .engine
+                .registry()
+                .digest_of(&image, credentials.clone())
+                .await;
+            (credentials, digest)
+        };
+        let Ok((credentials, digest)) = timeout(REGISTRY_TIMEOUT, ask).await else {
+            let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+            silent.insert(tag.domain().to_owned(), Instant::now());
+            return Err(Failure::unavailable("the registry does not answer"));
+        };
+        let id = |name: &str| {
+            self.engine
+                .images()
+                .resolve(name)
+                .ok()
+                .map(|image| image.id)
+        };
+        let newest = digest?.and_then(|digest| id(&format!("{}@{digest}", tag.name())));
+        if newest.is_some() && newest == id(&image) {
+            return Ok(());
+        }
+        self.pull(PullRequest {
+            name: image,
+            credentials,
+            ..PullRequest::default()
+        })
+        .await
+    }
+
+    /// Returns the running pull of an image, or the one that `start` begins.
+    fn shared<F>(
+        self: &Arc<Self>,
+        image: &str,
+        auth: &RegistryAuth,
+        start: impl FnOnce(Arc<Self>, String, RegistryAuth) -> F,
+    ) -> Shared<Pull>
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         running.retain(|_, pull| pull.upgrade().is_some());
         let key = (image.to_owned(), auth.clone());
         if let Some(pull) = running.get(&key).and_then(WeakShared::upgrade) {
             return pull;
         }
-        let pull = Arc::clone(self).obtain(image.to_owned(), auth.clone());
+        let pull = start(Arc::clone(self), image.to_owned(), auth.clone());
         let pull = pull.boxed().shared();
         running.extend(pull.downgrade().map(|weak| (key, weak)));
         pull

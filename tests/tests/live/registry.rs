@@ -454,7 +454,31 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
         ensure!(shown.contains(&reason), "{shown}");
         Ok(())
     })?;
+
+    // A service without a digest follows its tag, and keeps its image while the registry is away.
+    let runs = |version: &str| {
+        ok(&lab, "service update -d --force --no-resolve-image moving")?;
+        let tasks = "service ps -q --no-trunc -f desired-state=running moving";
+        until(30, "the new task has the image", || {
+            let task = lab.ok("m1", tasks)?;
+            let env = lab.ok("w1", &format!("exec moving.1.{task} env"))?;
+            ensure!(env.contains(version), "{env}");
+            Ok(())
+        })
+    };
+    ok(
+        &lab,
+        &format!("{create} moving --no-resolve-image --init {page} sleep 1000"),
+    )?;
+    for version in ["VERSION=1", "VERSION=2"] {
+        let change = format!("ENV {version}");
+        let import = lab.docker_command("m1", &["import", "-c", &change, "-", &page]);
+        run_with_input(import, &image::busybox()?)?.ok()?;
+        ok(&lab, &format!("push {page}"))?;
+        runs(version)?;
+    }
     drop(registry);
+    runs("VERSION=2")?;
     lab.down()
 }
 
