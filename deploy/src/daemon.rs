@@ -119,12 +119,16 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let folder = engine.options().exec_root.clone();
     let signals =
         tokio::spawn(signals.obey(shutdown.clone(), reload, Arc::clone(&describe), folder));
-    if let Some(listener) = metrics {
-        tokio::spawn(metrics::serve(listener, engine.clone(), shutdown.clone()));
-    }
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let node = open_node(&settings, &engine, access, &shutdown).await;
+    if let Some(listener) = metrics {
+        let sources = metrics::Sources {
+            engine: engine.clone(),
+            node: node.clone(),
+        };
+        tokio::spawn(metrics::serve(listener, sources, shutdown.clone()));
+    }
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),

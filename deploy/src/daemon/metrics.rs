@@ -1,8 +1,10 @@
 //! Prometheus metrics at `--metrics-addr`. Metrics that dockerd also has use dockerd's names.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::{Display, Write};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context;
@@ -14,11 +16,23 @@ use hyper_util::rt::TokioIo;
 use shoal_engine::Engine;
 use shoal_engine::metrics::{Action, BUCKETS_S, Metrics, Snapshot, Step};
 use shoal_engine::model::EngineInfo;
+use shoal_manager::ManagerHandle;
+use shoal_node::Node;
+use shoal_node::control::NodeControl;
+use shoal_proto::object::NodeState;
+use shoal_proto::task_state::TaskState;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of clients that are served at the same time. Further clients wait.
 const CLIENTS: usize = 16;
+
+/// The parts of the daemon that have metrics.
+#[derive(Clone)]
+pub(crate) struct Sources {
+    pub(crate) engine: Engine,
+    pub(crate) node: Node,
+}
 
 pub(crate) async fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
     let listener = super::sockets::bind_tcp(addr)
@@ -29,10 +43,10 @@ pub(crate) async fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 /// Serves `/metrics` until `shutdown` is cancelled.
-pub(crate) async fn serve(listener: TcpListener, engine: Engine, shutdown: CancellationToken) {
-    let clients = std::sync::Arc::new(tokio::sync::Semaphore::new(CLIENTS));
+pub(crate) async fn serve(listener: TcpListener, sources: Sources, shutdown: CancellationToken) {
+    let clients = Arc::new(tokio::sync::Semaphore::new(CLIENTS));
     loop {
-        let Ok(permit) = std::sync::Arc::clone(&clients).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&clients).acquire_owned().await else {
             return;
         };
         let stream = tokio::select! {
@@ -47,22 +61,22 @@ pub(crate) async fn serve(listener: TcpListener, engine: Engine, shutdown: Cance
                 }
             },
         };
-        let engine = engine.clone();
+        let sources = sources.clone();
         let shutdown = shutdown.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = connection(stream, engine) => {}
+                () = connection(stream, sources) => {}
             }
             drop(permit);
         });
     }
 }
 
-async fn connection(stream: TcpStream, engine: Engine) {
+async fn connection(stream: TcpStream, sources: Sources) {
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let engine = engine.clone();
-        async move { Ok::<_, Infallible>(answer(&request, &engine).await) }
+        let sources = sources.clone();
+        async move { Ok::<_, Infallible>(answer(&request, &sources).await) }
     });
     let served = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
@@ -72,9 +86,9 @@ async fn connection(stream: TcpStream, engine: Engine) {
     }
 }
 
-async fn answer(request: &Request<Incoming>, engine: &Engine) -> Response<Full<Bytes>> {
+async fn answer(request: &Request<Incoming>, sources: &Sources) -> Response<Full<Bytes>> {
     let (status, text) = match request.uri().path() {
-        "/metrics" => (StatusCode::OK, render(engine).await),
+        "/metrics" => (StatusCode::OK, render(sources).await),
         _ => (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
@@ -84,14 +98,92 @@ async fn answer(request: &Request<Incoming>, engine: &Engine) -> Response<Full<B
     response
 }
 
-async fn render(engine: &Engine) -> String {
+async fn render(sources: &Sources) -> String {
+    let engine = &sources.engine;
     let info = engine.info().await;
     let mut page = Page::default();
     actions(&mut page, engine.metrics());
     describe_engine(&mut page, &info);
     events_and_health(&mut page, engine);
     process(&mut page);
+    membership(&mut page, &sources.node);
     page.0
+}
+
+/// Adds the node's role in its cluster, and what a manager knows of the cluster.
+fn membership(page: &mut Page, node: &Node) {
+    let manager = node.running_manager();
+    page.one(
+        "swarm_node_manager",
+        "gauge",
+        "Whether this node is a manager",
+        u8::from(manager.is_some()),
+    );
+    if let Some(id) = node.status().node_id {
+        page.head("swarm_node_info", "gauge", "The id of this node");
+        page.line("swarm_node_info", &[("node_id", &id.to_string())], 1);
+    }
+    let leads = manager.as_ref().is_some_and(ManagerHandle::is_leader);
+    page.one(
+        "swarm_manager_leader",
+        "gauge",
+        "Whether this node is the leader",
+        u8::from(leads),
+    );
+    if let Some(manager) = manager {
+        cluster(page, &manager);
+    }
+}
+
+fn cluster(page: &mut Page, manager: &ManagerHandle) {
+    let store = manager.local();
+    page.head(
+        "swarm_manager_nodes",
+        "gauge",
+        "The number of nodes in each state",
+    );
+    for state in [
+        NodeState::Disconnected,
+        NodeState::Down,
+        NodeState::Ready,
+        NodeState::Unknown,
+    ] {
+        let count = store
+            .nodes()
+            .filter(|node| node.status.state == state)
+            .count();
+        page.line("swarm_manager_nodes", &[("state", state.as_str())], count);
+    }
+    let mut tasks = BTreeMap::from(TaskState::ALL.map(|state| (state, 0_usize)));
+    for task in store.tasks() {
+        *tasks.entry(task.status.state).or_default() += 1;
+    }
+    page.head(
+        "swarm_manager_tasks_total",
+        "gauge",
+        "The number of tasks in each state",
+    );
+    for (state, count) in tasks {
+        page.line(
+            "swarm_manager_tasks_total",
+            &[("state", state.as_str())],
+            count,
+        );
+    }
+    for (kind, count) in [
+        ("configs", store.configs().len()),
+        ("networks", store.networks().len()),
+        ("secrets", store.secrets().len()),
+        ("services", store.services().len()),
+    ] {
+        let help = format!("The number of {kind} in the cluster");
+        page.one(
+            &format!("swarm_manager_{kind}_total"),
+            "gauge",
+            &help,
+            count,
+        );
+    }
 }
 
 /// Adds the durations of container actions and of the steps of a container's start.

@@ -589,6 +589,20 @@ fn metrics_and_dumps_describe_the_daemon() -> anyhow::Result<()> {
     );
     ensure!(value("process_resident_memory_bytes")? > 1e6);
     ensure!(page()?.contains("engine_daemon_engine_info{architecture="));
+    ensure!(page()?.contains("\nswarm_node_manager 0\n"));
+    daemon.ok(&["swarm", "init", "--advertise-addr", "127.0.0.1"])?;
+    until(10, "the metrics describe the cluster", || {
+        let page = page()?;
+        for line in [
+            "swarm_manager_leader 1",
+            "swarm_manager_nodes{state=\"ready\"} 1",
+            "swarm_manager_services_total 0",
+        ] {
+            ensure!(page.lines().any(|found| found == line), "{page}");
+        }
+        Ok(())
+    })?;
+    daemon.ok(&["swarm", "leave", "--force"])?;
     daemon.signal("-USR1")?;
     let mut file = String::new();
     until(10, "the log names the dump", || {
