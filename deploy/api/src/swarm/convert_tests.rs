@@ -163,6 +163,17 @@ fn nothing_is_filled_in_unless_asked() {
 /// Specs that are refused, with the status and a part of the message.
 const REFUSED: &[(&str, u16, &str)] = &[
     (
+        r#"{"TaskTemplate":{"ContainerSpec":{},"LogDriver":{"Name":"fluentd"}}}"#,
+        400,
+        "the drivers are json-file",
+    ),
+    (
+        r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[
+            {"Type":"volume","Target":"/a","VolumeOptions":{"DriverConfig":{"Name":"rexray"}}}]}}}"#,
+        501,
+        "volume driver \"rexray\"",
+    ),
+    (
         r#"{"Mode":{"ReplicatedJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
         501,
         "Mode.ReplicatedJob",

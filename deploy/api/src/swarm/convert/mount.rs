@@ -43,6 +43,13 @@ pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
     let bind = bind_options(given.bind_options.unwrap_or_default())?;
     let volume = given.volume_options.unwrap_or_default();
     let driver = volume.driver_config.unwrap_or_default();
+    if !matches!(driver.name.as_str(), "" | "local") {
+        let member = format!("the volume driver {:?}", driver.name);
+        return Err(super::replaced(
+            &member,
+            "use local, which also mounts NFS and CIFS",
+        ));
+    }
     let tmpfs = given.tmpfs_options.unwrap_or_default();
     if tmpfs.options.is_some_and(|options| !options.is_empty()) {
         return Err(unsupported("Mounts.TmpfsOptions.Options"));

@@ -9,6 +9,9 @@ use shoal_proto::spec::{
     RestartCondition, RestartPolicy, TaskSpec,
 };
 
+use shoal_engine::container::validate::logging::LogOptions;
+use shoal_engine::model::LogConfig;
+
 use super::{Resolve, container, duration, nanoseconds, network, service, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
@@ -39,6 +42,17 @@ pub(super) fn task_spec(
             "TaskTemplate: missing ContainerSpec in service spec",
         ));
     };
+    // The nodes would reject the tasks, but only after an update has stopped the old ones.
+    if let Some(driver) = spec
+        .log_driver
+        .as_ref()
+        .filter(|driver| !driver.name.is_empty())
+    {
+        LogOptions::read(&LogConfig {
+            kind: driver.name.clone(),
+            config: driver.options.clone(),
+        })?;
+    }
     let networks = spec
         .networks
         .into_iter()
