@@ -1,6 +1,7 @@
 //! Tests one node without a cluster through the docker CLI.
 
 use anyhow::ensure;
+use shoal_tests::command::run_with_input;
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::until;
@@ -411,5 +412,24 @@ fn scripts_that_replace_containers_find_them_and_connect_them_again() -> anyhow:
     let networks = lab.ok("m1", "ps -a -f name=base --format {{.Networks}}")?;
     ensure!(networks == "host", "{networks}");
     lab.ok("m1", "start -a base")?;
+    lab.down()
+}
+
+#[test]
+fn a_build_finds_an_image_by_its_id() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("from-id", 1, 0, &["--no-cluster"])?;
+    lab.load_image(&["m1"])?;
+    let id = lab.ok("m1", "images -q --no-trunc")?;
+    let digits = id.trim_start_matches("sha256:");
+    for name in [&id, digits, &digits[..12]] {
+        let mut build = lab.docker_command("m1", &["build", "--pull", "-t", "made", "-"]);
+        build.env("DOCKER_BUILDKIT", "0");
+        let text = format!("FROM {name}\nCOPY --from={name} /bin/busybox /copy\n");
+        run_with_input(build, text.as_bytes())?.ok()?;
+        lab.ok("m1", "run --rm made ls /copy")?;
+    }
     lab.down()
 }

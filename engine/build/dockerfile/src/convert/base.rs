@@ -75,7 +75,14 @@ impl Converter<'_> {
             return Ok(Base::Scratch);
         }
 
-        let reference = Reference::parse(&stage.base_name).map_err(|error| {
+        // The 64 digits of an image's ID alone are no valid name.
+        let id = format!("sha256:{}", stage.base_name);
+        let base = if id.parse::<shoal_image::Digest>().is_ok() {
+            &id
+        } else {
+            &stage.base_name
+        };
+        let reference = Reference::parse(base).map_err(|error| {
             let name = &stage.base_name;
             Error::new(format!("failed to parse stage name {name:?}: {error}"))
         })?;

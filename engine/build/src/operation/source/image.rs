@@ -220,7 +220,7 @@ async fn look_for(
     reference: Reference,
     platform: &Platform,
 ) -> Result<FoundImage, BuildError> {
-    if mode == ResolveMode::PreferLocal
+    if (mode == ResolveMode::PreferLocal || image_id(&reference).is_some())
         && let Ok(image) = find_here(services, reference.clone(), Some(platform))
     {
         return Ok(image);
@@ -249,6 +249,16 @@ async fn look_for(
     })
 }
 
+/// Returns the ID of an image that a Dockerfile has given in place of a name: `sha256:…`, or at least the twelve
+/// digits that `docker images` shows.
+fn image_id(reference: &Reference) -> Option<String> {
+    let text = reference.familiar();
+    let text = text.strip_suffix(":latest").unwrap_or(&text);
+    let digits = text.strip_prefix("sha256:").unwrap_or(text);
+    let is_id = digits.len() >= 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_id.then(|| text.to_owned())
+}
+
 /// Finds an image that this node has with all its layers. Without `platform`, any platform fits.
 fn find_here(
     services: &Services,
@@ -256,9 +266,10 @@ fn find_here(
     platform: Option<&Platform>,
 ) -> Result<FoundImage, Failure> {
     let images = &services.images;
+    let name = image_id(&reference).unwrap_or_else(|| reference.to_string());
     let image = match platform {
-        Some(platform) => images.resolve_for(&reference.to_string(), platform)?,
-        None => images.resolve(&reference.to_string())?,
+        Some(platform) => images.resolve_for(&name, platform)?,
+        None => images.resolve(&name)?,
     };
     let mut layers = image.layers.iter();
     if let Some(layer) = layers.find(|layer| !images.layers().is_intact(layer)) {
