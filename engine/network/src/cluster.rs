@@ -67,10 +67,11 @@ impl Core {
     /// tried, and their errors are returned together.
     pub(super) fn apply_cluster(&self, new: ClusterNetworkState) -> Result<()> {
         let _applying = lock(&self.applying);
+        let (old, new) = (lock(&self.state).cluster.clone(), Arc::new(new));
         let Changes {
             networks: changed,
             mesh,
-        } = self.store_cluster(Arc::new(new));
+        } = self.store_cluster(Arc::clone(&new));
 
         let mut errors = Collected::default();
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
@@ -83,6 +84,9 @@ impl Core {
         }
 
         errors.note(self.apply_backends(&changed, mesh));
+        if let Some(old) = old {
+            self.forget_ended_tasks(&old, &new, &changed);
+        }
         errors.finish()
     }
 

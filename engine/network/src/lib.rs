@@ -35,6 +35,7 @@ mod core;
 mod definition;
 mod disk;
 pub mod dns;
+mod ended;
 mod error;
 mod files;
 mod firewalls;

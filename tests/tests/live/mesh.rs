@@ -1,9 +1,10 @@
 //! Tests of the routing mesh: its subnet beside the networks of the hosts, and its ports while services change.
 
-use std::net::UdpSocket;
+use std::io::Write;
+use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use shoal_engine_sys::netns::Namespace;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, live};
@@ -334,5 +335,54 @@ fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -
         client.send_to(b"late", (address, 8125))?;
         Ok(server.recv(&mut [0; 8]).map(drop)?)
     })?;
+    lab.down()
+}
+
+#[test]
+fn a_client_that_only_writes_learns_that_its_task_has_ended() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("mesh-ended", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.ok("m1", "network create -d overlay --attachable on")?;
+    let options = "--init --network on -p 8080:80 --constraint node.role==worker";
+    lab.service("m1", "sink", options, &["httpd", "-f", "-p", "80"])?;
+    converged(&lab, "m1", "sink", "1/1")?;
+    let connect = |network: &str, address: &str, port: u16| {
+        let id = lab.ok(
+            "m1",
+            &format!("run -d --network {network} {NAME} sleep 1000"),
+        )?;
+        let pid = lab.ok("m1", &format!("inspect -f {{{{.State.Pid}}}} {id}"))?;
+        let namespace = Namespace::open(format!("/proc/{pid}/ns/net").as_ref())?;
+        let mut stream = None;
+        until(20, "the task accepts a connection", || {
+            stream = Some(namespace.enter(|| TcpStream::connect((address, port)))??);
+            Ok(())
+        })?;
+        stream.context("no connection")
+    };
+    let network = lab.get("m1", "/networks/on")?;
+    let service = lab.get("m1", "/services/sink")?;
+    let mut addresses = service["Endpoint"]["VirtualIPs"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let address = addresses.find(|one| one["NetworkID"] == network["Id"]);
+    let address = address.and_then(|one| one["Addr"].as_str()?.split('/').next());
+    let streams = [
+        connect("host", "127.0.0.1", 8080)?,
+        connect("on", address.context("no address")?, 80)?,
+    ];
+
+    // For a moment after its exit, the network namespace of the task still resets connections.
+    lab.ok("m1", "service update -q --force --update-monitor 1s sink")?;
+    for mut stream in streams {
+        until(20, "a write fails", || {
+            ensure!(stream.write(b"x").is_err(), "{stream:?} takes data");
+            Ok(())
+        })?;
+    }
     lab.down()
 }

@@ -1,0 +1,81 @@
+//! Ends the TCP connections that lead through a service's address or the routing mesh to a task that has ended.
+//!
+//! The kernel would keep sending their packets to the task's address, where nobody answers. A client that only writes,
+//! such as a log driver, would then block for a quarter of an hour. Without the tracked connection, its next packet is
+//! refused or reaches another task, which resets the connection. A task that has only left the service, or whose node
+//! is silent, keeps its connections: it may still answer.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use shoal_engine_sys::netlink::{NetlinkSocket, conntrack};
+use shoal_proto::assignment::EndpointOwner;
+use shoal_proto::id::NetworkId;
+
+use super::core::Core;
+use super::state::{Endpoint, Target, lock};
+use super::types::{ClusterNetwork, ClusterNetworkState};
+
+const TCP: u8 = 6;
+
+impl Core {
+    /// Forgets the connections to the tasks of the `changed` networks that only `old` has.
+    pub(super) fn forget_ended_tasks(
+        &self,
+        old: &ClusterNetworkState,
+        new: &ClusterNetworkState,
+        changed: &BTreeSet<NetworkId>,
+    ) {
+        for (id, network) in new.networks.iter().filter(|(id, _)| changed.contains(id)) {
+            let ended = old.networks.get(id).map(|before| ended(before, network));
+            let Some(ended) = ended.filter(|ended| !ended.is_empty()) else {
+                continue;
+            };
+            if network.record.ingress {
+                let ended = ended.iter().map(|addr| self.mesh_address(*addr)).collect();
+                forget(lock(&self.rules).socket(), &ended);
+                continue;
+            }
+
+            let is_here = |endpoint: &Endpoint| matches!(&endpoint.target, Target::Cluster { network, .. } if network == id);
+            let clients: Vec<_> = {
+                let state = lock(&self.state);
+                let records = state.records.values();
+                let records = records.filter(|record| record.endpoints.iter().any(is_here));
+                records
+                    .filter_map(|record| state.live.get(&record.id).cloned())
+                    .collect()
+            };
+            for client in clients {
+                if let Some(table) = &mut lock(&client.kernel).rules {
+                    forget(table.socket(), &ended);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the addresses of tasks that no endpoint has any more. A new owner resets old connections itself.
+fn ended(before: &ClusterNetwork, now: &ClusterNetwork) -> BTreeSet<Ipv4Addr> {
+    let is_gone =
+        |owner| matches!(owner, &EndpointOwner::Task(_)) && !now.endpoints.contains_key(owner);
+    let gone = before.endpoints.iter().filter(|(owner, _)| is_gone(owner));
+    let mut addresses: BTreeSet<_> = gone.map(|(_, endpoint)| endpoint.addr).collect();
+    if !addresses.is_empty() {
+        for endpoint in now.endpoints.values() {
+            addresses.remove(&endpoint.addr);
+        }
+    }
+    addresses
+}
+
+fn forget(socket: &mut NetlinkSocket, ended: &BTreeSet<Ipv4Addr>) {
+    let forgotten = conntrack::forget(socket, |connection| {
+        connection.protocol == TCP
+            && connection.destination != connection.answers_from
+            && ended.contains(&connection.answers_from)
+    });
+    if let Err(error) = forgotten {
+        tracing::warn!(%error, "could not reset TCP connections to tasks that have ended");
+    }
+}
