@@ -122,13 +122,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let node = open_node(&settings, &engine, access, &shutdown).await;
-    if let Some(listener) = metrics {
-        let sources = metrics::Sources {
-            engine: engine.clone(),
-            node: node.clone(),
-        };
-        tokio::spawn(metrics::serve(listener, sources, shutdown.clone()));
-    }
+    metrics::start(metrics, &engine, &node, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),

@@ -29,9 +29,9 @@ const CLIENTS: usize = 16;
 
 /// The parts of the daemon that have metrics.
 #[derive(Clone)]
-pub(crate) struct Sources {
-    pub(crate) engine: Engine,
-    pub(crate) node: Node,
+struct Sources {
+    engine: Engine,
+    node: Node,
 }
 
 pub(crate) async fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -42,8 +42,23 @@ pub(crate) async fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
     Ok(listener)
 }
 
-/// Serves `/metrics` until `shutdown` is cancelled.
-pub(crate) async fn serve(listener: TcpListener, sources: Sources, shutdown: CancellationToken) {
+/// Serves `/metrics` in the background until `shutdown` is cancelled, if there is a listener.
+pub(crate) fn start(
+    listener: Option<TcpListener>,
+    engine: &Engine,
+    node: &Node,
+    shutdown: &CancellationToken,
+) {
+    if let Some(listener) = listener {
+        let sources = Sources {
+            engine: engine.clone(),
+            node: node.clone(),
+        };
+        tokio::spawn(serve(listener, sources, shutdown.clone()));
+    }
+}
+
+async fn serve(listener: TcpListener, sources: Sources, shutdown: CancellationToken) {
     let clients = Arc::new(tokio::sync::Semaphore::new(CLIENTS));
     loop {
         let Ok(permit) = Arc::clone(&clients).acquire_owned().await else {

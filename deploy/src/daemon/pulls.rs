@@ -109,8 +109,8 @@ impl Pulls {
         !Platform::host().fits(&actual) && !is_own
     }
 
-    /// Updates an image that has come from a registry and is named without a digest. A failure only leaves the image
-    /// as it is: tasks have to start while the registry is away.
+    /// Updates an image that has come from a registry or another node, and is named without a digest. A failure only
+    /// leaves the image as it is: tasks have to start while the registry is away.
     async fn follow_tag(self: &Arc<Self>, image: &str, auth: &RegistryAuth) {
         let Ok(tag) = Reference::parse(image).map(Reference::or_latest) else {
             return;
@@ -134,16 +134,12 @@ impl Pulls {
         auth: RegistryAuth,
     ) -> Result<(), Failure> {
         let tag = Reference::parse(&image).map_err(|error| Failure::invalid(error.to_string()))?;
-        let ask = async {
-            let credentials = self.credentials(&image, &auth).await;
-            let digest = self
-                .engine
-                .registry()
-                .digest_of(&image, credentials.clone())
-                .await;
-            (credentials, digest)
-        };
-        let Ok((credentials, digest)) = timeout(REGISTRY_TIMEOUT, ask).await else {
+        let credentials = self.credentials(&image, &auth).await;
+        let ask = self
+            .engine
+            .registry()
+            .digest_of(&image, credentials.clone());
+        let Ok(digest) = timeout(REGISTRY_TIMEOUT, ask).await else {
             let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
             silent.insert(tag.domain().to_owned(), Instant::now());
             return Err(Failure::unavailable("the registry does not answer"));

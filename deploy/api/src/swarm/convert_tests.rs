@@ -263,6 +263,15 @@ const REFUSED: &[(&str, u16, &str)] = &[
 ];
 
 #[test]
+fn log_options_may_rely_on_the_defaults_of_the_nodes() {
+    let driver = r#"{"Name":"json-file","Options":{"compress":"true"}}"#;
+    convert(&format!(
+        r#"{{"TaskTemplate":{{"ContainerSpec":{{}},"LogDriver":{driver}}}}}"#
+    ))
+    .expect("accepted");
+}
+
+#[test]
 fn unsupported_options_are_refused_by_name() {
     for (text, status, part) in REFUSED {
         let error = convert(text).expect_err(text);

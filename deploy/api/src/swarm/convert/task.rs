@@ -48,9 +48,12 @@ pub(super) fn task_spec(
         .as_ref()
         .filter(|driver| !driver.name.is_empty())
     {
+        // Whether the other options fit together depends on the defaults of each node.
+        let mut config = driver.options.clone();
+        config.retain(|name, _| name.starts_with("syslog-"));
         LogOptions::read(&LogConfig {
             kind: driver.name.clone(),
-            config: driver.options.clone(),
+            config,
         })?;
     }
     let networks = spec

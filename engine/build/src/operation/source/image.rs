@@ -220,7 +220,14 @@ async fn look_for(
     reference: Reference,
     platform: &Platform,
 ) -> Result<FoundImage, BuildError> {
-    if (mode == ResolveMode::PreferLocal || image_id(&reference).is_some())
+    if let Some(id) = image_id(&reference) {
+        // Digits alone may also be the name of a repository.
+        let found = find_here(services, reference.clone(), None);
+        if found.is_ok() || id.starts_with("sha256:") {
+            return Ok(found?);
+        }
+    }
+    if mode == ResolveMode::PreferLocal
         && let Ok(image) = find_here(services, reference.clone(), Some(platform))
     {
         return Ok(image);
