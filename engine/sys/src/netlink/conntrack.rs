@@ -6,6 +6,8 @@ use super::{NetlinkError, NetlinkSocket, Request, attributes};
 
 const IPCTNL_MSG_CT_GET: u16 = 0x101;
 const IPCTNL_MSG_CT_DELETE: u16 = 0x102;
+const IPCTNL_MSG_CT_GET_STATS: u16 = 0x105;
+const CTA_STATS_GLOBAL_ENTRIES: u16 = 1;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_ID: u16 = 12;
@@ -35,6 +37,10 @@ pub fn forget(
     socket: &mut NetlinkSocket,
     choose: impl Fn(&Connection) -> bool,
 ) -> Result<usize, NetlinkError> {
+    // A list takes milliseconds, because the kernel walks through one table for all namespaces.
+    if is_empty(socket)? {
+        return Ok(0);
+    }
     let request =
         Request::new(IPCTNL_MSG_CT_GET, 0, "list tracked connections").body(&[AF_INET, 0, 0, 0]);
     let mut requests = Vec::new();
@@ -64,6 +70,15 @@ pub fn forget(
         .find(|error| !error.missing());
 
     failed.map_or(Ok(requests.len()), Err)
+}
+
+/// Returns whether the namespace of the socket has no tracked connection.
+fn is_empty(socket: &mut NetlinkSocket) -> Result<bool, NetlinkError> {
+    let request =
+        Request::new(IPCTNL_MSG_CT_GET_STATS, 0, "count tracked connections").body(&[0; 4]);
+    let answer = socket.get(&request)?;
+    let mut found = attributes(answer.body.get(4..).unwrap_or(&[]));
+    Ok(found.any(|(kind, value)| kind == CTA_STATS_GLOBAL_ENTRIES && value == [0; 4]))
 }
 
 fn parse(attrs: &[u8]) -> Option<Connection> {
