@@ -8,6 +8,7 @@ pub mod json_file;
 pub mod lines;
 pub mod local;
 pub(crate) mod log;
+mod losses;
 pub mod remote;
 pub mod syslog;
 mod writer;

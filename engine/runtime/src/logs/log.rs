@@ -309,9 +309,9 @@ impl Log {
         self.remote.as_ref().and_then(Remote::wanting_write)
     }
 
-    /// Time of the next attempt to reconnect to the log service.
-    pub(crate) fn retry_at(&self) -> Option<Timestamp> {
-        self.remote.as_ref().and_then(Remote::retry_at)
+    /// Returns the time at which [`Self::send`] must be called.
+    pub(crate) fn send_at(&self) -> Option<Timestamp> {
+        self.remote.as_ref().and_then(Remote::send_at)
     }
 
     /// Sends as many queued messages as the log service accepts.

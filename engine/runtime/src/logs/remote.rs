@@ -4,7 +4,8 @@
 //! The shim has only one thread, so nothing in this module blocks after the first connection. If a
 //! connected service does not accept messages, the container waits, as in dockerd's `blocking`
 //! mode. In `non-blocking` mode, or while the service is disconnected, messages that do not fit the
-//! queue are dropped. The shim reconnects at once, and then tries every second.
+//! queue are dropped. The shim reconnects at once, and then tries every second. The daemon's log gets
+//! one warning for an outage, and the number of dropped lines.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,6 +20,8 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
 
 use super::log::Entry;
+use super::losses::Losses;
+use crate::shim::warn;
 
 /// Size of the queue in blocking mode. A full queue makes the container wait.
 const QUEUE_BYTES: usize = 64 * 1024;
@@ -27,6 +30,8 @@ const CONNECT_TIMEOUT_SECONDS: i64 = 10;
 /// Time limit for sending the remaining messages after the container has exited.
 const FINISH_TIMEOUT_SECONDS: i64 = 2;
 const RETRY: Duration = Duration::from_secs(1);
+/// Time limit for a later TCP connection. The kernel's own attempts would soon be a minute apart.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Address of a log service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +83,11 @@ pub(crate) struct Remote {
     queued_bytes: usize,
     /// Number of bytes of the queue's first message that were sent.
     sent: usize,
+    /// Time of the next attempt to connect, unless there is a connection by then.
     retry_at: Option<Timestamp>,
+    /// Whether an error was returned since the service last took a message.
+    is_away: bool,
+    losses: Losses,
     /// False while a new connection has not taken a message.
     has_worked: bool,
 }
@@ -134,6 +143,8 @@ impl Remote {
             queued_bytes: 0,
             sent: 0,
             retry_at: None,
+            is_away: false,
+            losses: Losses::default(),
             has_worked: true,
         }
     }
@@ -154,6 +165,8 @@ impl Remote {
         if fits || (self.buffer == Buffer::Blocking && self.socket.is_some()) {
             self.queued_bytes += message.len();
             self.queue.push_back(message);
+        } else {
+            self.losses.add(now);
         }
         self.send(now)
     }
@@ -171,24 +184,42 @@ impl Remote {
             .map(|socket| socket.fd.as_fd())
     }
 
-    pub(super) fn retry_at(&self) -> Option<Timestamp> {
+    /// Returns the time at which [`Self::send`] must be called.
+    pub(super) fn send_at(&self) -> Option<Timestamp> {
         self.retry_at
+            .into_iter()
+            .chain(self.losses.report_at())
+            .min()
     }
 
-    /// Sends as many queued messages as the service accepts.
+    /// Opens a new socket if an attempt is due and there is no connection.
+    fn reconnect(&mut self, now: Timestamp) -> io::Result<()> {
+        let is_connected = |socket: &Socket| rustix::net::getpeername(&socket.fd).is_ok();
+        if self.retry_at.take_if(|at| *at <= now).is_none()
+            || self.socket.as_ref().is_some_and(is_connected)
+        {
+            return Ok(());
+        }
+
+        let exited = || {
+            io::Error::new(
+                io::ErrorKind::NotConnected,
+                "the log writer process has exited",
+            )
+        };
+        self.socket = Some(self.target.as_ref().ok_or_else(exited).and_then(open)?);
+        self.sent = 0;
+        if matches!(self.target, Some(Target::Tcp(_))) {
+            self.retry_at = Some(now.after(RECONNECT_TIMEOUT));
+        }
+        Ok(())
+    }
+
+    /// Sends as many queued messages as the service accepts. Only the first failure of an outage is an error.
     pub(super) fn send(&mut self, now: Timestamp) -> io::Result<()> {
-        if self.socket.is_none() && self.retry_at.is_none_or(|at| now >= at) {
-            self.retry_at = None;
-            let lost = || {
-                io::Error::new(
-                    io::ErrorKind::NotConnected,
-                    "the log writer process has exited",
-                )
-            };
-            match self.target.as_ref().ok_or_else(lost).and_then(open) {
-                Ok(socket) => self.socket = Some(socket),
-                Err(error) => return self.lost(error, now),
-            }
+        report(self.losses.take_due(now));
+        if let Err(error) = self.reconnect(now) {
+            return self.lost(error, now);
         }
         while let (Some(socket), Some(message)) = (&self.socket, self.queue.front()) {
             let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
@@ -209,6 +240,7 @@ impl Remote {
                 // The service was restarted, or something on the way has closed an idle connection.
                 Err(_) if self.has_worked && self.target.is_some() => {
                     (self.socket, self.sent, self.has_worked) = (None, 0, false);
+                    self.retry_at = Some(now);
                     return self.send(now);
                 }
                 Err(error) => return self.lost(error.into(), now),
@@ -218,7 +250,7 @@ impl Remote {
     }
 
     fn sent_first(&mut self) {
-        self.has_worked = true;
+        (self.has_worked, self.is_away) = (true, false);
         self.sent = 0;
         self.queued_bytes -= self.queue.pop_front().map_or(0, |message| message.len());
         if self.queue.is_empty() {
@@ -233,12 +265,21 @@ impl Remote {
         self.sent = 0;
         self.socket = None;
         self.retry_at = Some(now.after(RETRY));
-        Err(error)
+        match std::mem::replace(&mut self.is_away, true) {
+            true => Ok(()),
+            false => Err(error),
+        }
     }
 
     /// Sends the remaining messages after the container has exited. Waits a moment for a slow
     /// service.
     pub(super) fn finish(&mut self) -> io::Result<()> {
+        let sent = self.send_the_rest();
+        report(self.losses.take_all() + self.queue.len() as u64);
+        sent
+    }
+
+    fn send_the_rest(&mut self) -> io::Result<()> {
         if let Some(at) = self.retry_at.filter(|_| !self.queue.is_empty()) {
             self.send(at)?;
         }
@@ -250,6 +291,14 @@ impl Remote {
             self.send(Timestamp(0))?;
         }
         Ok(())
+    }
+}
+
+fn report(dropped: u64) {
+    if dropped > 0 {
+        warn(&format!(
+            "log lines were dropped because their destination did not take them: {dropped}"
+        ));
     }
 }
 
@@ -408,13 +457,48 @@ mod tests {
         drop(service);
         std::fs::remove_file(&path).unwrap();
         assert!(remote.push(&entry(b"two"), Timestamp(1)).is_err());
-        assert!(remote.retry_at().is_some() && !remote.is_full());
+        assert!(remote.send_at().is_some() && !remote.is_full());
+        assert!(
+            remote.send(remote.send_at().unwrap()).is_ok(),
+            "an outage is one error"
+        );
         let service = UnixDatagram::bind(&path).unwrap();
         remote
             .send(Timestamp(0).after(Duration::from_secs(5)))
             .unwrap();
         let length = service.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"two\n");
+    }
+
+    #[test]
+    fn a_connection_that_gets_no_answer_is_replaced() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = Target::Tcp(listener.local_addr().unwrap());
+        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
+        // The first connection fills the listener's queue, so the kernel ignores the second.
+        rustix::net::listen(&listener, 0).unwrap();
+        remote
+            .lost(io::ErrorKind::BrokenPipe.into(), Timestamp(0))
+            .unwrap_err();
+        remote
+            .push(&entry(b"one"), remote.send_at().unwrap())
+            .unwrap();
+        assert_eq!(remote.queue.len(), 1);
+
+        listener.accept().unwrap();
+        let inode = |remote: &Remote| {
+            rustix::fs::fstat(&remote.socket.as_ref().unwrap().fd)
+                .unwrap()
+                .st_ino
+        };
+        let unanswered = inode(&remote);
+        remote.send(remote.send_at().unwrap()).unwrap();
+        let (mut service, _) = listener.accept().unwrap();
+        let answered = inode(&remote);
+        assert_ne!(answered, unanswered);
+        remote.send(remote.send_at().unwrap()).unwrap();
+        assert_eq!((inode(&remote), remote.send_at()), (answered, None));
+        assert_eq!(service.read(&mut [0; 16]).unwrap(), 4);
     }
 
     #[test]

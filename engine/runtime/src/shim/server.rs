@@ -245,7 +245,7 @@ impl Server {
         let retry = self
             .log
             .as_ref()
-            .and_then(Log::retry_at)
+            .and_then(Log::send_at)
             .map(|at| at.since(now));
         let prompt = self.log.as_ref().and_then(Log::prompt_at);
         let prompt = prompt.filter(|_| self.may_read_output());
@@ -566,7 +566,7 @@ impl Server {
             }
         }
         if let Some(log) = &mut self.log
-            && (ready || log.retry_at().is_some_and(|at| now >= at))
+            && (ready || log.send_at().is_some_and(|at| now >= at))
         {
             let sent = log.send(now);
             self.note_log(sent);
