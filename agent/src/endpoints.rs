@@ -69,6 +69,7 @@ mod tests {
             name: "web".to_owned(),
             aliases: Vec::new(),
             serving,
+            lost: false,
             former_ports: Vec::new(),
         }
     }

@@ -123,6 +123,9 @@ pub struct EndpointRecord {
     pub aliases: Vec<String>,
     /// Whether the endpoint receives traffic: the task is running and is not being stopped.
     pub serving: bool,
+    /// Whether the managers have given up the task because its node is down. Its connections are reset.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost: bool,
     /// Ports of the routing mesh for which this task has another target than its service has now. This
     /// happens only during an update.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

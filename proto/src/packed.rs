@@ -30,6 +30,8 @@ const SERVING: u8 = 1;
 const CONTAINER: u8 = 2;
 /// The endpoint has a host name.
 const HOSTNAME: u8 = 4;
+/// The task was given up with its node.
+const LOST: u8 = 8;
 /// Number of bytes in the short id of a container.
 const SHORT_ID: usize = 6;
 /// Number of bytes in the id of an object.
@@ -195,7 +197,8 @@ impl Table {
         let serving = if record.serving { SERVING } else { 0 };
         let container = row.container.map_or(0, |_| CONTAINER);
         let hostname = row.hostname.map_or(0, |_| HOSTNAME);
-        self.flags.push(serving | container | hostname);
+        let lost = if record.lost { LOST } else { 0 };
+        self.flags.push(serving | container | hostname | lost);
         self.message.hostnames.extend(row.hostname.cloned());
     }
 
@@ -349,6 +352,7 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
             name: format!("{}.{}.{task}", table.service_name, middle_of(*slot, node)),
             aliases,
             serving: flags & SERVING != 0,
+            lost: flags & LOST != 0,
             former_ports: Vec::new(),
         }));
     }
@@ -387,6 +391,7 @@ mod tests {
             name: format!("web.v2.{}.{task}", middle_of(slot, node)),
             aliases: vec!["0123456789ab".to_owned()],
             serving: true,
+            lost: false,
             former_ports: Vec::new(),
         }
     }
@@ -406,7 +411,7 @@ mod tests {
                 prop::collection::vec("[0-9a-f]{12}", 1..3),
                 prop::collection::vec("[0-9A-Fa-z]{0,13}", 1),
             ],
-            serving in any::<bool>(),
+            (serving, lost) in any::<(bool, bool)>(),
         ) -> AssignmentItem {
             let usual = endpoint(task, slot, node);
             AssignmentItem::Endpoint(EndpointRecord {
@@ -420,6 +425,7 @@ mod tests {
                 name: name.unwrap_or(usual.name.clone()),
                 aliases,
                 serving,
+                lost,
                 former_ports: Vec::from_iter((owner == 2).then(crate::spec::PortConfig::default)),
                 ..usual
             })

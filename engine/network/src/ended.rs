@@ -2,8 +2,8 @@
 //!
 //! The kernel would keep sending their packets to the task's address, where nobody answers. A client that only writes,
 //! such as a log driver, would then block for a quarter of an hour. Without the tracked connection, its next packet is
-//! refused or reaches another task, which resets the connection. A task that has only left the service, or whose node
-//! is silent, keeps its connections: it may still answer.
+//! refused or reaches another task, which resets the connection. A task that was given up with its node counts as
+//! ended. One that has only left the service keeps its connections: it may still answer.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use super::types::{ClusterNetwork, ClusterNetworkState};
 const TCP: u8 = 6;
 
 impl Core {
-    /// Forgets the connections to the tasks of the `changed` networks that only `old` has.
+    /// Forgets the connections to the tasks of the `changed` networks that have ended since `old`.
     pub(super) fn forget_ended_tasks(
         &self,
         old: &ClusterNetworkState,
@@ -55,14 +55,19 @@ impl Core {
     }
 }
 
-/// Returns the addresses of tasks that no endpoint has any more. A new owner resets old connections itself.
+/// Returns the addresses of tasks that no living endpoint has any more. A new owner resets old connections itself.
 fn ended(before: &ClusterNetwork, now: &ClusterNetwork) -> BTreeSet<Ipv4Addr> {
-    let is_gone =
-        |owner| matches!(owner, &EndpointOwner::Task(_)) && !now.endpoints.contains_key(owner);
-    let gone = before.endpoints.iter().filter(|(owner, _)| is_gone(owner));
+    let has_ended = |owner: &EndpointOwner| {
+        matches!(owner, EndpointOwner::Task(_))
+            && now.endpoints.get(owner).is_none_or(|known| known.lost)
+    };
+    let gone = before
+        .endpoints
+        .iter()
+        .filter(|(owner, known)| !known.lost && has_ended(owner));
     let mut addresses: BTreeSet<_> = gone.map(|(_, endpoint)| endpoint.addr).collect();
     if !addresses.is_empty() {
-        for endpoint in now.endpoints.values() {
+        for endpoint in now.endpoints.values().filter(|known| !known.lost) {
             addresses.remove(&endpoint.addr);
         }
     }

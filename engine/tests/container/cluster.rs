@@ -53,6 +53,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
             name: format!("web.{last}"),
             aliases: Vec::new(),
             serving: true,
+            lost: false,
             former_ports: Vec::new(),
         };
         (owner, record)
@@ -238,6 +239,7 @@ fn with_guest(mut state: ClusterNetworkState) -> ClusterNetworkState {
         name: "guest".to_owned(),
         aliases: vec!["alias".to_owned()],
         serving: false,
+        lost: false,
         former_ports: Vec::new(),
     };
     state.networks.values_mut().for_each(|network| {

@@ -339,7 +339,7 @@ fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -
 }
 
 #[test]
-fn a_client_that_only_writes_learns_that_its_task_has_ended() -> anyhow::Result<()> {
+fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
@@ -371,18 +371,24 @@ fn a_client_that_only_writes_learns_that_its_task_has_ended() -> anyhow::Result<
         .flatten();
     let address = addresses.find(|one| one["NetworkID"] == network["Id"]);
     let address = address.and_then(|one| one["Addr"].as_str()?.split('/').next());
-    let streams = [
-        connect("host", "127.0.0.1", 8080)?,
-        connect("on", address.context("no address")?, 80)?,
-    ];
+    let address = address.context("no address")?;
+    let are_reset_after = |event: &dyn Fn() -> anyhow::Result<String>| {
+        let streams = [
+            connect("host", "127.0.0.1", 8080)?,
+            connect("on", address, 80)?,
+        ];
+        event()?;
+        streams.into_iter().try_for_each(|mut stream| {
+            until(20, "a write fails", || {
+                ensure!(stream.write(b"x").is_err(), "{stream:?} takes data");
+                Ok(())
+            })
+            .map(drop)
+        })
+    };
 
     // For a moment after its exit, the network namespace of the task still resets connections.
-    lab.ok("m1", "service update -q --force --update-monitor 1s sink")?;
-    for mut stream in streams {
-        until(20, "a write fails", || {
-            ensure!(stream.write(b"x").is_err(), "{stream:?} takes data");
-            Ok(())
-        })?;
-    }
+    are_reset_after(&|| lab.ok("m1", "service update -q --force --update-monitor 1s sink"))?;
+    are_reset_after(&|| lab.shoal(&["cut", "w1"])?.ok())?;
     lab.down()
 }

@@ -134,6 +134,7 @@ mod tests {
             name: String::new(),
             aliases: Vec::new(),
             serving: true,
+            lost: false,
             former_ports: Vec::new(),
         };
         let record = NetworkRecord {

@@ -157,8 +157,9 @@ pub(super) fn task_endpoint(
         .addr();
     let id = task.node_id?;
     let node = store.node(id);
-    let is_wanted =
-        task.desired_state <= TaskState::Running && node.is_some_and(|node| is_reachable(node));
+    let is_given_up = task.desired_state > TaskState::Running;
+    let is_up = node.is_some_and(|node| is_reachable(node));
+    let is_wanted = is_up && !is_given_up;
     let serving = task.status.can_serve() && (is_wanted || Flaw::DeadBackends.is_planted());
     // The short id is the default host name of a container, and programs pass their host name to
     // others as an address. So other containers must be able to resolve it.
@@ -183,6 +184,7 @@ pub(super) fn task_endpoint(
             .chain(hostname)
             .collect(),
         serving,
+        lost: is_given_up && !is_up,
         former_ports: former_ports(store, task, network),
     }))
 }
@@ -239,6 +241,7 @@ pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> Ass
         name: attachment.name.clone(),
         aliases,
         serving: false,
+        lost: false,
         former_ports: Vec::new(),
     })
 }
@@ -266,6 +269,7 @@ pub(super) fn node_endpoint(
         name: String::new(),
         aliases: Vec::new(),
         serving: false,
+        lost: false,
         former_ports: Vec::new(),
     }))
 }
