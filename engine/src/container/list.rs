@@ -188,7 +188,7 @@ impl<'a> Selection<'a> {
 
     fn ports_match(&self, record: &Record) -> bool {
         // As in dockerd, `publish` filters by the host's ports and `expose` by the container's
-        // ports.
+        // ports. A container has both only while it runs.
         let running = record.state.phase.has_process();
         let published: Vec<String> = record
             .ports
@@ -208,6 +208,7 @@ impl<'a> Selection<'a> {
                 .exposed_ports
                 .iter()
                 .flatten()
+                .filter(|_| running)
                 .map(|(port, _)| port.as_str())
         };
 

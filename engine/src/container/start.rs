@@ -153,6 +153,14 @@ fn may_start(container: &Arc<Container>, phase: Phase, by: Starter) -> Result<()
             ErrorKind::NotModified,
             format!("container {} was stopped before its restart", container.id),
         )),
+        // A periodic `compose up` must not hide a crash loop. After a failed launch, dockerd would have given up,
+        // so a user who has mended the cause need not wait.
+        Phase::Restarting if by == Starter::User && container.record().state.error.is_empty() => {
+            Err(Failure::new(
+                ErrorKind::NotModified,
+                "container already started",
+            ))
+        }
         Phase::Created | Phase::Exited | Phase::Restarting => Ok(()),
     }
 }

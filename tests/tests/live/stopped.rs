@@ -27,6 +27,12 @@ fn a_crash_loop_can_be_killed_and_examined() -> anyhow::Result<()> {
         Ok(())
     })?;
 
+    lab.ok("m1", "start loop")?;
+    let count: u32 = lab
+        .ok("m1", "inspect --format {{.RestartCount}} loop")?
+        .parse()?;
+    ensure!(count >= 5, "a start has reset the count to {count}");
+
     lab.ok("m1", "kill loop")?;
     let state = state()?;
     ensure!(state.starts_with("exited"), "{state}");

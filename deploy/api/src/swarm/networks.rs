@@ -58,7 +58,8 @@ pub(crate) fn list(store: &Store, filters: &Filters) -> Result<Vec<NetworkInspec
             && filters.matches("name", &network.spec.name)
             && filters.matches_prefix("id", &network.id.to_string())
             && filters.matches_labels("label", &network.spec.labels)
-            && dangling.is_none_or(|wanted| wanted != is_used(store, network.id))
+            && dangling
+                .is_none_or(|wanted| wanted != (network.spec.ingress || is_used(store, network.id)))
     };
     let shown = store
         .networks()
