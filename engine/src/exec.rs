@@ -86,8 +86,8 @@ fn ready(container: &Arc<Container>) -> Result<(), Failure> {
     match container.phase() {
         Phase::Running => Ok(()),
         Phase::Paused => Err(Failure::conflict(format!(
-            "container {} is paused, unpause the container before exec",
-            container.id
+            "Container {} is paused, unpause the container before exec",
+            container.record().name
         ))),
         Phase::Restarting => Err(Failure::conflict(format!(
             "container {} is restarting, wait until the container is running",

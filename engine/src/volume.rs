@@ -446,7 +446,7 @@ impl VolumeStore {
         if !users.is_empty() {
             return Err(Failure::conflict(format!(
                 "remove {name}: volume is in use - [{}]",
-                users.join(" ")
+                users.join(", ")
             )));
         }
         // Somebody may have deleted the folder to free space.

@@ -117,8 +117,10 @@ pub(super) fn commit(
     )?;
 
     let name = name.map(|name| name.familiar()).unwrap_or_default();
+    let image = added.first().map(AsRef::as_ref);
+    inner.event("create", image, &id.to_string());
     if !name.is_empty() {
-        inner.event("tag", added.first().map(AsRef::as_ref), &name);
+        inner.event("tag", image, &name);
     }
 
     Ok((id, name))

@@ -176,7 +176,10 @@ struct Archive {
 }
 
 fn unreadable(error: &TarError) -> Failure {
-    Failure::invalid(format!("cannot read the archive: {}", chain(error)))
+    Failure::invalid(match error {
+        TarError::Read(_) => chain(error),
+        _ => format!("cannot read the archive: {}", chain(error)),
+    })
 }
 
 impl Archive {

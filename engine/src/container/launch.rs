@@ -81,11 +81,13 @@ impl From<ShimError> for LaunchError {
             ErrorKind::Internal
         };
 
-        let message = format!(
-            "failed to create task for container: failed to create shim task: OCI runtime create \
-             failed: {}",
-            chain(&error)
-        );
+        // The shim also opens the log, which is no fault of the runtime.
+        let cause = chain(&error);
+        let layers = match cause.starts_with("failed to initialize logging driver") {
+            true => "",
+            false => "failed to create shim task: OCI runtime create failed: ",
+        };
+        let message = format!("failed to create task for container: {layers}{cause}");
 
         Self {
             failure: Failure::new(kind, message),

@@ -185,7 +185,7 @@ fn what_containers_refer_to_stays() {
         (error.kind, error.message.as_str()),
         (
             ErrorKind::Conflict,
-            "remove used: volume is in use - [c1 c2]"
+            "remove used: volume is in use - [c1, c2]"
         )
     );
     assert_eq!(

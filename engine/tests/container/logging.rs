@@ -133,7 +133,7 @@ pub(crate) async fn services_get_what_logs_shows(host: Host) -> Host {
     let id = host
         .create(
             "talker",
-            &["sh", "-c", "echo hello; echo oh >&2; sleep 0.1"],
+            &["sh", "-c", "echo; echo hello; echo oh >&2; sleep 0.1"],
             with("syslog", &options),
         )
         .await;
@@ -161,7 +161,7 @@ pub(crate) async fn services_get_what_logs_shows(host: Host) -> Host {
     );
     assert_eq!(
         host.output_of(&id, Some(OutputKind::Stdout)).await,
-        "hello\n",
+        "\nhello\n",
         "a copy of the log must be readable"
     );
 
@@ -285,6 +285,7 @@ pub(crate) async fn a_service_that_is_not_there_fails_the_start(host: Host) -> H
         let id = host.create("", &["true"], with(kind, options)).await;
         let failure = host.engine.containers().start(&id).await.unwrap_err();
         let expected = format!("failed to initialize logging driver: {text}");
+        assert!(!failure.message.contains("OCI runtime"), "{failure}");
         assert!(failure.message.contains(&expected), "{kind}: {failure}");
         assert_eq!(host.status(&id).await, "created");
     }

@@ -111,6 +111,7 @@ pub(crate) fn add(
     for name in &names {
         inner.event("tag", image, &name.familiar());
     }
+    inner.event("create", image, &id.to_string());
     Ok((AddedImage { id, manifest }, content))
 }
 

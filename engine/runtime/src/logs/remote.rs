@@ -66,6 +66,11 @@ impl Buffer {
 
 /// Encodes log messages in the format of a log service.
 pub(super) trait Encoder: std::fmt::Debug {
+    /// Returns whether the log service does not get this message.
+    fn skips(&self, _entry: &Entry<'_>) -> bool {
+        false
+    }
+
     /// Encodes a message, including the delimiter that the log service expects.
     fn encode(&self, entry: &Entry<'_>, now: Timestamp) -> Vec<u8>;
 }
@@ -158,6 +163,9 @@ impl Remote {
 
     /// Queues a message, and sends as much of the queue as the service accepts.
     pub(super) fn push(&mut self, entry: &Entry<'_>, now: Timestamp) -> io::Result<()> {
+        if self.encoder.skips(entry) {
+            return Ok(());
+        }
         let message = self.encoder.encode(entry, now);
         let fits = self.queue.is_empty() || self.queued_bytes + message.len() <= self.limit();
         // In blocking mode, the message is queued even if the queue is full. The caller checks

@@ -121,6 +121,10 @@ fn zoned(time: &ZonedDateTime, format: &str) -> String {
 }
 
 impl Encoder for Syslog {
+    fn skips(&self, entry: &Entry<'_>) -> bool {
+        entry.message.bytes.is_empty()
+    }
+
     fn encode(&self, entry: &Entry<'_>, now: Timestamp) -> Vec<u8> {
         let severity = if entry.stream == Stream::Stderr {
             ERROR
