@@ -125,7 +125,7 @@ fn network_settings(inner: &Arc<Inner>, record: &Record) -> NetworkSettings {
             .map(|sandbox| sandbox.path.to_string_lossy().into_owned())
             .unwrap_or_default(),
         ports: record.ports.clone(),
-        networks: record.networks.clone(),
+        networks: super::network::shown(record),
         ..NetworkSettings::default()
     };
 

@@ -253,7 +253,7 @@ pub fn summarize(record: &Record, image: String, health: &str, now: Timestamp) -
             annotations: record.host_config.annotations.clone(),
         },
         network_settings: SummaryNetworkSettings {
-            networks: record.networks.clone(),
+            networks: super::network::shown(record),
         },
         mounts: record
             .mounts

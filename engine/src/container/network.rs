@@ -478,6 +478,21 @@ pub(super) fn fill(settings: &mut EndpointSettings, endpoint: &EndpointInfo) {
     settings.dns_names = (!endpoint.dns_names.is_empty()).then(|| endpoint.dns_names.clone());
 }
 
+/// Returns the container's networks for the API. As in dockerd, the address that a manager has given to a task counts
+/// as a requested one.
+pub(super) fn shown(record: &Record) -> BTreeMap<String, EndpointSettings> {
+    let mut networks = record.networks.clone();
+    for attachment in &record.internal.attachments {
+        if let Some(settings) = networks
+            .get_mut(&attachment.network_name)
+            .filter(|one| !one.ip_address.is_empty())
+        {
+            settings.ipam_config.get_or_insert_default().ipv4_address = settings.ip_address.clone();
+        }
+    }
+    networks
+}
+
 /// Passes the container's new name to DNS, and updates the DNS names in its record.
 pub(crate) fn rename(inner: &Inner, container: &Container) {
     let (name, hostname) = {

@@ -265,7 +265,7 @@ fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow:
     let containers = lab.ok("m1", "ps -q")?;
     let (sick, sound) = containers.split_once('\n').unwrap_or_default();
 
-    let address = "inspect -f {{.NetworkSettings.Networks.ingress.IPAddress}}";
+    let address = "inspect -f {{.NetworkSettings.Networks.ingress.IPAMConfig.IPv4Address}}";
     let address = lab.ok("m1", &format!("{address} {sick}"))?;
     let from = |container| lab.docker("m1", &["exec", container, "wget", "-qO-", &address]);
     from(sick)?.ok()?;
