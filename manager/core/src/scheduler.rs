@@ -12,6 +12,9 @@
 //! are first distributed evenly over the values of each label. A hash of node and service breaks
 //! ties, so that small services do not all land on the first node.
 //!
+//! Unlike in Swarm, tasks that the group replaces do not count as tasks of the service, so an update keeps
+//! the spread. If they run until the new ones do, an equally good node without them comes first.
+//!
 //! Unlike in Swarm, a rejection counts at once among nodes with equally many tasks of the service,
 //! because its cause usually lies in the node. A crash does not: the next task should find the
 //! volumes of the last one.
@@ -31,7 +34,7 @@ use shoal_proto::time::Timestamp;
 use crate::change::TaskPatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::predecessor;
+use crate::slot::{outgoing, predecessor};
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::is_spread_descriptor;
@@ -87,9 +90,13 @@ fn place_group(
         return;
     }
 
-    for task in tasks {
-        let node = predecessor(&draft.store, task).and_then(|old| old.node_id);
-        node.into_iter().for_each(|node| cluster.leave(node));
+    for task in tasks
+        .iter()
+        .filter(|task| task.by_update || task.desired_state == TaskState::Ready)
+    {
+        if let Some(node) = outgoing(&draft.store, task).and_then(|old| old.node_id) {
+            cluster.leave(node, task.desired_state == TaskState::Running);
+        }
     }
 
     let mut tree = Tree::grow(cluster, &needs, &first.spec.placement.spread);

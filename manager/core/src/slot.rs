@@ -64,12 +64,16 @@ pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
 
 /// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared.
 pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
+    (task.desired_state == TaskState::Ready).then(|| outgoing(store, task))?
+}
+
+/// Returns the running task that `task` will replace, in either order of an update.
+pub(crate) fn outgoing<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
     let is_kept = |other: &&Arc<Task>| {
-        other.desired_state == TaskState::Running && !other.status.state.is_terminal()
+        other.id != task.id
+            && other.desired_state == TaskState::Running
+            && !other.status.state.is_terminal()
     };
-    if task.desired_state != TaskState::Ready {
-        return None;
-    }
     match task.node_id.filter(|_| task.slot == 0) {
         Some(node) => store
             .tasks_of_service_on(task.service_id, node)

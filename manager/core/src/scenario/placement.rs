@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::spec::{Platform, PortConfig, PublishMode, ServiceSpec};
+use shoal_proto::spec::{
+    Platform, PortConfig, PublishMode, ServiceSpec, UpdateConfig, UpdateOrder,
+};
 use shoal_proto::task_state::TaskState;
 
-use crate::testing::{Fate, World, port, replicated, with_task};
+use crate::testing::{Fate, World, image, port, replicated, with_task};
 
 fn waits_because(world: &World, id: ServiceId) -> String {
     let tasks = world.runnable(id);
@@ -357,4 +359,70 @@ fn tasks_with_newer_templates_wait_for_a_node_that_knows_them() {
     install(&mut world, 2);
     world.run();
     assert_eq!(world.running(newer).len(), 1, "{}", world.show(newer));
+}
+
+/// Returns how many more tasks of a service the fullest group of `size` nodes has than the emptiest.
+fn imbalance(world: &World, id: ServiceId, nodes: u128, size: usize) -> usize {
+    let placed = world.on_nodes(id);
+    let count = |number| placed.get(&number).copied().unwrap_or(0);
+    let counts: Vec<usize> = (1..=nodes).map(count).collect();
+    let sums = counts.chunks(size).map(|group| group.iter().sum::<usize>());
+    sums.clone().max().unwrap_or(0) - sums.min().unwrap_or(0)
+}
+
+#[test]
+fn scaling_up_evens_out_the_nodes() {
+    for (first, then) in [(1, 4), (3, 8), (5, 12), (2, 7)] {
+        let mut world = World::new(4);
+        let web = world.create(replicated("web", first));
+        world.run();
+        world.scale(web, then);
+        world.run();
+        assert!(imbalance(&world, web, 4, 1) <= 1, "{}", world.show(web));
+    }
+}
+
+#[test]
+fn updates_keep_tasks_spread_over_nodes_and_zones() {
+    let check = |order, parallelism, replicas, by_zone: bool| {
+        let mut world = World::new(4);
+        for number in 1..=4 {
+            world.label(number, "zone", if number <= 2 { "a" } else { "b" });
+        }
+        let mut spec = with_task(replicated("web", replicas), |task| {
+            task.placement.spread = Vec::from_iter(by_zone.then(|| "node.labels.zone".into()));
+        });
+        spec.update = Some(UpdateConfig {
+            order,
+            parallelism,
+            ..UpdateConfig::default()
+        });
+        let web = world.create(spec);
+        world.run();
+        for version in 2..=4 {
+            world.update(web, |spec| image(spec, &format!("web:{version}")));
+            while world
+                .runnable(web)
+                .iter()
+                .any(|task| task.spec_version != version)
+            {
+                world.run();
+                world.pass(5);
+            }
+            let worst = imbalance(&world, web, 4, if by_zone { 2 } else { 1 });
+            assert!(
+                worst <= 1,
+                "{order:?}, {parallelism} at once, {by_zone}: {}",
+                world.show(web)
+            );
+        }
+    };
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        for (parallelism, replicas) in
+            (0..=3).flat_map(|at_once| (2..=6).map(move |count| (at_once, count)))
+        {
+            check(order, parallelism, replicas, false);
+            check(order, parallelism, replicas, true);
+        }
+    }
 }

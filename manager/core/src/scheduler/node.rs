@@ -71,6 +71,8 @@ pub(super) struct Candidate {
     of_service: u32,
     /// Number of these tasks that waiting tasks of the group will replace.
     leaving: u32,
+    /// Number of the leaving tasks that run until their successors do.
+    overlapping: u32,
     /// Whether the group's spec keeps failing on this node.
     failing: bool,
     /// Number of tasks with the group's spec that the node has rejected recently.
@@ -105,6 +107,11 @@ impl Candidate {
 
     pub(super) fn of_service(&self) -> u32 {
         self.of_service
+    }
+
+    /// Returns the number of the service's tasks that the group does not replace.
+    pub(super) fn staying(&self) -> u32 {
+        self.of_service.saturating_sub(self.leaving)
     }
 
     /// Returns whether the node's release would refuse the task.
@@ -149,13 +156,33 @@ impl Candidate {
             && !needs.host_ports.iter().any(is_taken)
     }
 
-    /// Returns the sort key of the node; the smallest is the best.
-    pub(super) fn rank(&self) -> u128 {
-        (u128::from(self.failing) << 104)
-            | (u128::from(self.of_service.saturating_sub(self.leaving)) << 72)
-            | (u128::from(self.rejections) << 64)
-            | (u128::from(self.active.saturating_sub(self.leaving)) << 32)
-            | u128::from(self.tie)
+    pub(super) fn rank(&self) -> Rank {
+        Rank {
+            failing: self.failing,
+            staying: self.staying(),
+            rejections: self.rejections,
+            overlapping: self.overlapping,
+            active: self.active.saturating_sub(self.leaving),
+            tie: self.tie,
+        }
+    }
+}
+
+/// Sort key of a node, with the most important field first. The smallest is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    failing: bool,
+    staying: u32,
+    rejections: u8,
+    overlapping: u32,
+    active: u32,
+    tie: u32,
+}
+
+impl Rank {
+    pub(super) const fn add_task(&mut self) {
+        self.staying += 1;
+        self.active += 1;
     }
 }
 
@@ -200,6 +227,7 @@ impl Cluster {
             if let Some(candidate) = self.nodes.get_mut(index) {
                 candidate.of_service = 0;
                 candidate.leaving = 0;
+                candidate.overlapping = 0;
                 candidate.failing = false;
                 candidate.rejections = 0;
                 candidate.lacks_image = false;
@@ -251,11 +279,12 @@ impl Cluster {
     }
 
     /// Notes that a waiting task will replace a running one on a node, which then does not count for the
-    /// choice of the node.
-    pub(super) fn leave(&mut self, node: NodeId) {
+    /// choice of the node. With `overlaps`, both run at the same time.
+    pub(super) fn leave(&mut self, node: NodeId, overlaps: bool) {
         let index = self.index.get(&node);
         if let Some(candidate) = index.and_then(|index| self.nodes.get_mut(*index)) {
             candidate.leaving += 1;
+            candidate.overlapping += u32::from(overlaps);
         }
     }
 
@@ -320,6 +349,7 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
         usage,
         of_service: 0,
         leaving: 0,
+        overlapping: 0,
         failing: false,
         rejections: 0,
         lacks_image: false,

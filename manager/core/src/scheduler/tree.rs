@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use shoal_proto::object::Node;
 
-use super::node::{Cluster, Needs};
+use super::node::{Cluster, Needs, Rank};
 use crate::constraint::label_after;
 
 pub(super) enum Tree {
-    Leaf(BinaryHeap<Reverse<(u128, usize)>>),
+    Leaf(BinaryHeap<Reverse<(Rank, usize)>>),
     Branch {
         /// Number of the service's tasks below each branch, with the index of the branch. The next
         /// task goes to the branch with the fewest tasks.
@@ -50,7 +50,7 @@ impl Tree {
             let (count, branch) = by_value
                 .entry(value_of(descriptor, &candidate.node))
                 .or_default();
-            *count += u64::from(candidate.of_service());
+            *count += u64::from(candidate.staying());
             branch.push(index);
         }
 
@@ -78,9 +78,7 @@ impl Tree {
                     .filter(|candidate| candidate.has_room(needs))
                 {
                     Some(_) => {
-                        // The rank contains two numbers: the node's tasks of this service, and all
-                        // tasks of the node. Add one to both; see `Candidate::rank`.
-                        *rank += (1 << 64) | (1 << 32);
+                        rank.add_task();
                         return Some(found);
                     }
                     None => {
