@@ -116,10 +116,12 @@ fn resolve_in(
         None => (user, None),
     };
     let user = if user.is_empty() { "0" } else { user };
-    // As in runc, a user whose name is a number has precedence over the user with that id.
-    let entry = passwd.iter().find(|entry| entry.name == user);
+    // A number is always an id. Otherwise, an image could give root's id to a user named 1000.
     let number = parse_id(user)?;
-    let entry = entry.or_else(|| passwd.iter().find(|entry| Some(entry.uid) == number));
+    let entry = passwd.iter().find(|entry| match number {
+        Some(uid) => entry.uid == uid,
+        None => entry.name == user,
+    });
     let mut resolved = match (entry, number) {
         (Some(entry), _) => ContainerUser {
             uid: entry.uid,
@@ -165,10 +167,13 @@ fn resolve_in(
 }
 
 fn group_id(groups: &[GroupEntry], group: &str) -> Result<u32, UserError> {
+    if let Some(gid) = parse_id(group)? {
+        return Ok(gid);
+    }
     match groups.iter().find(|entry| entry.name == group) {
         Some(entry) if entry.gid <= MAX_ID => Ok(entry.gid),
         Some(_) => Err(UserError::OutOfRange),
-        None => parse_id(group)?.ok_or_else(|| UserError::NoGroup(group.to_owned())),
+        None => Err(UserError::NoGroup(group.to_owned())),
     }
 }
 
@@ -269,6 +274,18 @@ mod tests {
             (1000, 1001, vec![7, 40, 1001], "/".to_owned())
         );
         assert_eq!(ids("1000", &[]), (1000, 0, vec![0], "/".to_owned()));
+    }
+
+    #[test]
+    fn a_number_is_never_a_name() {
+        let passwd = parse_passwd("1000:x:0:0::/root:/bin/sh\n0:x:7:7::/:/bin/sh\n");
+        let groups = parse_groups("1000:x:0:\n");
+        let ids = |user, add: &[String]| {
+            let user = resolve_in(&passwd, &groups, user, add).unwrap();
+            (user.uid, user.additional_gids)
+        };
+        assert_eq!(ids("1000:1000", &[]), (1000, vec![1000]));
+        assert_eq!(ids("", &["1000".to_owned()]), (0, vec![0, 1000]));
     }
 
     #[test]
