@@ -225,6 +225,8 @@ impl Server {
             async move { Ok::<_, Infallible>(answer(shared, request, client, scheme).await) }
         });
         let connection = hyper::server::conn::http1::Builder::new()
+            // Scripts search the output of curl for `Docker-Content-Digest`.
+            .title_case_headers(true)
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE)
             .serve_connection(TokioIo::new(stream), service);
