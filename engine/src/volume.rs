@@ -27,7 +27,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::time::Timestamp;
 
-use shoal_image::layer::open_or_make;
+use shoal_image::layer::{open_or_make, remove_leftover};
 use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, VolumesPruneReport};
 
 mod name;
@@ -225,14 +225,27 @@ impl Inner {
         self.root.rename(temporary, &self.root, OsStr::new(name))
     }
 
-    /// Renames the volume's directory, then removes it.
+    /// Renames the volume's directory, then removes it. If some data cannot be deleted, the volume stays with the rest.
     fn remove_directory(&self, name: &str) -> io::Result<()> {
-        let gone = format!(".gone-{name}");
-        let gone = OsStr::new(&gone);
+        let hidden = format!(".gone-{name}");
+        let gone = OsStr::new(&hidden);
 
         self.root.remove_tree(gone)?;
         self.root.rename(OsStr::new(name), &self.root, gone)?;
-        self.root.remove_tree(gone)
+        // Somebody may have replaced the folder by a link, which is not followed.
+        let emptied = self
+            .root
+            .enter(gone)
+            .map_or(Ok(()), |volume| volume.remove_tree(OsStr::new(DATA)));
+        if let Err(error) = emptied {
+            self.root.rename(gone, &self.root, OsStr::new(name))?;
+            return Err(io::Error::new(
+                error.kind(),
+                error.to_string().replacen(&hidden, name, 1),
+            ));
+        }
+        remove_leftover(&self.root, gone);
+        Ok(())
     }
 }
 
@@ -251,7 +264,7 @@ impl VolumeStore {
         for entry in root.entries().map_err(open)? {
             let name = entry.name.to_string_lossy().into_owned();
             if name.starts_with(".new-") || name.starts_with(".gone-") {
-                root.remove_tree(&entry.name).map_err(open)?;
+                remove_leftover(&root, &entry.name);
                 continue;
             }
             if name::check(&name).is_ok()

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use shoal_engine::volume::{VolumeStore, VolumeStoreOptions};
@@ -88,4 +89,50 @@ fn options_are_mounted_while_containers_use_them() {
         "{error}"
     );
     again.remove("memory", false).unwrap();
+}
+
+#[test]
+fn a_volume_that_cannot_be_deleted_stays_and_does_not_stop_the_next_start() {
+    let host = tempfile::tempdir().unwrap();
+    let store = open(host.path());
+    let run = |line: &str| {
+        let shell = Command::new("sh")
+            .args(["-ec", line])
+            .current_dir(host.path())
+            .status();
+        assert!(shell.unwrap().success(), "{line}");
+    };
+    for name in ["disk", "fixed"] {
+        store.create(request(name, &[])).unwrap();
+    }
+    run("cd volumes; mkdir -p .gone-old/_data; mount -t tmpfs none .gone-old/_data
+         mount -t tmpfs none disk/_data; touch disk/_data/kept fixed/_data/kept; chattr +i fixed/_data/kept");
+
+    let refusal = |name| {
+        store
+            .remove(name, false)
+            .err()
+            .map(|failure| failure.message)
+            .unwrap_or_default()
+    };
+    let refusals = [refusal("disk"), refusal("fixed")];
+    let again = open(host.path());
+    let has_data = |name| {
+        again
+            .mount(name, "c1")
+            .is_ok_and(|data| data.join("kept").exists())
+    };
+    let kept = [has_data("disk"), has_data("fixed")];
+    run("cd volumes; umount disk/_data .gone-old/_data; chattr -i fixed/_data/kept");
+
+    assert!(
+        refusals[0].contains("/volumes/disk/_data: device or resource busy"),
+        "{refusals:?}"
+    );
+    assert!(
+        refusals[1].contains("/volumes/fixed/_data/kept: operation not permitted"),
+        "{refusals:?}"
+    );
+    assert_eq!(kept, [true; 2]);
+    again.remove("fixed", false).unwrap();
 }

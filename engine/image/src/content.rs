@@ -215,12 +215,12 @@ impl ContentStore {
                     // The daemon may have ended during a pull.
                     state.received.insert(digest);
                 }
-                None => blobs.remove_tree(&entry.name)?,
+                None => crate::layer::remove_leftover(&blobs, &entry.name),
             }
         }
         for entry in partial.entries()? {
             if entry.name.to_str().and_then(Digest::from_hex).is_none() {
-                partial.remove_tree(&entry.name)?;
+                crate::layer::remove_leftover(&partial, &entry.name);
             }
         }
         let store = Arc::new(Self {

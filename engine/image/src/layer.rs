@@ -188,18 +188,23 @@ impl LayerStore {
         };
 
         let root = open_or_make(path).map_err(failed)?;
-        // Deletes the remains of interrupted operations.
-        root.remove_tree(OsStr::new("staging")).map_err(failed)?;
         let inside = |name: &str| root.make_path(Path::new(name), 0o700).map_err(failed);
         let layers = inside("layers")?;
         let links = inside("l")?;
+        // Deletes the remains of interrupted operations. Those that resist must not block names in the new folder.
+        let old = OsStr::new("staging");
+        if root.remove_tree(old).is_err() {
+            let inode = fs::metadata(&inside("staging")?).map_err(failed)?.inode;
+            root.rename(old, &layers, format!("left-{inode}").as_ref())
+                .map_err(failed)?;
+        }
         let staging = inside("staging")?;
 
         let mut known = HashMap::new();
         for entry in layers.entries().map_err(failed)? {
             let digest = entry.name.to_str().and_then(Digest::from_hex);
             let Some(digest) = digest else {
-                layers.remove_tree(&entry.name).map_err(failed)?;
+                remove_leftover(&layers, &entry.name);
                 continue;
             };
             let is_held = held::is_marked(&layers, &entry.name);
@@ -706,6 +711,15 @@ impl Write for Checked<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
+    }
+}
+
+/// Removes what an earlier run has left. A failure is only logged: a file that cannot be deleted must not keep the
+/// daemon from starting.
+pub fn remove_leftover(directory: &Directory, name: &OsStr) {
+    if let Err(error) = directory.remove_tree(name) {
+        let path = fs::real_path(directory).unwrap_or_default().join(name);
+        tracing::warn!(path = %path.display(), %error, "cannot delete files that are no longer needed");
     }
 }
 

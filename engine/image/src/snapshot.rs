@@ -242,7 +242,7 @@ impl Snapshots {
         for entry in root.entries().map_err(&opened)? {
             let name = entry.name.to_string_lossy().into_owned();
             if name.starts_with('.') {
-                root.remove_tree(&entry.name).map_err(&opened)?;
+                crate::layer::remove_leftover(&root, &entry.name);
                 continue;
             }
             let record = match read_record(&root, &entry.name) {

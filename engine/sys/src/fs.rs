@@ -23,6 +23,7 @@ use rustix::io::Errno;
 
 mod copy;
 mod file;
+mod remove;
 
 pub use copy::copy_content;
 pub use file::{
@@ -30,9 +31,6 @@ pub use file::{
     metadata, os_name, real_path, remove_attribute, reopen, replace_file, set_attribute,
     set_handle_mode, set_handle_owner, set_mode, set_owner, set_times, sync_filesystem,
 };
-
-/// Maximum number of nested directories that [`Directory::remove_tree`] opens at the same time.
-const DEEPEST_WALK: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FileKind {
@@ -482,50 +480,6 @@ impl Directory {
             one_name(name)?,
             AtFlags::REMOVEDIR,
         )?)
-    }
-
-    /// Removes a file or directory with all its contents. A missing name is not an error. The
-    /// number of open file descriptors is limited, even for deeply nested directories.
-    pub fn remove_tree(&self, name: &OsStr) -> io::Result<()> {
-        match rustix::fs::unlinkat(self, one_name(name)?, AtFlags::empty()) {
-            Ok(()) | Err(Errno::NOENT) => return Ok(()),
-            Err(Errno::ISDIR | Errno::PERM) => {}
-            Err(error) => return Err(error.into()),
-        }
-
-        let top = self.enter(name)?;
-        let mut moved = 0_u64;
-        top.clear(&top, 0, &mut moved)?;
-        // If directories are nested too deeply, `clear` moves the deepest ones to `top`. Each round
-        // removes up to [`DEEPEST_WALK`] levels of them.
-        while moved > 0 {
-            moved = 0;
-            top.clear(&top, 0, &mut moved)?;
-        }
-
-        Ok(rustix::fs::unlinkat(self, name, AtFlags::REMOVEDIR)?)
-    }
-
-    fn clear(&self, top: &Self, depth: usize, moved: &mut u64) -> io::Result<()> {
-        for entry in self.entries()? {
-            match rustix::fs::unlinkat(self, &entry.name, AtFlags::empty()) {
-                Ok(()) | Err(Errno::NOENT) => continue,
-                Err(Errno::ISDIR | Errno::PERM) => {}
-                Err(error) => return Err(error.into()),
-            }
-
-            if depth >= DEEPEST_WALK {
-                let place = format!(".removing-{}-{moved}", entry.inode);
-                rustix::fs::renameat(self, &entry.name, top, place.as_str())?;
-                *moved += 1;
-                continue;
-            }
-
-            self.enter(&entry.name)?.clear(top, depth + 1, moved)?;
-            rustix::fs::unlinkat(self, &entry.name, AtFlags::REMOVEDIR)?;
-        }
-
-        Ok(())
     }
 
     /// Renames a file, and replaces an existing file at the new name.

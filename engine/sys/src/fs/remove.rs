@@ -1,0 +1,79 @@
+//! Removes directories with all their contents.
+
+use std::ffi::OsStr;
+use std::io;
+
+use rustix::fs::{AtFlags, unlinkat};
+use rustix::io::Errno;
+
+use super::{Directory, one_name, real_path};
+
+/// Maximum number of nested directories that [`Directory::remove_tree`] opens at the same time.
+const DEEPEST_WALK: usize = 200;
+
+impl Directory {
+    /// Removes a file or directory with all its contents. A missing name is not an error. The
+    /// number of open file descriptors is limited, even for deeply nested directories.
+    ///
+    /// # Errors
+    /// Stops at the first name that cannot be removed. That includes a mount point, whose files stay.
+    pub fn remove_tree(&self, name: &OsStr) -> io::Result<()> {
+        if self.remove_unless_filled(one_name(name)?)? {
+            return Ok(());
+        }
+
+        let top = self.enter(name)?;
+        // If directories are nested too deeply, `clear` moves the deepest ones to `top`. Each round
+        // removes up to [`DEEPEST_WALK`] levels of them.
+        let mut moved = 1_u64;
+        while moved > 0 {
+            moved = 0;
+            top.clear(&top, 0, &mut moved)?;
+        }
+
+        self.remove_dir(name)
+    }
+
+    fn clear(&self, top: &Self, depth: usize, moved: &mut u64) -> io::Result<()> {
+        for entry in self.entries()? {
+            if self.remove_unless_filled(&entry.name)? {
+                continue;
+            }
+
+            if depth >= DEEPEST_WALK {
+                let place = format!(".removing-{}-{moved}", entry.inode);
+                rustix::fs::renameat(self, &entry.name, top, place.as_str())?;
+                *moved += 1;
+                continue;
+            }
+
+            self.enter(&entry.name)?.clear(top, depth + 1, moved)?;
+            self.remove_dir(&entry.name)?;
+        }
+
+        Ok(())
+    }
+
+    /// Removes a file or an empty directory. Returns false for a directory with contents.
+    fn remove_unless_filled(&self, name: &OsStr) -> io::Result<bool> {
+        let removed = match unlinkat(self, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) => unlinkat(self, name, AtFlags::REMOVEDIR),
+            other => other,
+        };
+        let (error, reason) = match removed {
+            Ok(()) | Err(Errno::NOENT) => return Ok(true),
+            Err(Errno::NOTEMPTY | Errno::EXIST) => return Ok(false),
+            Err(error @ Errno::BUSY) => (error, "device or resource busy: unmount it first"),
+            Err(error @ Errno::PERM) => (
+                error,
+                "operation not permitted: see lsattr for it and its folder",
+            ),
+            Err(error) => return Err(error.into()),
+        };
+        let path = real_path(self).unwrap_or_default().join(name);
+        Err(io::Error::new(
+            error.kind(),
+            format!("{}: {reason}", path.display()),
+        ))
+    }
+}
