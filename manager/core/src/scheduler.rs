@@ -12,7 +12,7 @@
 //! are first distributed evenly over the values of each label. A hash of node and service breaks
 //! ties, so that small services do not all land on the first node.
 //!
-//! Unlike in Swarm, tasks that the group replaces do not count as tasks of the service, so an update keeps
+//! Unlike in Swarm, tasks that an update is replacing do not count as tasks of the service, so an update keeps
 //! the spread. If they run until the new ones do, an equally good node without them comes first.
 //!
 //! Unlike in Swarm, a rejection counts at once among nodes with equally many tasks of the service,
@@ -35,6 +35,7 @@ use crate::change::TaskPatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{outgoing, predecessor};
+use crate::store::Store;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::is_spread_descriptor;
@@ -90,13 +91,11 @@ fn place_group(
         return;
     }
 
-    for task in tasks
+    if tasks
         .iter()
-        .filter(|task| task.by_update || task.desired_state == TaskState::Ready)
+        .any(|task| task.by_update && outgoing(&draft.store, task).is_some())
     {
-        if let Some(node) = outgoing(&draft.store, task).and_then(|old| old.node_id) {
-            cluster.leave(node, task.desired_state == TaskState::Running);
-        }
+        note_outgoing(&draft.store, cluster, service);
     }
 
     let mut tree = Tree::grow(cluster, &needs, &first.spec.placement.spread);
@@ -119,6 +118,20 @@ fn place_group(
         draft.wait(Some(service), Some(first.id), reason.clone());
         for task in waiting {
             explain_to(draft, task, &reason);
+        }
+    }
+}
+
+/// Tells the cluster of all tasks that an update keeps only until their successors are prepared or running.
+fn note_outgoing(store: &Store, cluster: &mut Cluster, service: ServiceId) {
+    let is_successor = |task: &&Arc<Task>| {
+        task.by_update
+            && task.desired_state <= TaskState::Running
+            && task.status.state < TaskState::Running
+    };
+    for task in store.tasks_of_service(service).filter(is_successor) {
+        if let Some(node) = outgoing(store, task).and_then(|old| old.node_id) {
+            cluster.leave(node, task.desired_state == TaskState::Running);
         }
     }
 }

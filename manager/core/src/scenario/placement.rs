@@ -426,3 +426,38 @@ fn updates_keep_tasks_spread_over_nodes_and_zones() {
         }
     }
 }
+
+#[test]
+fn a_slow_task_of_an_update_does_not_count_twice() {
+    for slow in 1..=4 {
+        let mut world = World::new(2);
+        let mut spec = replicated("web", 4);
+        spec.update = Some(UpdateConfig {
+            order: UpdateOrder::StartFirst,
+            parallelism: 2,
+            ..UpdateConfig::default()
+        });
+        let web = world.create(spec);
+        world.run();
+        world.update(web, |spec| image(spec, "web:2"));
+        for _ in 0..20 {
+            world.settle();
+            let tasks: Vec<_> = world.store.tasks_of_service(web).cloned().collect();
+            for task in tasks
+                .iter()
+                .filter(|task| task.slot != slow && task.status.state < task.desired_state)
+            {
+                world.report(task.id, task.desired_state);
+            }
+            world.pass(1);
+        }
+        world.run();
+        assert!(
+            world
+                .runnable(web)
+                .iter()
+                .all(|task| task.spec_version == 2)
+        );
+        assert_eq!(imbalance(&world, web, 2, 1), 0, "{}", world.show(web));
+    }
+}

@@ -69,7 +69,7 @@ pub(super) struct Candidate {
     active: u32,
     /// Number of tasks of the group's service on this node.
     of_service: u32,
-    /// Number of these tasks that waiting tasks of the group will replace.
+    /// Number of these tasks that an update is replacing.
     leaving: u32,
     /// Number of the leaving tasks that run until their successors do.
     overlapping: u32,
@@ -109,7 +109,7 @@ impl Candidate {
         self.of_service
     }
 
-    /// Returns the number of the service's tasks that the group does not replace.
+    /// Returns the number of the service's tasks that no update is replacing.
     pub(super) fn staying(&self) -> u32 {
         self.of_service.saturating_sub(self.leaving)
     }
@@ -278,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// Notes that a waiting task will replace a running one on a node, which then does not count for the
+    /// Notes that a new task will replace a running one on a node, which then does not count for the
     /// choice of the node. With `overlaps`, both run at the same time.
     pub(super) fn leave(&mut self, node: NodeId, overlaps: bool) {
         let index = self.index.get(&node);
