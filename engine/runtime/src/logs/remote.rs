@@ -90,7 +90,7 @@ pub(crate) struct Remote {
     sent: usize,
     /// Time of the next attempt to connect, unless there is a connection by then.
     retry_at: Option<Timestamp>,
-    /// Whether an error was returned since the service last took a message.
+    /// Whether an attempt has failed since the service last took a message.
     is_away: bool,
     losses: Losses,
     /// False while a new connection has not taken a message.
@@ -170,7 +170,7 @@ impl Remote {
         let fits = self.queue.is_empty() || self.queued_bytes + message.len() <= self.limit();
         // In blocking mode, the message is queued even if the queue is full. The caller checks
         // `is_full` between pieces of output, and one piece can contain many messages.
-        if fits || (self.buffer == Buffer::Blocking && self.socket.is_some()) {
+        if fits || self.may_block() {
             self.queued_bytes += message.len();
             self.queue.push_back(message);
         } else {
@@ -179,10 +179,12 @@ impl Remote {
         self.send(now)
     }
 
+    fn may_block(&self) -> bool {
+        self.buffer == Buffer::Blocking && !self.is_away
+    }
+
     pub(super) fn is_full(&self) -> bool {
-        self.buffer == Buffer::Blocking
-            && self.socket.is_some()
-            && self.queued_bytes >= self.limit()
+        self.may_block() && self.queued_bytes >= self.limit()
     }
 
     pub(super) fn wanting_write(&self) -> Option<BorrowedFd<'_>> {
@@ -207,6 +209,10 @@ impl Remote {
             || self.socket.as_ref().is_some_and(is_connected)
         {
             return Ok(());
+        }
+
+        if self.socket.is_some() && !self.is_away {
+            return Err(io::ErrorKind::TimedOut.into());
         }
 
         let exited = || {
@@ -507,6 +513,30 @@ mod tests {
         remote.send(remote.send_at().unwrap()).unwrap();
         assert_eq!((inode(&remote), remote.send_at()), (answered, None));
         assert_eq!(service.read(&mut [0; 16]).unwrap(), 4);
+    }
+
+    #[test]
+    fn a_service_that_does_not_answer_stops_the_container_only_for_one_attempt() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = Target::Tcp(listener.local_addr().unwrap());
+        let mut remote = Remote::connect(target, Buffer::Blocking, Box::new(Plain)).unwrap();
+        rustix::net::listen(&listener, 0).unwrap();
+        rustix::net::shutdown(
+            &remote.socket.as_ref().unwrap().fd,
+            rustix::net::Shutdown::Write,
+        )
+        .unwrap();
+        remote
+            .push(&entry(&vec![b'x'; QUEUE_BYTES]), Timestamp(0))
+            .unwrap();
+        assert!(remote.is_full());
+
+        let error = remote.send(remote.send_at().unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        remote
+            .push(&entry(b"dropped"), remote.send_at().unwrap())
+            .unwrap();
+        assert!(!remote.is_full() && remote.losses.take_all() == 1);
     }
 
     #[test]
