@@ -513,6 +513,7 @@ fn prepare_roots(options: &mut EngineOptions) -> Result<File, Failure> {
         *root =
             made.map_err(|error| failed(&format!("cannot create {}", root.display()), &error))?;
     }
+    check_links(&options.data_root)?;
     for folder in [
         options.data_root.join("containers"),
         options.exec_root.join("shim"),
@@ -537,6 +538,31 @@ fn prepare_roots(options: &mut EngineOptions) -> Result<File, Failure> {
         ))
     })?;
     Ok(lock)
+}
+
+/// Fails if a folder of the data root is a link to a place that is missing, such as a disk that is not mounted.
+fn check_links(data_root: &std::path::Path) -> Result<(), Failure> {
+    for name in [
+        "build",
+        "cluster",
+        "containers",
+        "image",
+        "network",
+        "volumes",
+    ] {
+        let link = data_root.join(name);
+        if let Ok(target) = std::fs::read_link(&link)
+            && !link.exists()
+        {
+            let text = format!(
+                "{} is a link to {}, which is missing",
+                link.display(),
+                target.display()
+            );
+            return Err(Failure::unavailable(text));
+        }
+    }
+    Ok(())
 }
 
 /// Each container needs a few file descriptors. The usual limit of 1024 would only suffice for some hundred

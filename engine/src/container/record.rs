@@ -25,6 +25,8 @@ use shoal_image::Digest;
 use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint};
 
 pub(crate) const RECORD_FILE: &str = "config.json";
+/// Name that the record gets when the removal of the container begins.
+pub(crate) const REMOVED_FILE: &str = "removed";
 const FALLBACK_FILE: &str = "config.json.old";
 /// Age at which a file is on the disk. The kernel writes files after about 30 s.
 const WRITTEN_BACK: Duration = Duration::from_secs(60);

@@ -13,7 +13,7 @@ use super::api::RemoveOptions;
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
 use super::list::{self, Selection};
-use super::record::MountKind;
+use super::record::{MountKind, RECORD_FILE, REMOVED_FILE};
 use super::{files, image_mounts, network, stop, streams, transition};
 use crate::engine::{Inner, volumes};
 use shoal_model::{ContainersPruneReport, Filters};
@@ -183,8 +183,8 @@ async fn delete(
 ///
 /// If the daemon dies during the removal, the next daemon completes the removal. The first step
 /// prepares this:
-/// - If there are no anonymous volumes to remove, the first step deletes the record. The next
-///   daemon removes the files of every container without a record. `tell` gets a message then.
+/// - If there are no anonymous volumes to remove, the first step renames the record to [`REMOVED_FILE`]. The next
+///   daemon removes the files of every such container. `tell` gets a message then.
 /// - Otherwise the record is still needed, because it names the volumes. The first step saves the
 ///   record with [`Phase::Removing`], and the next daemon continues the removal.
 #[tracing::instrument(level = "debug", skip_all)]
@@ -244,7 +244,10 @@ fn remove_from_disk(
 }
 
 fn remove_record(container: &Container) -> Result<(), Failure> {
-    match std::fs::remove_file(container.folder.join(super::record::RECORD_FILE)) {
+    let record = container.folder.join(RECORD_FILE);
+    // A full disk may have no room for the new name.
+    let renamed = std::fs::rename(&record, container.folder.join(REMOVED_FILE));
+    match renamed.or_else(|_| std::fs::remove_file(&record)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(Failure::internal(&error))
         }

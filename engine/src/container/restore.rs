@@ -19,7 +19,7 @@ use shoal_proto::time::Timestamp;
 
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
-use super::record::{MountKind, Record};
+use super::record::{MountKind, RECORD_FILE, REMOVED_FILE, Record};
 use super::{create, end, files, image_mounts, launch, remove, start, transition};
 use crate::engine::Inner;
 use crate::health;
@@ -93,31 +93,41 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let cleaned = tokio::task::spawn_blocking(move || {
         blocking.volumes.unmount_unused();
         repair_snapshots(&blocking);
-        let unknown = |id: &String| blocking.containers.get(id).is_none();
-        // A container's own snapshot has the container's id as its name. The snapshots of mounted
-        // images have names of the form `<container id>-<number>`.
-        let owner = |name: String| id_of(Path::new(name.split('-').next().unwrap_or_default()));
-        let owners: BTreeSet<String> = blocking
-            .snapshots
-            .list()
-            .into_iter()
-            .filter_map(owner)
-            .collect();
-        for id in owners.into_iter().filter(unknown) {
-            // Keep the data if the container's folder exists. In this case the container's record
-            // is unreadable, and an administrator may repair the record.
-            if !blocking.container_folder(&id).exists() {
-                remove_leftovers(&blocking, &id);
-            }
-        }
+        report_ownerless(&blocking);
     });
     cleaned.await.map_err(|error| Failure::internal(&error))?;
     resume(inner);
     Ok(())
 }
 
-/// Reads the records of all containers. Removes folders without a record: their creation or removal
-/// was interrupted. Blocks.
+/// Warns of root file systems whose containers have no folder. A creation makes the folder first and a removal deletes
+/// it last, so the folder is probably on a disk that is not mounted, or has not been restored yet.
+fn report_ownerless(inner: &Inner) {
+    let mut ownerless = inner.snapshots.list();
+    ownerless.retain(|name| {
+        id_of(Path::new(name)).is_some_and(|id| !inner.container_folder(&id).exists())
+    });
+    if let Some(first) = ownerless.first() {
+        tracing::warn!(
+            count = ownerless.len(),
+            first,
+            "keeping the files of containers that are missing in the folder containers: bring these back, or stop \
+             the daemon and delete their folders in image/snapshots"
+        );
+    }
+}
+
+/// Returns whether the folder of a container lacks its record because a creation or removal was interrupted.
+fn was_interrupted(inner: &Inner, id: &str, folder: &Path) -> bool {
+    let is_unused = || {
+        folders(folder)
+            .iter()
+            .all(|file| file.file_stem() == Some(RECORD_FILE.as_ref()))
+    };
+    folder.join(REMOVED_FILE).exists() || !inner.snapshots.has_folder(id) || is_unused()
+}
+
+/// Reads the records of all containers, and completes interrupted creations and removals. Blocks.
 fn read_records(inner: &Arc<Inner>) -> Result<Vec<Record>, Failure> {
     let root = inner.options.data_root.join("containers");
     let mut records = Vec::new();
@@ -129,6 +139,10 @@ fn read_records(inner: &Arc<Inner>) -> Result<Vec<Record>, Failure> {
         let Some(id) = id_of(&folder) else { continue };
         match Record::load(&folder) {
             Ok(Some(record)) if record.id == id => records.push(record),
+            Ok(None) if !was_interrupted(inner, &id, &folder) => tracing::error!(
+                container = id,
+                "ignoring the container: its record is missing"
+            ),
             Ok(None) => {
                 tracing::info!(
                     container = id,

@@ -130,6 +130,7 @@ const TESTS: &[(&str, Test)] = tests![
     restore::ends_while_away_are_known,
     restore::an_end_that_cannot_be_recorded_is_not_lost,
     restore::half_made_containers_are_removed,
+    restore::containers_that_were_away_keep_their_files,
     restore::policies_survive,
     restore::a_second_engine_is_refused,
     restore::a_lost_shim_is_noticed,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_engine::Engine;
-use shoal_engine::container::{LogOptions, RemoveOptions, StopOptions, WaitCondition};
+use shoal_engine::container::{LogOptions, OutputKind, RemoveOptions, StopOptions, WaitCondition};
 use shoal_engine::model::{ExecCreate, ExecStart, HealthConfig, HostConfig, RestartPolicy};
 use shoal_engine::shim::config::ExitRecord;
 use shoal_proto::error::ErrorKind;
@@ -207,6 +207,38 @@ pub(crate) async fn half_made_containers_are_removed(mut host: Host) -> Host {
     host
 }
 
+pub(crate) async fn containers_that_were_away_keep_their_files(mut host: Host) -> Host {
+    let script = "cat /mark || echo kept > /mark";
+    let id = host
+        .create("away", &["sh", "-c", script], HostConfig::default())
+        .await;
+    let run = async |host: &Host| {
+        host.engine.containers().start(&id).await.unwrap();
+        host.until_status(&id, "exited").await;
+    };
+    run(&host).await;
+    let folder = host.options.data_root.join("containers").join(&id);
+    let elsewhere = host.options.data_root.join("elsewhere");
+    for path in [folder.join("config.json"), folder.clone()] {
+        host = host.reopen().await;
+        std::fs::rename(&path, &elsewhere).unwrap();
+        host = host.reopen().await;
+        assert!(host.engine.containers().inspect(&id, false).await.is_err());
+        std::fs::rename(&elsewhere, &path).unwrap();
+    }
+    host = host.reopen().await;
+    run(&host).await;
+    assert_eq!(
+        host.output_of(&id, Some(OutputKind::Stdout)).await,
+        "kept\n"
+    );
+
+    std::fs::rename(folder.join("config.json"), folder.join("removed")).unwrap();
+    host = host.reopen().await;
+    assert!(!folder.exists(), "an interrupted removal is completed");
+    host
+}
+
 pub(crate) async fn policies_survive(host: Host) -> Host {
     let policy = |name: &str| HostConfig {
         restart_policy: RestartPolicy {
@@ -252,6 +284,18 @@ pub(crate) async fn a_second_engine_is_refused(host: Host) -> Host {
     let failure = Engine::open(host.options.clone()).await.unwrap_err();
     assert_eq!(failure.kind, ErrorKind::Conflict);
     assert!(failure.message.contains("another engine uses"), "{failure}");
+
+    let mut other = host.options.clone();
+    other.data_root = host.folder.path().join("other");
+    std::fs::create_dir(&other.data_root).unwrap();
+    std::os::unix::fs::symlink("/no/disk", other.data_root.join("volumes")).unwrap();
+    let failure = Engine::open(other).await.unwrap_err();
+    assert!(
+        failure
+            .message
+            .ends_with("volumes is a link to /no/disk, which is missing"),
+        "{failure}"
+    );
     host
 }
 
