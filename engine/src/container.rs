@@ -132,7 +132,7 @@ impl Containers {
         overview.collect()
     }
 
-    /// Starts the container. Returns a `NotModified` failure if the container is already running.
+    /// Starts the container. Returns a `NotModified` failure if it is running, or waits for its restart after an exit.
     ///
     /// # Errors
     /// The program cannot be run. The steps of the failed start are undone.

@@ -110,11 +110,17 @@ impl Known {
         let read = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         // The volume's data is worth more than its record.
         let record: Record = read.unwrap_or_else(|error: io::Error| {
-            tracing::warn!(
-                volume = %folder.display(), %error,
-                "cannot read the record of a volume; using default options"
-            );
-            Record::default()
+            let options = options::of_dockerd(folder);
+            if options.is_none() {
+                tracing::warn!(
+                    volume = %folder.display(), %error,
+                    "cannot read the record of a volume; using default options"
+                );
+            }
+            Record {
+                options,
+                ..Record::default()
+            }
         });
         let source = options::parse(record.options.as_ref().unwrap_or(&BTreeMap::new()));
         Some(Self {
@@ -212,7 +218,7 @@ impl Inner {
         let temporary = format!(".new-{name}");
         let temporary = OsStr::new(&temporary);
 
-        self.root.remove_tree(temporary)?;
+        remove_leftover(&self.root, temporary);
         self.root.make_dir(temporary, 0o700)?;
         let directory = self.root.enter(temporary)?;
         directory.make_dir(OsStr::new(DATA), 0o755)?;
@@ -230,7 +236,7 @@ impl Inner {
         let hidden = format!(".gone-{name}");
         let gone = OsStr::new(&hidden);
 
-        self.root.remove_tree(gone)?;
+        remove_leftover(&self.root, gone);
         self.root.rename(OsStr::new(name), &self.root, gone)?;
         // Somebody may have replaced the folder by a link, which is not followed.
         let emptied = self
@@ -406,7 +412,10 @@ impl VolumeStore {
                 // A share of another machine takes no space here, and may not answer.
                 size: match known.source {
                     Some(_) => -1,
-                    None => self.bytes(&name).map_or(-1, saturate),
+                    // An administrator may have moved the data to another disk, and left a link.
+                    None => Directory::open(&self.inner.data_path(&name))
+                        .and_then(|data| bytes_below(&data, 0))
+                        .map_or(-1, saturate),
                 },
             };
             Volume {

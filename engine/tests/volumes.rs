@@ -123,7 +123,7 @@ fn a_volume_that_cannot_be_deleted_stays_and_does_not_stop_the_next_start() {
             .is_ok_and(|data| data.join("kept").exists())
     };
     let kept = [has_data("disk"), has_data("fixed")];
-    run("cd volumes; umount disk/_data .gone-old/_data; chattr -i fixed/_data/kept");
+    run("cd volumes; umount disk/_data .gone-*/_data; chattr -i fixed/_data/kept");
 
     assert!(
         refusals[0].contains("/volumes/disk/_data: device or resource busy"),

@@ -130,8 +130,9 @@ impl Cache {
             let directory: Directory = layer::open_or_make(path)?;
             Journal::open(directory)
         };
-        crate::operation::source::git::clean(&options.root)
-            .map_err(|error| Failure::internal(&error))?;
+        if let Err(error) = crate::operation::source::git::clean(&options.root) {
+            tracing::warn!(root = %options.root.display(), %error, "cannot delete old folders of git");
+        }
         let (journal, records) =
             open(&options.root.join(FOLDER)).map_err(|error| unreadable(&error))?;
         let mut state = State {

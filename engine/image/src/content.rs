@@ -231,7 +231,9 @@ impl ContentStore {
             next: AtomicU64::new(0),
             limits,
         });
-        store.drop_partial(PARTIAL_LIFE)?;
+        if let Err(error) = store.drop_partial(PARTIAL_LIFE) {
+            tracing::warn!(%error, "cannot delete old parts of downloads");
+        }
         Ok(store)
     }
 

@@ -191,14 +191,10 @@ impl LayerStore {
         let inside = |name: &str| root.make_path(Path::new(name), 0o700).map_err(failed);
         let layers = inside("layers")?;
         let links = inside("l")?;
-        // Deletes the remains of interrupted operations. Those that resist must not block names in the new folder.
-        let old = OsStr::new("staging");
-        if root.remove_tree(old).is_err() {
-            let inode = fs::metadata(&inside("staging")?).map_err(failed)?.inode;
-            root.rename(old, &layers, format!("left-{inode}").as_ref())
-                .map_err(failed)?;
-        }
         let staging = inside("staging")?;
+        for entry in staging.entries().map_err(failed)? {
+            remove_leftover(&staging, &entry.name);
+        }
 
         let mut known = HashMap::new();
         for entry in layers.entries().map_err(failed)? {
@@ -249,10 +245,15 @@ impl LayerStore {
         let mut there = Vec::new();
         for entry in self.links.entries()? {
             match wanted.get(entry.name.as_os_str()) {
-                Some(digest) if self.links.read_link(&entry.name)? == link_text(digest) => {
+                Some(digest)
+                    if self
+                        .links
+                        .read_link(&entry.name)
+                        .is_ok_and(|text| text == link_text(digest)) =>
+                {
                     there.push(entry.name)
                 }
-                _ => self.links.remove_tree(&entry.name)?,
+                _ => remove_leftover(&self.links, &entry.name),
             }
         }
 
@@ -715,12 +716,22 @@ impl Write for Checked<'_> {
 }
 
 /// Removes what an earlier run has left. A failure is only logged: a file that cannot be deleted must not keep the
-/// daemon from starting.
+/// daemon from starting. Such a leftover gives up its name for one that begins with `.gone-`.
 pub fn remove_leftover(directory: &Directory, name: &OsStr) {
-    if let Err(error) = directory.remove_tree(name) {
-        let path = fs::real_path(directory).unwrap_or_default().join(name);
-        tracing::warn!(path = %path.display(), %error, "cannot delete files that are no longer needed");
-    }
+    let Err(error) = directory.remove_tree(name) else {
+        return;
+    };
+    let inode = directory
+        .stat(name)
+        .ok()
+        .flatten()
+        .map_or(0, |found| found.inode);
+    let aside = OsString::from(format!(".gone--{inode}"));
+    let place = directory
+        .rename(name, directory, &aside)
+        .map_or(name, |()| &aside);
+    let path = fs::real_path(directory).unwrap_or_default().join(place);
+    tracing::warn!(path = %path.display(), %error, "cannot delete files that are no longer needed");
 }
 
 /// Opens a directory of the image store, and creates the directory if it does not exist. Only root

@@ -360,8 +360,7 @@ impl Core {
     /// Destroys all sandboxes except those of the containers in `live`, and removes network
     /// namespaces that belong to no recorded sandbox.
     ///
-    /// If a step fails, the remaining steps are still carried out. All errors are returned
-    /// together.
+    /// What cannot be removed is only logged, so that the daemon starts. Other errors are returned together.
     pub(super) fn restore(&self, live: &BTreeSet<String>) -> Result<()> {
         let mut errors = Collected::default();
         let dead: Vec<_> = lock(&self.state)
@@ -372,7 +371,13 @@ impl Core {
             .collect();
 
         for id in dead {
-            errors.note(self.destroy_sandbox(&id));
+            if let Err(error) = self.destroy_sandbox(&id) {
+                tracing::warn!(
+                    container = id,
+                    ?error,
+                    "cannot remove the network of a container that has ended"
+                );
+            }
         }
 
         for entry in std::fs::read_dir(self.netns_folder())
@@ -385,10 +390,9 @@ impl Core {
             let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
             if !is_network && !lock(&self.state).records.contains_key(id) {
                 let path = entry.path();
-                errors.note(
-                    netns::unbind(&path)
-                        .map_err(NetworkError::io(format!("unbind {}", path.display()))),
-                );
+                if let Err(error) = netns::unbind(&path) {
+                    tracing::warn!(path = %path.display(), %error, "cannot remove an old network namespace");
+                }
             }
         }
 

@@ -2,6 +2,7 @@
 //! volume.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use shoal_proto::error::Failure;
 
@@ -52,6 +53,26 @@ pub(super) fn parse(options: &BTreeMap<String, String>) -> Result<Option<MountSo
         options: value("o"),
     };
     Ok(options.contains_key("device").then_some(source))
+}
+
+/// Returns the options in a volume's folder that was copied from dockerd. Without them, containers would write to the
+/// local disk instead of a share.
+pub(super) fn of_dockerd(folder: &Path) -> Option<BTreeMap<String, String>> {
+    let stored: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(folder.join("opts.json")).ok()?).ok()?;
+    let names = [
+        ("type", "MountType"),
+        ("o", "MountOpts"),
+        ("device", "MountDevice"),
+    ];
+    let option = |(name, field): (&str, &str)| {
+        let value = stored
+            .get(field)?
+            .as_str()
+            .filter(|value| !value.is_empty())?;
+        Some((name.to_owned(), value.to_owned()))
+    };
+    Some(names.into_iter().filter_map(option).collect())
 }
 
 #[cfg(test)]

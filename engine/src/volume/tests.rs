@@ -339,6 +339,22 @@ fn folders_and_links_of_an_administrator_are_volumes() {
 }
 
 #[test]
+fn a_folder_of_dockerd_keeps_its_options() {
+    let Fixture { host, .. } = Fixture::new();
+    let folder = host.path().join("volumes/share");
+    std::fs::create_dir_all(folder.join("_data")).unwrap();
+    let stored =
+        r#"{"MountType":"nfs","MountOpts":"addr=nas","MountDevice":":/x","Quota":{"Size":0}}"#;
+    std::fs::write(folder.join("opts.json"), stored).unwrap();
+    let expected = request(
+        "share",
+        &[("type", "nfs"), ("o", "addr=nas"), ("device", ":/x")],
+    );
+    let found = open(host.path()).create(request("share", &[])).unwrap();
+    assert_eq!(found.options, expected.driver_opts);
+}
+
+#[test]
 fn a_container_in_creation_keeps_its_volume() {
     let fixture = Fixture::new();
     fixture.store.hold("data", "new");

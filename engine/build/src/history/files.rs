@@ -33,12 +33,9 @@ impl Files {
     pub(super) fn open(folder: PathBuf) -> Result<Self, Failure> {
         let make = || {
             // Other users of the host must not read the output of builds.
-            shoal_image::layer::open_or_make(&folder)?;
+            let directory = shoal_image::layer::open_or_make(&folder)?;
             // What a crash has left.
-            match fs::remove_dir_all(folder.join("temporary")) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            shoal_image::layer::remove_leftover(&directory, "temporary".as_ref());
             for name in ["records", "contents", "temporary"] {
                 fs::create_dir_all(folder.join(name))?;
             }
@@ -71,13 +68,14 @@ impl Files {
             let mut records = BTreeMap::new();
             for entry in fs::read_dir(self.folder.join("records"))? {
                 let path = entry?.path();
-                match BuildHistoryRecord::decode(&*fs::read(&path)?) {
+                match fs::read(&path).and_then(|bytes| Ok(BuildHistoryRecord::decode(&*bytes)?)) {
                     Ok(record) => {
                         records.insert(record.r#ref.clone(), Arc::new(record));
                     }
                     Err(error) => {
-                        warn!(path = %path.display(), %error, "deleted a damaged record of a build");
-                        fs::remove_file(&path)?;
+                        warn!(path = %path.display(), %error, "dropped a damaged record of a build");
+                        // The history is not worth a daemon that does not start.
+                        let _ = fs::remove_file(&path);
                     }
                 }
             }

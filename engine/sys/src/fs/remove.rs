@@ -16,7 +16,7 @@ impl Directory {
     /// number of open file descriptors is limited, even for deeply nested directories.
     ///
     /// # Errors
-    /// Stops at the first name that cannot be removed. That includes a mount point, whose files stay.
+    /// Returns the first failure, after trying the other names. A mount point is a failure, and its files stay.
     pub fn remove_tree(&self, name: &OsStr) -> io::Result<()> {
         if self.remove_unless_filled(one_name(name)?)? {
             return Ok(());
@@ -35,23 +35,23 @@ impl Directory {
     }
 
     fn clear(&self, top: &Self, depth: usize, moved: &mut u64) -> io::Result<()> {
+        let mut result = Ok(());
         for entry in self.entries()? {
-            if self.remove_unless_filled(&entry.name)? {
-                continue;
-            }
-
-            if depth >= DEEPEST_WALK {
-                let place = format!(".removing-{}-{moved}", entry.inode);
-                rustix::fs::renameat(self, &entry.name, top, place.as_str())?;
-                *moved += 1;
-                continue;
-            }
-
-            self.enter(&entry.name)?.clear(top, depth + 1, moved)?;
-            self.remove_dir(&entry.name)?;
+            let removed = match self.remove_unless_filled(&entry.name) {
+                Ok(false) if depth >= DEEPEST_WALK => {
+                    let place = format!(".removing-{}-{moved}", entry.inode);
+                    *moved += 1;
+                    self.rename(&entry.name, top, place.as_ref())
+                }
+                Ok(false) => self
+                    .enter(&entry.name)
+                    .and_then(|inner| inner.clear(top, depth + 1, moved))
+                    .and_then(|()| self.remove_dir(&entry.name)),
+                other => other.map(drop),
+            };
+            result = result.and(removed);
         }
-
-        Ok(())
+        result
     }
 
     /// Removes a file or an empty directory. Returns false for a directory with contents.
