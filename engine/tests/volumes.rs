@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use shoal_engine::volume::{VolumeStore, VolumeStoreOptions};
 use shoal_engine_sys::mount;
 use shoal_kit::clock::SystemClock;
@@ -95,18 +95,18 @@ fn options_are_mounted_while_containers_use_them() {
 fn a_volume_that_cannot_be_deleted_stays_and_does_not_stop_the_next_start() {
     let host = tempfile::tempdir().unwrap();
     let store = open(host.path());
-    let run = |line: &str| {
-        let shell = Command::new("sh")
-            .args(["-ec", line])
-            .current_dir(host.path())
-            .status();
-        assert!(shell.unwrap().success(), "{line}");
-    };
+    let path = |below: &str| host.path().join("volumes").join(below);
     for name in ["disk", "fixed"] {
         store.create(request(name, &[])).unwrap();
     }
-    run("cd volumes; mkdir -p .gone-old/_data; mount -t tmpfs none .gone-old/_data
-         mount -t tmpfs none disk/_data; touch disk/_data/kept fixed/_data/kept; chattr +i fixed/_data/kept");
+    std::fs::create_dir_all(path(".gone-old/_data")).unwrap();
+    for data in [path("disk/_data"), path(".gone-old/_data")] {
+        mount::bind(&data, &data).unwrap();
+    }
+    std::fs::write(path("disk/_data/kept"), "").unwrap();
+    let fixed = std::fs::File::create(path("fixed/_data/kept")).unwrap();
+    let flags = ioctl_getflags(&fixed).unwrap();
+    ioctl_setflags(&fixed, flags | IFlags::IMMUTABLE).unwrap();
 
     let refusal = |name| {
         store
@@ -123,7 +123,10 @@ fn a_volume_that_cannot_be_deleted_stays_and_does_not_stop_the_next_start() {
             .is_ok_and(|data| data.join("kept").exists())
     };
     let kept = [has_data("disk"), has_data("fixed")];
-    run("cd volumes; umount disk/_data .gone-*/_data; chattr -i fixed/_data/kept");
+    ioctl_setflags(&fixed, flags).unwrap();
+    for volume in std::fs::read_dir(path("")).unwrap() {
+        mount::detach(&volume.unwrap().path().join("_data")).unwrap();
+    }
 
     assert!(
         refusals[0].contains("/volumes/disk/_data: device or resource busy"),
