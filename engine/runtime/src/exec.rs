@@ -5,11 +5,15 @@
 //! - Two forks are needed. The first child joins the container's cgroup and namespaces. But joining
 //!   a PID namespace affects only processes that are forked afterwards, so the first child forks a
 //!   second one. The second child has the shim as its parent and executes the program.
+//! - The second fork would fail in a container at its limit of processes, just when an operator wants to
+//!   look into it. There, the first child stays outside the cgroup, and the second waits until the shim
+//!   has moved it in.
 //! - Files of the host are read or opened before the first child joins the container.
 //! - The shim identifies the container's first process by its start time and holds a pidfd of it.
 //!   So an exec never joins a later process that has got the same process id.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -28,6 +32,9 @@ use crate::launch::{Launch, enter_and_become, read_report};
 use crate::runtime::{ChildStreams, Created, Runtime, wrong_state};
 use crate::shim::config::{ExecConfig, ShimConfig, ShimState};
 use crate::shim::protocol::{FailureKind, RuntimeFailure};
+
+/// With fewer free processes, a container may reach its limit before the second fork.
+const FEW_PROCESSES: u64 = 64;
 
 #[derive(Debug)]
 pub(crate) struct BuiltinExec {
@@ -106,24 +113,49 @@ impl Runtime for BuiltinExec {
         let (messages, messages_end) = pipe()?;
         let (report, report_end) = pipe()?;
         let prepared = self.prepare(report_end)?;
+        let is_crowded = prepared
+            .cgroup
+            .free_processes()
+            .is_some_and(|free| free < FEW_PROCESSES);
+        let (admission, admit) = is_crowded.then(pipe).transpose()?.unzip();
 
         // Processes of the container must not be able to trace the new process or to reach its file
         // descriptors.
         process::hide_from_tracers().map_err(|error| cannot("prevent tracing", &error))?;
         let single = SingleThread::prove().map_err(|error| cannot("fork", &error))?;
         let Fork::Parent(_) = single.fork().map_err(|error| cannot("fork", &error))? else {
-            drop((messages, report));
-            let joined = join(&single, &prepared, &self.config.process, &streams);
+            drop((messages, report, admit));
+            let joined = join(
+                &single,
+                &prepared,
+                &self.config.process,
+                &streams,
+                admission,
+            );
             let message = match joined {
                 Ok(pid) => Message::Created(pid, None),
                 Err(failure) => Message::Failed(failure),
             };
             process::exit_now(i32::from(message.send(&messages_end).is_err()));
         };
-        drop((messages_end, prepared, streams));
+        let Prepared {
+            cgroup,
+            init_pid,
+            launch,
+            ..
+        } = prepared;
+        drop((messages_end, launch, streams));
 
         match Messages::new(messages).receive() {
-            Ok(Message::Created(pid, _)) => read_report(report, None).map(|()| Some(pid)),
+            Ok(Message::Created(pid, _)) => {
+                if let Some(admit) = admit {
+                    cgroup
+                        .admit(pid, init_pid)
+                        .and_then(|()| File::from(admit).write_all(&[0]))
+                        .map_err(|error| cannot("enter the container's cgroup", &error))?;
+                }
+                read_report(report, None).map(|()| Some(pid))
+            }
             Ok(Message::Failed(failure)) => Err(failure),
             Ok(Message::RunHooks) | Err(_) => Err(RuntimeFailure::other(
                 "the process that joins the container died; see shim.log",
@@ -137,12 +169,14 @@ impl Runtime for BuiltinExec {
 }
 
 /// Joins the container's cgroup and namespaces, and forks the process that executes the program.
-/// Returns the id of the forked process on the host. Runs in the first child.
+/// Returns the id of the forked process on the host. Runs in the first child. With `admission`, the shim
+/// moves the forked process into the cgroup and then writes a byte to this pipe.
 fn join(
     single: &SingleThread,
     prepared: &Prepared,
     oci: &Process,
     streams: &ChildStreams,
+    admission: Option<OwnedFd>,
 ) -> Result<u32, RuntimeFailure> {
     // Apply these settings first, because they need the host's `/proc` and `/sys`, which the
     // container's namespaces hide.
@@ -155,10 +189,12 @@ fn join(
         ChildStreams::Pipes { .. } => None,
     };
 
-    prepared
-        .cgroup
-        .enter_beside(single, prepared.init_pid)
-        .map_err(|error| cannot("enter the container's cgroup", &error))?;
+    if admission.is_none() {
+        prepared
+            .cgroup
+            .enter_beside(single, prepared.init_pid)
+            .map_err(|error| cannot("enter the container's cgroup", &error))?;
+    }
     namespace::enter_all(prepared.init.as_fd(), prepared.init_pid)
         .map_err(|error| cannot("enter the container's namespaces", &error))?;
 
@@ -166,6 +202,9 @@ fn join(
     match forked.map_err(|error| cannot("fork", &error))? {
         Fork::Parent(pid) => Ok(pid),
         Fork::Child => {
+            if admission.is_some_and(|pipe| File::from(pipe).read_exact(&mut [0]).is_err()) {
+                process::exit_now(1);
+            }
             let Err(failure) = become_program(prepared, oci, streams, console.as_ref());
             prepared.launch.report(&failure);
             process::exit_now(failure.exit_code())

@@ -52,6 +52,7 @@ const TESTS: &[(&str, Test)] = tests![
     life::names_are_unique_and_can_change,
     limits::memory_limit_kills,
     limits::limits_can_be_updated,
+    limits::an_exec_enters_a_container_at_its_limit_of_processes,
     life::restart_policies_restart,
     life::a_policy_restarts_a_script_that_was_broken_for_a_while,
     mounts::mounts_are_there,

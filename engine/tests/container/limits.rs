@@ -289,3 +289,18 @@ pub(crate) async fn descriptors_are_limited_as_the_daemon_began(host: Host) -> H
 
     host
 }
+
+pub(crate) async fn an_exec_enters_a_container_at_its_limit_of_processes(host: Host) -> Host {
+    let options = host_config(|host| host.pids_limit = Some(1));
+    let id = host.create("", &["sleep", "100"], options).await;
+    host.engine.containers().start(&id).await.unwrap();
+    let cgroups = host.exec(&id, "exec cat /proc/1/cgroup").await;
+    assert!(cgroups.contains("0::/"), "{cgroups}");
+    assert_eq!(host.exec(&id, "exec cat /proc/self/cgroup").await, cgroups);
+    let forked = host.exec(&id, "exec sh -c 'sleep 0 | sleep 0'").await;
+    assert!(
+        forked.contains("can't fork"),
+        "the limit still holds: {forked}"
+    );
+    host
+}

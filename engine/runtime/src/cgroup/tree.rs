@@ -122,11 +122,15 @@ impl Cgroup {
             Layout::V1(_) => "tasks",
             Layout::V2(_) => "cgroup.procs",
         };
+        // The kernel interprets `0` as the process that writes, whatever its id is in this PID namespace.
+        self.add(list, "0")
+    }
+
+    /// Writes a process id to the file `list` in every hierarchy.
+    fn add(&self, list: &str, pid: &str) -> io::Result<()> {
         let mut found = false;
         for directory in self.directories() {
-            // The kernel interprets `0` as the process that writes, whatever its id is in this PID
-            // namespace.
-            match std::fs::write(directory.join(list), "0") {
+            match std::fs::write(directory.join(list), pid) {
                 Ok(()) => found = true,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
@@ -149,15 +153,41 @@ impl Cgroup {
     /// # Errors
     /// Returns the same errors as [`Self::enter`].
     pub fn enter_beside(&self, single: &SingleThread, member: u32) -> io::Result<()> {
-        let Layout::V2(root) = &self.layout else {
-            return self.enter(single);
+        self.or_beside(self.enter(single), "0", member)
+    }
+
+    /// Moves another process as [`Self::enter_beside`] does. This is slower, but ignores the limit of processes.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::enter`].
+    pub fn admit(&self, pid: u32, member: u32) -> io::Result<()> {
+        let pid = pid.to_string();
+        self.or_beside(self.add("cgroup.procs", &pid), &pid, member)
+    }
+
+    /// Returns how many more processes the cgroup may have, or `None` if it has no limit.
+    pub fn free_processes(&self) -> Option<u64> {
+        let number = |file| {
+            std::fs::read_to_string(self.directory("pids").join(file))
+                .ok()?
+                .trim()
+                .parse::<u64>()
+                .ok()
         };
-        match self.enter(single) {
+        Some(number("pids.max")?.saturating_sub(number("pids.current")?))
+    }
+
+    /// Moves a process to the cgroup of `member` if `moved` says that this cgroup takes no processes.
+    fn or_beside(&self, moved: io::Result<()>, pid: &str, member: u32) -> io::Result<()> {
+        let Layout::V2(root) = &self.layout else {
+            return moved;
+        };
+        match moved {
             Err(error) if matches!(error.raw_os_error(), Some(EBUSY | EOPNOTSUPP)) => {
                 let cgroups = std::fs::read_to_string(format!("/proc/{member}/cgroup"))?;
                 let path = cgroups.lines().find_map(|line| line.strip_prefix("0::/"));
                 let directory = root.join(path.ok_or(error)?);
-                std::fs::write(directory.join("cgroup.procs"), "0")
+                std::fs::write(directory.join("cgroup.procs"), pid)
             }
             other => other,
         }
