@@ -514,12 +514,13 @@ fn prepare_roots(options: &mut EngineOptions) -> Result<File, Failure> {
             made.map_err(|error| failed(&format!("cannot create {}", root.display()), &error))?;
     }
     check_links(&options.data_root)?;
-    for folder in [
-        options.data_root.join("containers"),
-        options.exec_root.join("shim"),
-        options.exec_root.join("exec"),
+    for (folder, mode) in [
+        // As with dockerd, a collector in the group root can read the logs.
+        (options.data_root.join("containers"), 0o710),
+        (options.exec_root.join("shim"), 0o700),
+        (options.exec_root.join("exec"), 0o700),
     ] {
-        make_folder(&folder, 0o700)
+        make_folder(&folder, mode)
             .map_err(|error| failed(&format!("cannot create {}", folder.display()), &error))?;
     }
 

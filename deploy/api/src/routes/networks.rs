@@ -158,7 +158,11 @@ pub(super) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     match context.engine.networks().remove(request.id()).await {
         Err(failure) if failure.kind == ErrorKind::NotFound => {
             let missing = ApiError::from(failure);
-            if context.node.manager().is_none() {
+            // A worker knows some networks of the cluster, and `open` says that it cannot remove them.
+            let known = context.engine.networks().controller().cluster_networks();
+            if context.node.manager().is_none()
+                && cluster_networks::find_known(&known, request.id()).is_err()
+            {
                 return Err(missing);
             }
             let cluster = Cluster::open(&context).await?;

@@ -351,8 +351,11 @@ fn generic_resources(texts: &[String]) -> anyhow::Result<BTreeMap<String, i64>> 
             bail!("node-generic-resources {part:?}: expected kind=number");
         };
         match number.parse::<i64>() {
-            Ok(number) if number > 0 => *resources.entry(kind.to_owned()).or_insert(0) += number,
-            _ => bail!(
+            // A file from a template may name a resource that this node lacks.
+            Ok(0) => {}
+            Ok(..0) => bail!("node-generic-resources {part:?}: the number must not be negative"),
+            Ok(number) => *resources.entry(kind.to_owned()).or_insert(0) += number,
+            Err(_) => bail!(
                 "node-generic-resources {part:?}: named resources are not supported: use \
                  kind=number"
             ),
