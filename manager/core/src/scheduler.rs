@@ -59,7 +59,9 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
         let waiting = view
             .tasks_unassigned_of(*service)
             .filter_map(|(_, _, id)| view.task(id));
-        let tasks: Vec<&Arc<Task>> = waiting.collect();
+        let mut tasks: Vec<&Arc<Task>> = waiting.collect();
+        // Neighbouring slots go to different nodes, so scaling down can remove the highest numbers.
+        tasks.sort_by_cached_key(|task| (task.spec_version, task.slot));
         for group in tasks.chunk_by(|a, b| a.spec_version == b.spec_version) {
             let cluster = cluster.get_or_insert_with(|| Cluster::observe(&view));
             place_group(draft, cluster, *service, group);

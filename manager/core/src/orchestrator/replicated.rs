@@ -10,7 +10,7 @@ use shoal_proto::task_state::TaskState;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::{has_ended_by_itself, should_restart};
-use crate::slot::{Slots, fill, is_finished, is_runnable};
+use crate::slot::{Slots, fill, is_finished, is_runnable, newest};
 
 /// Adds or removes slots until the service has `replicas` of them.
 pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, replicas: u64) {
@@ -18,39 +18,45 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
     let is_filled =
         |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
     let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
-    // Number of the last slot that this pass has visited to fill it.
-    let mut number = 0;
-    if count < replicas {
-        let mut taken = slots.iter().map(|(key, slot)| (key.slot, slot)).peekable();
-        let mut missing = replicas - count;
-        while missing > 0 {
-            number += 1;
-            while taken.peek().is_some_and(|(slot, _)| *slot < number) {
-                taken.next();
-            }
+    let mut missing = replicas.saturating_sub(count);
+    let mut empty: BTreeMap<u64, &[Arc<Task>]> = BTreeMap::new();
+    for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
+        // A task that had to leave its node keeps its number, which may be in the names of its volumes.
+        if missing > 0 && newest(slot).is_some_and(|task| was_sent_away(task)) {
+            fill(draft, service, key, slot, TaskState::Running, false);
+            missing -= 1;
+        } else {
+            empty.insert(key.slot, slot);
+        }
+    }
 
-            let known = taken
-                .peek()
-                .filter(|(slot, _)| *slot == number)
-                .map_or(&[][..], |(_, slot)| *slot);
-            if !is_filled(known) {
-                let key = SlotKey {
-                    service: service.id,
-                    slot: number,
-                    node: None,
-                };
-                fill(draft, service, key, known, TaskState::Running, false);
-                missing -= 1;
-            }
+    let mut taken = slots.iter().map(|(key, _)| key.slot).peekable();
+    let mut number = 0;
+    while missing > 0 {
+        number += 1;
+        while taken.next_if(|slot| *slot < number).is_some() {}
+        let known = empty.remove(&number);
+        if known.is_some() || taken.peek() != Some(&number) {
+            let key = SlotKey {
+                service: service.id,
+                slot: number,
+                node: None,
+            };
+            fill(
+                draft,
+                service,
+                key,
+                known.unwrap_or_default(),
+                TaskState::Running,
+                false,
+            );
+            missing -= 1;
         }
     }
 
     // The service has enough filled slots. The other slots are not needed any more, so their old
     // tasks are deleted.
-    for (_, slot) in slots
-        .iter()
-        .filter(|(key, slot)| key.slot > number && !is_filled(slot))
-    {
+    for slot in empty.into_values() {
         remove(draft, slot, replicas);
     }
 
@@ -61,6 +67,10 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
             remove(draft, slot, replicas);
         }
     }
+}
+
+fn was_sent_away(task: &Task) -> bool {
+    task.desired_state == TaskState::Shutdown && !has_ended_by_itself(task)
 }
 
 /// Removes the tasks of a slot. People scale a service to 0 to stop its crashes, and then look for the cause. So

@@ -461,3 +461,40 @@ fn a_slow_task_of_an_update_does_not_count_twice() {
         assert_eq!(imbalance(&world, web, 2, 1), 0, "{}", world.show(web));
     }
 }
+
+fn slots(world: &World, id: ServiceId) -> Vec<u64> {
+    world.runnable(id).iter().map(|task| task.slot).collect()
+}
+
+#[test]
+fn scaling_down_an_even_service_keeps_the_lowest_slots() {
+    let mut world = World::new(3);
+    let web = world.create(replicated("web", 12));
+    world.run();
+    world.scale(web, 4);
+    world.run();
+    assert_eq!(slots(&world, web), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_task_that_loses_its_constraint_keeps_its_slot() {
+    let mut world = World::new(2);
+    let db = world.create(with_task(replicated("db", 2), |task| {
+        task.placement.constraints = vec!["node.labels.off!=1".into()];
+        task.placement.max_replicas = 1;
+    }));
+    world.run();
+    let node_of = |world: &World| world.runnable(db)[0].node_id.expect("a node").bits();
+    let first = node_of(&world);
+    world.label(first, "off", "1");
+    world.run();
+    world.scale(db, 1);
+    world.run();
+    assert_eq!(slots(&world, db), [2]);
+
+    let second = node_of(&world);
+    world.label(second, "off", "1");
+    world.label(first, "off", "0");
+    world.run();
+    assert_eq!((slots(&world, db), node_of(&world)), (vec![2], first));
+}
