@@ -549,6 +549,7 @@ fn check_links(data_root: &std::path::Path) -> Result<(), Failure> {
         "containers",
         "image",
         "network",
+        "registry",
         "volumes",
     ] {
         let link = data_root.join(name);

@@ -49,6 +49,8 @@ struct Prepared {
     init: OwnedFd,
     init_pid: u32,
     cgroup: Cgroup,
+    /// Whether the shim moves the new process into the cgroup, because a fork there may fail.
+    is_crowded: bool,
     launch: Launch,
     /// Execution domain of the container, see personality(2). An OCI `process` object has no field
     /// for it.
@@ -85,6 +87,9 @@ impl BuiltinExec {
         Ok(Prepared {
             init,
             init_pid: state.init_pid,
+            is_crowded: cgroup
+                .free_processes()
+                .is_some_and(|free| free < FEW_PROCESSES),
             cgroup,
             launch,
             personality: self.config.personality.clone(),
@@ -113,11 +118,7 @@ impl Runtime for BuiltinExec {
         let (messages, messages_end) = pipe()?;
         let (report, report_end) = pipe()?;
         let prepared = self.prepare(report_end)?;
-        let is_crowded = prepared
-            .cgroup
-            .free_processes()
-            .is_some_and(|free| free < FEW_PROCESSES);
-        let (admission, admit) = is_crowded.then(pipe).transpose()?.unzip();
+        let (admission, admit) = prepared.is_crowded.then(pipe).transpose()?.unzip();
 
         // Processes of the container must not be able to trace the new process or to reach its file
         // descriptors.
@@ -125,18 +126,19 @@ impl Runtime for BuiltinExec {
         let single = SingleThread::prove().map_err(|error| cannot("fork", &error))?;
         let Fork::Parent(_) = single.fork().map_err(|error| cannot("fork", &error))? else {
             drop((messages, report, admit));
-            let joined = join(
-                &single,
-                &prepared,
-                &self.config.process,
-                &streams,
-                admission,
-            );
+            let mut messages_end = Some(messages_end);
+            let joined = join(&single, &prepared, &self.config.process, &streams, || {
+                // The shim must notice if the first child dies without a message.
+                messages_end = None;
+                admission.is_none_or(|pipe| File::from(pipe).read_exact(&mut [0]).is_ok())
+            });
             let message = match joined {
                 Ok(pid) => Message::Created(pid, None),
                 Err(failure) => Message::Failed(failure),
             };
-            process::exit_now(i32::from(message.send(&messages_end).is_err()));
+            process::exit_now(i32::from(
+                messages_end.is_none_or(|end| message.send(&end).is_err()),
+            ));
         };
         let Prepared {
             cgroup,
@@ -169,14 +171,14 @@ impl Runtime for BuiltinExec {
 }
 
 /// Joins the container's cgroup and namespaces, and forks the process that executes the program.
-/// Returns the id of the forked process on the host. Runs in the first child. With `admission`, the shim
-/// moves the forked process into the cgroup and then writes a byte to this pipe.
+/// Returns the id of the forked process on the host. Runs in the first child. The forked process calls
+/// `admitted`, which waits until it is in the cgroup, and exits if that fails.
 fn join(
     single: &SingleThread,
     prepared: &Prepared,
     oci: &Process,
     streams: &ChildStreams,
-    admission: Option<OwnedFd>,
+    admitted: impl FnOnce() -> bool,
 ) -> Result<u32, RuntimeFailure> {
     // Apply these settings first, because they need the host's `/proc` and `/sys`, which the
     // container's namespaces hide.
@@ -189,7 +191,7 @@ fn join(
         ChildStreams::Pipes { .. } => None,
     };
 
-    if admission.is_none() {
+    if !prepared.is_crowded {
         prepared
             .cgroup
             .enter_beside(single, prepared.init_pid)
@@ -202,7 +204,7 @@ fn join(
     match forked.map_err(|error| cannot("fork", &error))? {
         Fork::Parent(pid) => Ok(pid),
         Fork::Child => {
-            if admission.is_some_and(|pipe| File::from(pipe).read_exact(&mut [0]).is_err()) {
+            if !admitted() {
                 process::exit_now(1);
             }
             let Err(failure) = become_program(prepared, oci, streams, console.as_ref());

@@ -2,7 +2,7 @@
 //! the snapshot and the volumes, and stores the record.
 
 use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -302,6 +302,13 @@ fn make(inner: &Arc<Inner>, mut record: Record) -> Result<Arc<Container>, Failur
     std::fs::DirBuilder::new()
         .mode(0o710)
         .create(&folder)
+        .and_then(|()| {
+            let mut mark = std::fs::File::options();
+            mark.write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(folder.join(super::record::NEW_FILE))
+        })
         .map_err(|error| {
             Failure::new(
                 ErrorKind::Internal,

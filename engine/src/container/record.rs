@@ -27,6 +27,8 @@ use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions
 pub(crate) const RECORD_FILE: &str = "config.json";
 /// Name that the record gets when the removal of the container begins.
 pub(crate) const REMOVED_FILE: &str = "removed";
+/// Name under which a record is written. It is the only file of a container whose creation is unfinished.
+pub(crate) const NEW_FILE: &str = "config.json.new";
 const FALLBACK_FILE: &str = "config.json.old";
 /// Age at which a file is on the disk. The kernel writes files after about 30 s.
 const WRITTEN_BACK: Duration = Duration::from_secs(60);

@@ -19,7 +19,7 @@ use shoal_proto::time::Timestamp;
 
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
-use super::record::{MountKind, RECORD_FILE, REMOVED_FILE, Record};
+use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
 use super::{create, end, files, image_mounts, launch, remove, start, transition};
 use crate::engine::Inner;
 use crate::health;
@@ -104,8 +104,10 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
 /// it last, so the folder is probably on a disk that is not mounted, or has not been restored yet.
 fn report_ownerless(inner: &Inner) {
     let mut ownerless = inner.snapshots.list();
+    // The snapshots of mounted images are named `<container id>-<number>`.
     ownerless.retain(|name| {
-        id_of(Path::new(name)).is_some_and(|id| !inner.container_folder(&id).exists())
+        let owner = id_of(Path::new(name.split('-').next().unwrap_or_default()));
+        owner.is_some_and(|id| !inner.container_folder(&id).exists())
     });
     if let Some(first) = ownerless.first() {
         tracing::warn!(
@@ -119,12 +121,9 @@ fn report_ownerless(inner: &Inner) {
 
 /// Returns whether the folder of a container lacks its record because a creation or removal was interrupted.
 fn was_interrupted(inner: &Inner, id: &str, folder: &Path) -> bool {
-    let is_unused = || {
-        folders(folder)
-            .iter()
-            .all(|file| file.file_stem() == Some(RECORD_FILE.as_ref()))
-    };
-    folder.join(REMOVED_FILE).exists() || !inner.snapshots.has_folder(id) || is_unused()
+    folder.join(REMOVED_FILE).exists()
+        || folders(folder) == [folder.join(NEW_FILE)]
+        || !inner.snapshots.has_folder(id)
 }
 
 /// Reads the records of all containers, and completes interrupted creations and removals. Blocks.

@@ -197,7 +197,7 @@ pub(crate) async fn half_made_containers_are_removed(mut host: Host) -> Host {
     let id = host.create("half", &["true"], HostConfig::default()).await;
     host.engine.shutdown().await;
     let folder = host.options.data_root.join("containers").join(&id);
-    std::fs::remove_file(folder.join("config.json")).unwrap();
+    std::fs::rename(folder.join("config.json"), folder.join("config.json.new")).unwrap();
     let stray = host.options.exec_root.join("shim").join("5".repeat(64));
     std::fs::create_dir(&stray).unwrap();
     host.engine = Engine::open(host.options.clone()).await.unwrap();

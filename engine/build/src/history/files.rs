@@ -35,8 +35,11 @@ impl Files {
             // Other users of the host must not read the output of builds.
             let directory = shoal_image::layer::open_or_make(&folder)?;
             // What a crash has left.
-            shoal_image::layer::remove_leftover(&directory, "temporary".as_ref());
-            for name in ["records", "contents", "temporary"] {
+            let temporary = directory.make_path("temporary".as_ref(), 0o700)?;
+            for entry in temporary.entries()? {
+                shoal_image::layer::remove_leftover(&temporary, &entry.name);
+            }
+            for name in ["records", "contents"] {
                 fs::create_dir_all(folder.join(name))?;
             }
             Ok(())
@@ -62,7 +65,7 @@ impl Files {
         self.folder.join("contents").join(digest.hex())
     }
 
-    /// Returns all records by the name of their build. Damaged ones are deleted.
+    /// Returns all records by the name of their build. Unreadable ones are skipped, and damaged ones deleted.
     pub(super) fn records(&self) -> Result<BTreeMap<String, Arc<BuildHistoryRecord>>, Failure> {
         let read = || {
             let mut records = BTreeMap::new();
@@ -73,9 +76,10 @@ impl Files {
                         records.insert(record.r#ref.clone(), Arc::new(record));
                     }
                     Err(error) => {
-                        warn!(path = %path.display(), %error, "dropped a damaged record of a build");
-                        // The history is not worth a daemon that does not start.
-                        let _ = fs::remove_file(&path);
+                        warn!(path = %path.display(), %error, "skipped an unreadable record of a build");
+                        if error.kind() == io::ErrorKind::InvalidData {
+                            let _ = fs::remove_file(&path);
+                        }
                     }
                 }
             }

@@ -264,7 +264,7 @@ impl Remote {
     }
 
     fn sent_first(&mut self) {
-        (self.has_worked, self.is_away) = (true, false);
+        (self.has_worked, self.is_away, self.retry_at) = (true, false, None);
         self.sent = 0;
         self.queued_bytes -= self.queue.pop_front().map_or(0, |message| message.len());
         if self.queue.is_empty() {
@@ -294,7 +294,10 @@ impl Remote {
     }
 
     fn send_the_rest(&mut self) -> io::Result<()> {
-        if let Some(at) = self.retry_at.filter(|_| !self.queue.is_empty()) {
+        if let Some(at) = self
+            .retry_at
+            .filter(|_| self.socket.is_none() && !self.queue.is_empty())
+        {
             self.send(at)?;
         }
         while let Some(fd) = self.wanting_write() {
@@ -507,11 +510,10 @@ mod tests {
         };
         let unanswered = inode(&remote);
         remote.send(remote.send_at().unwrap()).unwrap();
+        assert_ne!(inode(&remote), unanswered);
         let (mut service, _) = listener.accept().unwrap();
-        let answered = inode(&remote);
-        assert_ne!(answered, unanswered);
-        remote.send(remote.send_at().unwrap()).unwrap();
-        assert_eq!((inode(&remote), remote.send_at()), (answered, None));
+        remote.send(Timestamp(0)).unwrap();
+        assert_eq!(remote.send_at(), None);
         assert_eq!(service.read(&mut [0; 16]).unwrap(), 4);
     }
 
