@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -55,7 +56,13 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
 
     // Tasks are read from a copy, because the draft changes while they are placed.
     let view = draft.store.clone();
-    for service in services {
+    // A task of a global service can run nowhere else, so it gets free resources first.
+    let is_global = |id: &&ServiceId| {
+        view.service(**id)
+            .is_some_and(|known| known.spec.mode == ServiceMode::Global)
+    };
+    let (global, others): (Vec<&ServiceId>, Vec<&ServiceId>) = services.iter().partition(is_global);
+    for service in global.into_iter().chain(others) {
         let waiting = view
             .tasks_unassigned_of(*service)
             .filter_map(|(_, _, id)| view.task(id));

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::spec::{
-    Platform, PortConfig, PublishMode, ServiceSpec, UpdateConfig, UpdateOrder,
+    Availability, Platform, PortConfig, PublishMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use shoal_proto::task_state::TaskState;
 
-use crate::testing::{Fate, World, image, port, replicated, with_task};
+use crate::testing::{Fate, World, global, image, port, replicated, with_task};
 
 fn waits_because(world: &World, id: ServiceId) -> String {
     let tasks = world.runnable(id);
@@ -497,4 +497,39 @@ fn a_task_that_loses_its_constraint_keeps_its_slot() {
     world.label(first, "off", "0");
     world.run();
     assert_eq!((slots(&world, db), node_of(&world)), (vec![2], first));
+}
+
+#[test]
+fn a_global_task_gets_its_resources_back_before_waiting_replicas() {
+    let mut world = World::new(1);
+    let node = world
+        .store
+        .nodes()
+        .next()
+        .and_then(|node| node.description.clone());
+    let all = node.expect("a node").resources.nano_cpus;
+    let greedy = |spec| with_task(spec, |task| task.resources.reservations.nano_cpus = all);
+    let agent = world.create(greedy(global("agent")));
+    world.run();
+    for number in 0..8 {
+        world.create(greedy(replicated(&format!("s{number}"), 1)));
+    }
+    world.run();
+
+    world.availability(1, Availability::Drain);
+    world.run();
+    world.availability(1, Availability::Active);
+    world.run();
+    world.pass(10);
+    world.run();
+    assert_eq!(world.running(agent).len(), 1, "{}", world.show(agent));
+
+    world.update(agent, |spec| image(spec, "agent:2"));
+    world.run();
+    let running = world.running(agent);
+    assert!(
+        matches!(&running[..], [task] if task.spec_version == 2),
+        "{}",
+        world.show(agent)
+    );
 }
