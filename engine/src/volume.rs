@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -94,6 +95,8 @@ struct Record {
 struct Known {
     record: Record,
     source: Option<MountSource>,
+    /// Whether the record is damaged and there is no local data. The data is then probably on a share.
+    has_lost_options: bool,
     /// Ids of the running containers that the volume is mounted for.
     mounted_for: Mutex<BTreeSet<String>>,
 }
@@ -108,6 +111,11 @@ impl Known {
         }
         let read = std::fs::read(folder.join(RECORD));
         let read = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let is_damaged = read
+            .as_ref()
+            .is_err_and(|error: &io::Error| error.kind() != io::ErrorKind::NotFound);
+        let is_empty =
+            || std::fs::read_dir(folder.join(DATA)).is_ok_and(|mut files| files.next().is_none());
         // The volume's data is worth more than its record.
         let record: Record = read.unwrap_or_else(|error: io::Error| {
             let options = options::of_dockerd(folder);
@@ -117,7 +125,9 @@ impl Known {
                     "cannot read the record of a volume; using default options"
                 );
             }
+            let since_epoch = folder.metadata().map_or(0, |found| found.mtime());
             Record {
+                created: Timestamp::from_seconds(since_epoch),
                 options,
                 ..Record::default()
             }
@@ -126,6 +136,7 @@ impl Known {
         Some(Self {
             record,
             source: source.unwrap_or_default(),
+            has_lost_options: is_damaged && is_empty(),
             mounted_for: Mutex::default(),
         })
     }
@@ -356,6 +367,7 @@ impl VolumeStore {
             Arc::new(Known {
                 record,
                 source,
+                has_lost_options: false,
                 mounted_for: Mutex::default(),
             }),
         );
@@ -531,6 +543,13 @@ impl VolumeStore {
     pub fn mount(&self, name: &str, container: &str) -> Result<PathBuf, Failure> {
         let known = self.inner.get(name)?;
         let path = self.inner.data_path(name);
+        if known.has_lost_options {
+            return Err(Failure::conflict(format!(
+                "volume {name} is empty and its options are lost: restore {} and restart the daemon, or remove the \
+                 volume and create it again",
+                path.with_file_name(RECORD).display()
+            )));
+        }
         let Some(source) = &known.source else {
             return Ok(path);
         };

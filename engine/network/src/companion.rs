@@ -24,5 +24,5 @@ mod server;
 mod sync;
 
 pub(crate) use client::Companion;
-pub use server::main;
+pub use server::{CHECK_INTERVAL, main};
 pub(crate) use sync::run;

@@ -528,29 +528,34 @@ pub(crate) async fn destroy_without_shim(folder: PathBuf) {
     let Ok(config) = serde_json::from_slice::<ShimConfig>(&bytes) else {
         return;
     };
-    let ended = tokio::task::spawn_blocking(move || {
-        let cgroup = Cgroup::open(&config.cgroup)?;
-        cgroup.signal_all(signal::KILL);
-        cgroup.remove()
-    });
+    destroy_cgroup(config.cgroup).await;
+}
 
-    match ended.await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => {
-            tracing::warn!(
-                folder = %folder.display(),
-                %error,
-                "cannot kill the remaining processes of a shim that has exited"
-            )
+/// Kills the processes in a cgroup that no shim looks after, and removes the cgroup. Returns whether it had any.
+pub(crate) async fn destroy_cgroup(path: String) -> bool {
+    let ended = tokio::task::spawn_blocking(move || {
+        let mut processes = 0;
+        let removed = Cgroup::open(&path).and_then(|cgroup| {
+            processes = cgroup.processes().len();
+            if processes > 0 {
+                tracing::warn!(
+                    cgroup = path,
+                    processes,
+                    "killing the processes of a container whose shim is gone"
+                );
+            }
+            cgroup.signal_all(signal::KILL);
+            cgroup.remove()
+        });
+        if let Err(error) = removed {
+            tracing::warn!(cgroup = path, %error, "cannot kill the remaining processes of a container");
         }
-        Err(error) => {
-            tracing::error!(
-                folder = %folder.display(),
-                %error,
-                "the cleanup after a shim that has exited panicked"
-            )
-        }
-    }
+        processes > 0
+    });
+    ended.await.unwrap_or_else(|error| {
+        tracing::error!(%error, "the cleanup after a shim that has exited panicked");
+        false
+    })
 }
 
 pub(crate) async fn spawn_exec(

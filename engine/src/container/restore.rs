@@ -67,6 +67,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
         inner.containers.insert(&id, Container::new(record, folder));
     }
     let all = inner.containers.all();
+    kill_unreachable(inner, &all).await;
     let found: Vec<_> = futures::stream::StreamExt::collect(futures::stream::StreamExt::buffered(
         futures::stream::iter(
             all.iter()
@@ -195,6 +196,18 @@ fn remove_leftovers(inner: &Arc<Inner>, id: &str) {
             error = failure.message,
             "cannot remove the snapshot of a removed container"
         );
+    }
+}
+
+/// Kills containers that still run although somebody has emptied the exec root. After a reboot, this finds nothing.
+async fn kill_unreachable(inner: &Arc<Inner>, all: &[Arc<Container>]) {
+    let lost = all
+        .iter()
+        .filter(|one| one.phase().has_process() && !inner.shim_folder(&one.id).exists());
+    let kills = lost.map(|container| launch::destroy_cgroup(launch::cgroup(inner, container)));
+    if futures::future::join_all(kills).await.contains(&true) {
+        // Their companion is out of reach, too. It holds their ports until it notices that they have ended.
+        tokio::time::sleep(shoal_network::companion::CHECK_INTERVAL + Duration::from_secs(1)).await;
     }
 }
 

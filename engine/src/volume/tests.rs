@@ -355,6 +355,21 @@ fn a_folder_of_dockerd_keeps_its_options() {
 }
 
 #[test]
+fn a_damaged_record_stops_only_a_volume_without_local_data() {
+    let Fixture { host, store } = Fixture::new();
+    let path = |below: &str| host.path().join("volumes").join(below);
+    for name in ["local", "share"] {
+        store.create(request(name, &[])).unwrap();
+        std::fs::write(path(name).join("volume.json"), "").unwrap();
+    }
+    std::fs::write(path("local/_data/file"), "kept").unwrap();
+    let store = open(host.path());
+    store.mount("local", "container").unwrap();
+    let failure = store.mount("share", "container").unwrap_err();
+    assert!(failure.message.contains("share/volume.json"), "{failure}");
+}
+
+#[test]
 fn a_container_in_creation_keeps_its_volume() {
     let fixture = Fixture::new();
     fixture.store.hold("data", "new");

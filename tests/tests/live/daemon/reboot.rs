@@ -163,3 +163,31 @@ fn a_node_that_stops_its_containers_is_down_at_once() -> anyhow::Result<()> {
     );
     lab.down()
 }
+
+#[test]
+fn containers_start_again_after_the_exec_root_was_emptied() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("emptied", 1, 0, &["--no-cluster"])?;
+    lab.load_image(&["m1"])?;
+    lab.ok(
+        "m1",
+        &format!("run -d --name web --restart always -p 8080:80 {NAME} httpd -f"),
+    )?;
+    let pid = || lab.ok("m1", "inspect -f {{.State.Pid}} web");
+    let old = pid()?;
+    lab.shoal(&["kill", "m1"])?.ok()?;
+    let exec_root = std::path::Path::new("/run/shoal-lab/emptied/m1/exec");
+    for folder in ["shim", "network"] {
+        std::fs::remove_dir_all(exec_root.join(folder))?;
+    }
+
+    lab.shoal(&["start", "m1"])?.ok()?;
+    until(20, "the container runs again", || {
+        let new = pid()?;
+        ensure!(new != old && new != "0", "its process is {new}");
+        Ok(())
+    })?;
+    lab.down()
+}
