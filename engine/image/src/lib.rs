@@ -23,7 +23,8 @@
 //!   store to rebuild the original tar archive byte for byte.
 //! - `<root>/catalog.json` lists the images and their references, and `<root>/catalog.log` those that
 //!   were added later. The store replaces the first file atomically, and an image exists only if one of
-//!   them lists it. `ImageStore::open` deletes all files that the catalog does not refer to.
+//!   them lists it. `ImageStore::open` deletes all files that the catalog does not refer to. If the
+//!   catalog is missing, it keeps all complete images, without names.
 //! - Adding an image does not wait for the disk. The catalog marks new layers as unsynced, and a
 //!   background thread syncs the whole file system once and removes the marks. After a crash of the
 //!   machine, `ImageStore::open` verifies the unsynced layers against their digests and drops

@@ -75,6 +75,30 @@ fn read_document(
     Ok(document)
 }
 
+/// Finds the complete images of a store whose catalog is missing.
+fn salvage(content: &ContentStore, layers: &LayerStore) -> Vec<Digest> {
+    let is_image = |digest: &Digest| {
+        let document = content
+            .read(digest)
+            .ok()
+            .and_then(|bytes| Document::parse(&bytes).ok());
+        document.is_some_and(|found| {
+            found
+                .layers()
+                .iter()
+                .all(|layer| layers.record(layer).is_some())
+        })
+    };
+    let images = Vec::from_iter(content.digests().into_iter().filter(is_image));
+    if !images.is_empty() {
+        tracing::warn!(
+            images = images.len(),
+            "the catalog of images is missing: keeping the images without names"
+        );
+    }
+    images
+}
+
 /// Runs blocking work on a thread of the runtime's blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
@@ -143,6 +167,7 @@ impl ImageStore {
         let deleted = RefCell::new(BTreeSet::new());
         let mut catalog = Catalog::read(
             layers.root(),
+            || salvage(&content, &layers),
             |digest| {
                 if !layers.check(digest) {
                     deleted.borrow_mut().insert(*digest);
@@ -151,7 +176,15 @@ impl ImageStore {
             },
             |image| read_document(&content, &layers, &deleted.borrow(), image),
         )
-        .map_err(|error| failed("cannot read the catalog of images", &error))?;
+        .map_err(|error| {
+            failed(
+                &format!(
+                    "cannot read the catalog of images in {}",
+                    options.root.display()
+                ),
+                &error,
+            )
+        })?;
         catalog.read_manifests(&content);
 
         // Add references to the layers of all images and containers first, because `collect`

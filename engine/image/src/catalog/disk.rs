@@ -272,21 +272,30 @@ impl Catalog {
     /// If the machine has restarted since the catalog was written, calls `check` for each layer
     /// that was not synced, because the files of such a layer may be damaged.
     ///
+    /// If the file is missing, the catalog has the images that `salvage` finds, without names.
+    ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
     pub(crate) fn read(
         directory: &Directory,
+        salvage: impl FnOnce() -> Vec<Digest>,
         mut check: impl FnMut(&Digest),
         mut document: impl FnMut(&Digest) -> Result<Document, Failure>,
     ) -> io::Result<Self> {
         let file = read_file(directory, FILE)?;
         let mut stored = match &file {
-            Some(bytes) => serde_json::from_slice(bytes).map_err(io::Error::other)?,
+            Some(bytes) => serde_json::from_slice(bytes).map_err(|error| {
+                io::Error::other(format!(
+                    "{FILE} is damaged ({error}): restore it, or move it away to get the images without their names"
+                ))
+            })?,
             None => Stored {
                 version: 1,
+                images: salvage().into_iter().map(|id| (id, StoredImage::default())).collect(),
                 ..Stored::default()
             },
         };
+        let is_new = file.is_none() && stored.images.is_empty();
 
         if stored.version != 1 {
             return Err(io::Error::other(format!(
@@ -341,6 +350,10 @@ impl Catalog {
 
         catalog.targets = catalog.known_names(stored.targets);
         catalog.given = catalog.known_names(stored.given);
+        // Without a file, the next start would salvage what an interrupted first pull has left.
+        if is_new && let Err(error) = catalog.write(directory) {
+            tracing::debug!(%error, "cannot write the empty catalog of images");
+        }
         Ok(catalog)
     }
 
@@ -449,7 +462,7 @@ mod tests {
     fn read(directory: &Directory) -> Catalog {
         let document =
             |_: &Digest| Ok(Document::parse(br#"{"rootfs":{"type":"layers"}}"#).unwrap());
-        Catalog::read(directory, |_| (), document).unwrap()
+        Catalog::read(directory, Vec::new, |_| (), document).unwrap()
     }
 
     #[test]
@@ -563,7 +576,7 @@ mod tests {
         let host = tempfile::tempdir().unwrap();
         let directory = Directory::open(host.path()).unwrap();
         assert!(
-            Catalog::read(&directory, |_| (), |_| panic!("nothing there"))
+            Catalog::read(&directory, Vec::new, |_| (), |_| panic!("nothing there"))
                 .unwrap()
                 .images
                 .is_empty()
@@ -571,6 +584,7 @@ mod tests {
         catalog().write(&directory).unwrap();
         let read = Catalog::read(
             &directory,
+            Vec::new,
             |_| panic!("all is synced"),
             |id| {
                 if *id == Digest::of(&[2]) {
@@ -584,7 +598,7 @@ mod tests {
         assert_eq!(read.images[&Digest::of(&[1])].last_tag, Timestamp(1));
         assert_eq!(read.references.len(), 1);
         std::fs::write(host.path().join(FILE), "{").unwrap();
-        assert!(Catalog::read(&directory, |_| (), |_| panic!("unreadable")).is_err());
+        assert!(Catalog::read(&directory, Vec::new, |_| (), |_| panic!("unreadable")).is_err());
     }
 
     #[test]
@@ -601,6 +615,7 @@ mod tests {
         let mut checked = Vec::new();
         let read = Catalog::read(
             &directory,
+            Vec::new,
             |layer| checked.push(*layer),
             |_| panic!("no images"),
         )
@@ -613,6 +628,7 @@ mod tests {
         std::fs::write(host.path().join(FILE), text.replace(&boot(), "another")).unwrap();
         let read = Catalog::read(
             &directory,
+            Vec::new,
             |layer| checked.push(*layer),
             |_| panic!("no images"),
         )

@@ -499,6 +499,23 @@ async fn a_layer_that_was_lost_when_the_machine_stopped_takes_its_image_along() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn images_outlast_a_start_without_their_catalog() {
+    let mut fixture = Fixture::new();
+    let id = fixture.import("app", &archive(&[("a", b"1")]), &[]).await;
+    within_seconds(10, || fixture.store.is_synced()).await;
+    fixture.store.flush();
+    let [catalog, away] = ["image/catalog.json", "away"].map(|name| fixture.host.path().join(name));
+    std::fs::rename(&catalog, &away).unwrap();
+    fixture.reopen();
+    assert!(fixture.tags().is_empty() && fixture.store.resolve(&id.hex()).is_ok());
+
+    std::fs::rename(&away, &catalog).unwrap();
+    fixture.reopen();
+    assert_eq!(fixture.tags(), ["app:latest"]);
+    fixture.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn containers_outlive_their_image() {
     let mut fixture = Fixture::new();
     fixture.import("app", &archive(&[("a", b"1")]), &[]).await;
