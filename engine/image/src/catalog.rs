@@ -107,6 +107,9 @@ pub(super) struct Catalog {
     pub(super) unsynced: OrdSet<Digest>,
     /// Manifests and indexes that were pulled from a registry. A reference names each of them.
     pub(super) origins: OrdSet<Digest>,
+    /// Manifests and indexes of this node's own images that a service may name. When their tag moves on, a reference
+    /// with the digest takes its place.
+    pub(super) pinned: OrdSet<Digest>,
     /// Packed layers that this node may have deleted, because a registry has them.
     pub(super) dropped: OrdSet<Digest>,
     /// Whether the catalog on disk is equal to this one.
@@ -299,6 +302,7 @@ impl Catalog {
         let mut needed = self.content();
         self.manifests.keep_only(&needed);
         keep_only(&mut self.dropped, &needed);
+        keep_only(&mut self.pinned, &needed);
         let named: BTreeSet<_> = self
             .references
             .keys()
@@ -315,8 +319,11 @@ impl Catalog {
     /// Returns the packed content that this catalog needs in addition to `before`. Returns `None` if the
     /// catalogs differ in more than new images and names: [`Self::settle`] then finds out what is needed.
     pub(super) fn growth_since(&self, before: &Self) -> Option<BTreeSet<Digest>> {
-        // Only `settle` knows which dropped layers are needed again. The log cannot retire a tag.
-        if !self.dropped.is_empty() || self.given.len() < before.given.len() {
+        // Only `settle` knows which dropped layers are needed again. The log cannot retire or pin a tag.
+        if !self.dropped.is_empty()
+            || self.given.len() < before.given.len()
+            || self.pinned != before.pinned
+        {
             return None;
         }
         let mut targets = BTreeSet::new();
@@ -356,6 +363,17 @@ impl Catalog {
     /// Points a reference to an image. `target` is the manifest or index of the image, if there is
     /// one.
     pub(super) fn name(&mut self, reference: Reference, image: Digest, target: Option<Digest>) {
+        if let Some(digest) = reference.digest() {
+            // A registry or another node has this digest, so the image is no longer only here.
+            self.pinned.remove(digest);
+        } else if let Some(old) = self.targets.get(&reference)
+            && target != Some(*old)
+            && self.pinned.contains(old)
+            && let Some(former) = self.references.get(&reference).copied()
+        {
+            self.references
+                .insert(reference.clone().with_digest(*old), former);
+        }
         match target.filter(|_| reference.digest().is_none()) {
             Some(target) => self.targets.insert(reference.clone(), target),
             None => self.targets.remove(&reference),

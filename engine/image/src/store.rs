@@ -357,9 +357,25 @@ impl ImageStore {
         let name = reference.name();
         catalog.references.get(reference).is_some_and(|image| {
             let known = catalog.references_of(image);
+            let is_elsewhere = |digest| !catalog.pinned.contains(digest);
             !known
                 .iter()
-                .any(|other| other.digest().is_some() && other.name() == name)
+                .any(|other| other.digest().is_some_and(is_elsewhere) && other.name() == name)
+        })
+    }
+
+    /// Lets the digest of an own image lead to it even after its tag has moved on, because a service may name it.
+    /// Blocks the calling thread.
+    ///
+    /// # Errors
+    /// Fails if the catalog cannot be changed.
+    pub fn pin_digest(&self, tag: &Reference, digest: Digest) -> Result<(), Failure> {
+        if !self.is_own(tag) || self.inner.catalog.load().pinned.contains(&digest) {
+            return Ok(());
+        }
+        self.inner.change_soon(|catalog| {
+            catalog.pinned.insert(digest);
+            Ok(())
         })
     }
 

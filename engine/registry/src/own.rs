@@ -28,6 +28,9 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
         .documents
         .last()
         .ok_or_else(|| Failure::not_found("the image has no manifest"))?;
+    let (images, digest) = (shared.images.clone(), manifest.digest);
+    let pin = tokio::task::spawn_blocking(move || images.pin_digest(&reference, digest));
+    pin.await.map_err(|error| Failure::internal(&error))??;
     let size = manifest.bytes.len() as u64;
     Ok(Distribution {
         manifest: manifest.bytes.clone(),

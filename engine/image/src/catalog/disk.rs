@@ -56,6 +56,9 @@ struct Stored {
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     dropped: BTreeSet<Digest>,
+    /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pinned: BTreeSet<Digest>,
     /// Number of times that the whole catalog has been written. Zero if a version of Shoal without the log
     /// has written it.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -308,6 +311,7 @@ impl Catalog {
         let mut catalog = Self {
             origins: stored.origins.into(),
             dropped: stored.dropped.into(),
+            pinned: stored.pinned.into(),
             log,
             is_stored: true,
             ..Self::default()
@@ -428,6 +432,7 @@ impl Catalog {
             unsynced: self.unsynced.iter().copied().collect(),
             origins: self.origins.iter().copied().collect(),
             dropped: self.dropped.iter().copied().collect(),
+            pinned: self.pinned.iter().copied().collect(),
             generation: self.log.generation + 1,
         };
 

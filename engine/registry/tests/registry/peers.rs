@@ -190,6 +190,36 @@ async fn a_service_can_name_an_own_image_by_its_digest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_digest_of_an_own_image_outlasts_its_tag() {
+    let nodes = [Node::new(), Node::new()];
+    let name = "nowhere.test/app:1";
+    import(&nodes[0], name).await;
+    let old = nodes[0].images.resolve(name).unwrap().id;
+    let described = nodes[0].registry.describe_own(name).await.unwrap();
+    let exact = format!("{name}@{}", described.descriptor.digest);
+    import(&nodes[0], name).await;
+    assert_ne!(nodes[0].images.resolve(name).unwrap().id, old);
+
+    assert!(nodes[0].registry.offer(&exact));
+    let peer = serve(&nodes[0]).await;
+    pull(&nodes[1], &exact, vec![peer]).await.unwrap();
+    for node in &nodes {
+        assert_eq!(node.images.resolve(&exact).unwrap().id, old);
+    }
+
+    nodes[0]
+        .images
+        .tag(&exact, "nowhere.test/app", "1")
+        .await
+        .unwrap();
+    assert!(
+        nodes[0]
+            .images
+            .is_own(&shoal_image::reference::Reference::parse(name).unwrap())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_passes_an_image_on_while_it_arrives() {
     let server = Server::start().await;
     let layers = [layer("a", &noise(1, 2_000_000)), layer("b", b"2")];
