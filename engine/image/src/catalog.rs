@@ -107,9 +107,9 @@ pub(super) struct Catalog {
     pub(super) unsynced: OrdSet<Digest>,
     /// Manifests and indexes that were pulled from a registry. A reference names each of them.
     pub(super) origins: OrdSet<Digest>,
-    /// Manifests and indexes of this node's own images that a service may name. When their tag moves on, a reference
-    /// with the digest takes its place.
-    pub(super) pinned: OrdSet<Digest>,
+    /// Names with digests by which services may know this node's own images. When their tag moves on, they become
+    /// references.
+    pub(super) pinned: OrdSet<Reference>,
     /// Packed layers that this node may have deleted, because a registry has them.
     pub(super) dropped: OrdSet<Digest>,
     /// Whether the catalog on disk is equal to this one.
@@ -302,7 +302,9 @@ impl Catalog {
         let mut needed = self.content();
         self.manifests.keep_only(&needed);
         keep_only(&mut self.dropped, &needed);
-        keep_only(&mut self.pinned, &needed);
+        let is_needed =
+            |pin: &&Reference| pin.digest().is_some_and(|digest| needed.contains(digest));
+        self.pinned = self.pinned.iter().filter(is_needed).cloned().collect();
         let named: BTreeSet<_> = self
             .references
             .keys()
@@ -363,16 +365,18 @@ impl Catalog {
     /// Points a reference to an image. `target` is the manifest or index of the image, if there is
     /// one.
     pub(super) fn name(&mut self, reference: Reference, image: Digest, target: Option<Digest>) {
-        if let Some(digest) = reference.digest() {
-            // A registry or another node has this digest, so the image is no longer only here.
-            self.pinned.remove(digest);
-        } else if let Some(old) = self.targets.get(&reference)
-            && target != Some(*old)
-            && self.pinned.contains(old)
+        if reference.digest().is_some() {
+            // A registry or another node has this name, so the image is no longer only here.
+            self.pinned.remove(&reference);
+        } else if let Some(old) = self
+            .targets
+            .get(&reference)
+            .filter(|old| target != Some(**old))
+            && let pin = reference.clone().with_digest(*old)
+            && self.pinned.contains(&pin)
             && let Some(former) = self.references.get(&reference).copied()
         {
-            self.references
-                .insert(reference.clone().with_digest(*old), former);
+            self.references.insert(pin, former);
         }
         match target.filter(|_| reference.digest().is_none()) {
             Some(target) => self.targets.insert(reference.clone(), target),

@@ -192,7 +192,8 @@ pub(super) fn add_reference(
     reference: &Reference,
     image: &Digest,
 ) -> Result<(), Failure> {
-    if inner.catalog.load().references.get(reference) == Some(image) {
+    let known = inner.catalog.load();
+    if known.references.get(reference) == Some(image) && !known.pinned.contains(reference) {
         return Ok(());
     }
     inner.change_soon(|catalog| {

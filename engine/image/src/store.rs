@@ -357,10 +357,9 @@ impl ImageStore {
         let name = reference.name();
         catalog.references.get(reference).is_some_and(|image| {
             let known = catalog.references_of(image);
-            let is_elsewhere = |digest| !catalog.pinned.contains(digest);
-            !known
-                .iter()
-                .any(|other| other.digest().is_some_and(is_elsewhere) && other.name() == name)
+            !known.iter().any(|other| {
+                other.digest().is_some() && other.name() == name && !catalog.pinned.contains(*other)
+            })
         })
     }
 
@@ -370,11 +369,12 @@ impl ImageStore {
     /// # Errors
     /// Fails if the catalog cannot be changed.
     pub fn pin_digest(&self, tag: &Reference, digest: Digest) -> Result<(), Failure> {
-        if !self.is_own(tag) || self.inner.catalog.load().pinned.contains(&digest) {
+        let pin = tag.clone().with_digest(digest);
+        if !self.is_own(tag) || self.inner.catalog.load().pinned.contains(&pin) {
             return Ok(());
         }
         self.inner.change_soon(|catalog| {
-            catalog.pinned.insert(digest);
+            catalog.pinned.insert(pin);
             Ok(())
         })
     }

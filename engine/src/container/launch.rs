@@ -545,6 +545,10 @@ pub(crate) async fn destroy_cgroup(path: String) -> bool {
                 );
             }
             cgroup.signal_all(signal::KILL);
+            // With cgroup v1, the processes of a paused container die only when they run again.
+            if processes > 0 && cgroup.is_frozen().unwrap_or(false) {
+                cgroup.thaw()?;
+            }
             cgroup.remove()
         });
         if let Err(error) = removed {

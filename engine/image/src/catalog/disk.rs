@@ -58,7 +58,7 @@ struct Stored {
     dropped: BTreeSet<Digest>,
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pinned: BTreeSet<Digest>,
+    pinned: BTreeSet<String>,
     /// Number of times that the whole catalog has been written. Zero if a version of Shoal without the log
     /// has written it.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -289,7 +289,7 @@ impl Catalog {
         let mut stored = match &file {
             Some(bytes) => serde_json::from_slice(bytes).map_err(|error| {
                 io::Error::other(format!(
-                    "{FILE} is damaged ({error}): restore it, or move it away to get the images without their names"
+                    "{FILE} is damaged ({error}): restore it, or move it away to get the images without their names and digests"
                 ))
             })?,
             None => Stored {
@@ -311,7 +311,11 @@ impl Catalog {
         let mut catalog = Self {
             origins: stored.origins.into(),
             dropped: stored.dropped.into(),
-            pinned: stored.pinned.into(),
+            pinned: stored
+                .pinned
+                .iter()
+                .filter_map(|pin| Reference::parse(pin).ok())
+                .collect(),
             log,
             is_stored: true,
             ..Self::default()
@@ -432,7 +436,7 @@ impl Catalog {
             unsynced: self.unsynced.iter().copied().collect(),
             origins: self.origins.iter().copied().collect(),
             dropped: self.dropped.iter().copied().collect(),
-            pinned: self.pinned.iter().copied().collect(),
+            pinned: self.pinned.iter().map(Reference::to_string).collect(),
             generation: self.log.generation + 1,
         };
 

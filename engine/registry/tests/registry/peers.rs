@@ -220,6 +220,28 @@ async fn the_digest_of_an_own_image_outlasts_its_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_own_name_of_a_pulled_image_leaves_its_other_names_to_the_registry() {
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    let name = server.name("app:1");
+    let node = Node::new();
+    node.pull(&name).await.unwrap();
+    node.images
+        .tag(&name, "nowhere.test/alias", "1")
+        .await
+        .unwrap();
+    node.registry
+        .describe_own("nowhere.test/alias:1")
+        .await
+        .unwrap();
+    assert!(
+        !node
+            .images
+            .is_own(&shoal_image::reference::Reference::parse(&name).unwrap())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_passes_an_image_on_while_it_arrives() {
     let server = Server::start().await;
     let layers = [layer("a", &noise(1, 2_000_000)), layer("b", b"2")];

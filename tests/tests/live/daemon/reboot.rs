@@ -177,6 +177,7 @@ fn containers_start_again_after_the_exec_root_was_emptied() -> anyhow::Result<()
     )?;
     let pid = || lab.ok("m1", "inspect -f {{.State.Pid}} web");
     let old = pid()?;
+    lab.ok("m1", "pause web")?;
     lab.shoal(&["kill", "m1"])?.ok()?;
     let exec_root = std::path::Path::new("/run/shoal-lab/emptied/m1/exec");
     for folder in ["shim", "network"] {
