@@ -125,6 +125,23 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
     let told = String::from_utf8_lossy(&told);
     ensure!(told.starts_with("keeping the image that runs as"), "{told}");
 
+    // A change of the service after a new build does not hide that build, although the registry is silent.
+    let built = "127.0.0.1:9/built:latest";
+    let build = |length| {
+        let command = lab.docker_command("m1", &["import", "-", built]);
+        run_with_input(command, &image::large(length)?)?.ok()
+    };
+    let release = || {
+        lab.ok("m2", &format!("service update -d --image {built} only"))?;
+        let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
+        lab.ok("m2", &format!("service inspect --format {format} only"))
+    };
+    build(4)?;
+    let old = release()?;
+    build(5)?;
+    lab.ok("m2", "service update -d --env-add A=1 only")?;
+    ensure!(release()? != old, "the service stays at {old}");
+
     // A tag that was given again counts as new.
     import("m3", 3)?;
     lab.ok("m1", &format!("tag {tag} {tag}"))?;

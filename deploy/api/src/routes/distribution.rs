@@ -173,17 +173,21 @@ async fn find_in_cluster(
     }
 
     let outage = refusal.filter(|why| is_no_answer(why));
-    search.is_complete &= outage.is_none();
-    let is_own = search
-        .latest
-        .as_ref()
-        .is_some_and(|(_, origin)| origin.is_own);
-    let doubt = refusal.and_then(|why| doubt(tag, is_own, why));
+    let doubt = refusal.and_then(|why| doubt(tag, has_own_image(&search), why));
     let store = manager.local();
     let deployed = store
         .services()
         .filter_map(|one| Deployed::of(&store, one, tag));
-    if let Some(deployed) = deployed.max_by_key(|deployed| deployed.since)
+    let deployed = deployed.max_by_key(|deployed| deployed.since);
+    if outage.is_some()
+        && search.is_complete
+        && let Some(deployed) = &deployed
+    {
+        // The silent registry matters only if the image that runs may have come from it.
+        let exact = format!("{name}@{}", deployed.digest);
+        search.is_complete &= has_own_image(&manager.find_tag(&exact).await);
+    }
+    if let Some(deployed) = deployed
         && is_outdated(&search, manager.now().since(deployed.since))
     {
         let reason = outage.map_or_else(String::new, |why| format!(" ({why})"));
@@ -223,6 +227,11 @@ async fn find_in_cluster(
     };
     let found = answer(&image.media_type, &image.digest, image.size, &[platform]);
     Ok(Some(found))
+}
+
+/// Returns whether a manager has built or loaded the image that was found, and no registry is known to have it.
+fn has_own_image(search: &TagSearch) -> bool {
+    search.latest.is_some_and(|(_, origin)| origin.is_own)
 }
 
 /// Returns a warning if the registry may have a newer image than the cluster. `is_own` tells whether a manager
