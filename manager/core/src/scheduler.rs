@@ -37,6 +37,7 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
+use crate::update;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::is_spread_descriptor;
@@ -100,10 +101,9 @@ fn place_group(
         return;
     }
 
-    if tasks
-        .iter()
-        .any(|task| task.by_update && outgoing(&draft.store, task).is_some())
-    {
+    let replaces = |task: &&Arc<Task>| task.by_update && outgoing(&draft.store, task).is_some();
+    let updated = draft.store.service(service);
+    if updated.is_some_and(|service| update::is_running(service)) || tasks.iter().any(replaces) {
         note_outgoing(&draft.store, cluster, service);
     }
 

@@ -429,7 +429,7 @@ fn updates_keep_tasks_spread_over_nodes_and_zones() {
 
 #[test]
 fn a_slow_task_of_an_update_does_not_count_twice() {
-    for slow in 1..=4 {
+    for (slow, replicas) in (1..=4).flat_map(|slow| [(slow, 4), (slow, 6)]) {
         let mut world = World::new(2);
         let mut spec = replicated("web", 4);
         spec.update = Some(UpdateConfig {
@@ -451,12 +451,13 @@ fn a_slow_task_of_an_update_does_not_count_twice() {
             }
             world.pass(1);
         }
+        world.scale(web, replicas);
         world.run();
         assert!(
             world
                 .runnable(web)
                 .iter()
-                .all(|task| task.spec_version == 2)
+                .all(|task| task.spec_version >= 2)
         );
         assert_eq!(imbalance(&world, web, 2, 1), 0, "{}", world.show(web));
     }
