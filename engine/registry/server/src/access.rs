@@ -1,8 +1,9 @@
 //! Who may do what: the users in a file of `htpasswd`, and their rights in a second file.
 //!
-//! Clients exchange a password for a token, which they then send with each request. Clients without a
-//! password get tokens, too: with the older scheme, in which each request has the password, most
-//! programs cannot pull without one.
+//! Clients are asked to send their password with each request. Where `anonymous` has rights, they are asked to
+//! exchange it for a token instead, because otherwise most programs cannot pull without a password. Tokens are the
+//! exception, because buildx asks for them itself, without the authorities in `/etc/docker/certs.d`. Both are
+//! always accepted.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -257,14 +258,18 @@ impl Access {
     /// # Errors
     /// Refuses clients that send neither a password nor a token.
     pub(crate) fn check_login(&self, user: &str, headers: &HeaderMap) -> Result<(), Refusal> {
-        let rules = self.rules();
-        let mut rights = rules.rights.iter().flatten();
-        let is_guest =
-            headers.contains_key(AUTHORIZATION) && rights.any(|rule| rule.user == ANONYMOUS);
-        if rules.users.is_none() || user != ANONYMOUS || is_guest {
+        let is_guest = headers.contains_key(AUTHORIZATION) && self.has_guests();
+        if self.rules().users.is_none() || user != ANONYMOUS || is_guest {
             return Ok(());
         }
         Err(unauthorized("authentication required"))
+    }
+
+    /// Returns whether a rule gives rights to clients without a password.
+    pub(crate) fn has_guests(&self) -> bool {
+        let rules = self.rules();
+        let mut rights = rules.rights.iter().flatten();
+        rights.any(|rule| rule.user == ANONYMOUS)
     }
 }
 
@@ -285,7 +290,7 @@ impl Rules {
     }
 }
 
-/// The server adds to this refusal where clients get a token.
+/// The server adds to this refusal how clients log in.
 fn unauthorized(reason: &str) -> Refusal {
     Refusal::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", reason)
 }

@@ -42,6 +42,9 @@ const FORWARDED: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// Page where clients get tokens.
 const TOKEN: &str = "/v2/token";
 
+/// Asks a client to send its password with each request.
+const BASIC: &str = "Basic realm=\"Shoal registry\"";
+
 /// Time limit for the header of a request, and for an idle connection.
 const IDLE: Duration = Duration::from_secs(120);
 
@@ -254,6 +257,7 @@ async fn answer(
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let user = shared.access.user(request.headers()).await;
+    let has_guests = shared.access.has_guests();
     let mut realm = realm(&request, scheme);
     if user.is_ok() && request.headers().contains_key(AUTHORIZATION) {
         // The token is valid. Without this, dockerd would repeat a refused request for a minute.
@@ -271,7 +275,8 @@ async fn answer(
         drop(tokio::task::spawn_blocking(move || shared.index.recover()).await);
     }
     if reply.status() == StatusCode::UNAUTHORIZED {
-        set(&mut reply, WWW_AUTHENTICATE, &realm);
+        let challenge = if has_guests { &realm } else { BASIC };
+        set(&mut reply, WWW_AUTHENTICATE, challenge);
     }
     set(&mut reply, VERSION, "registry/2.0");
     let status = reply.status().as_u16();

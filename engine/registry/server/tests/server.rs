@@ -472,12 +472,17 @@ async fn users_get_what_their_rights_allow() {
         assert_eq!(answer.status.as_u16(), status, "{method} {path} {user:?}");
         if status == 401 {
             let wanted = answer.header("www-authenticate");
-            assert!(
-                wanted.starts_with("Bearer realm=\"http://registry/v2/token\""),
-                "{wanted}"
-            );
+            assert!(wanted.starts_with("Basic realm="), "{wanted}");
         }
     }
+
+    file("rights", "anonymous pull team/**\n");
+    let answer = registry.get("/v2/").await;
+    let wanted = answer.header("www-authenticate");
+    assert!(
+        wanted.starts_with("Bearer realm=\"http://registry/v2/token\""),
+        "{wanted}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
