@@ -8,10 +8,9 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::ffi::CString;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{Capabilities as OciCapabilities, Hook, Hooks, Process};
@@ -179,12 +178,9 @@ impl Launch {
         let Ok(bytes) = serde_json::to_vec(failure) else {
             return;
         };
-        let Ok(pipe) = self.report.try_clone() else {
-            return;
-        };
         // The pipe is the only way to report an error. If writing to it fails, nothing is left to
-        // do.
-        let _ = std::fs::File::from(pipe).write_all(&bytes);
+        // do. The filter may allow no other call than `write`.
+        let _ = rustix::io::retry_on_intr(|| rustix::io::write(&self.report, &bytes));
     }
 
     /// Replaces this process by the program. On failure, reports the failure and exits.
@@ -208,7 +204,6 @@ impl Launch {
         if let Some(scheduler) = &self.scheduler {
             scheduler.apply().map_err(cannot("set the scheduler"))?;
         }
-        self.drop_privileges()?;
 
         // A working directory outside of the root would give access to the host (CVE-2024-21626).
         let cwd = rustix::process::getcwd(Vec::new())
@@ -220,8 +215,17 @@ impl Launch {
             ));
         }
 
-        self.run_hooks()?;
-        let path = self.find()?;
+        self.drop_privileges()?;
+        let path = if self.hooks.is_some() {
+            // A hook may make the program.
+            self.install_late_filter()?;
+            self.run_hooks()?;
+            self.find()?
+        } else {
+            let path = self.find()?;
+            self.install_late_filter()?;
+            path
+        };
         let error = process::execute(&path, &self.args, &self.env);
         if error.kind() != io::ErrorKind::NotFound {
             return Err(self.cannot_execute(&error));
@@ -254,23 +258,28 @@ impl Launch {
         hooks::run("startContainer", Some(&start.hooks), &state, None)
     }
 
-    /// Installs the system call filter and drops the capabilities that the program must not have.
+    /// Drops the capabilities that the program must not have. Without no_new_privs, this first installs the system
+    /// call filter, which needs CAP_SYS_ADMIN then. [`Self::install_late_filter`] must follow.
     fn drop_privileges(&self) -> Result<(), RuntimeFailure> {
+        let mut what = "set the capabilities";
         if self.no_new_privileges {
             rustix::thread::set_no_new_privs(true)
                 .map_err(|error| cannot("set no_new_privs")(error.into()))?;
-        }
-        // Without no_new_privs, installing a filter needs CAP_SYS_ADMIN, which the next step drops.
-        // With no_new_privs, the filter comes last, so that it need not allow the system calls that
-        // drop the capabilities.
-        if !self.no_new_privileges {
+        } else if self.filter.is_some() {
             self.install_filter()?;
+            what =
+                "set the capabilities, for which the seccomp profile must allow capset and prctl";
         }
-        process::set_capabilities(&self.capabilities).map_err(cannot("set the capabilities"))?;
-        if self.no_new_privileges {
-            self.install_filter()?;
+        process::set_capabilities(&self.capabilities).map_err(cannot(what))
+    }
+
+    /// Installs the filter of a process with no_new_privs. It comes last, so that a profile need only allow `execve`
+    /// and the calls of the program.
+    fn install_late_filter(&self) -> Result<(), RuntimeFailure> {
+        match self.no_new_privileges {
+            true => self.install_filter(),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     /// Forks. Returns only in the child, which then executes the program. The parent becomes the
@@ -298,6 +307,7 @@ impl Launch {
         let _ = rustix::thread::set_name(c"docker-init");
 
         self.drop_privileges()?;
+        self.install_late_filter()?;
         // The init process must not keep file descriptors of the host. It must also close its copy
         // of the report pipe, because the shim takes the closed pipe as the sign that the program
         // runs. The child is released last.
@@ -330,14 +340,15 @@ fn c_strings(list: Vec<String>) -> Result<Vec<CString>, RuntimeFailure> {
 
 /// Returns an error if the path is a directory or if nobody has permission to execute the file.
 fn check_program(path: &Path) -> io::Result<CString> {
-    let metadata = std::fs::metadata(path)?;
-    if metadata.is_dir() {
+    // Profiles that were recorded with runc allow this call, but not always the `statx` of the standard library.
+    let mode = rustix::fs::statat(rustix::fs::CWD, path, rustix::fs::AtFlags::empty())?.st_mode;
+    if rustix::fs::FileType::from_raw_mode(mode).is_dir() {
         return Err(io::Error::new(
             io::ErrorKind::IsADirectory,
             "is a directory",
         ));
     }
-    if metadata.permissions().mode() & 0o111 == 0 {
+    if mode & 0o111 == 0 {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     Ok(CString::new(path.as_os_str().as_bytes())?)

@@ -226,6 +226,16 @@ fn a_custom_filter_is_in_force(backend: Backend) {
             "{refused:?}"
         );
     }
+
+    // A profile that was recorded with runc need not allow these calls.
+    let profile = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[
+        {"names":["getcwd","statx"],"action":"SCMP_ACT_ERRNO"}]}"#;
+    let said = sandbox.shell("", |input| {
+        input.args = vec!["echo".to_owned(), "ok".to_owned()];
+        input.seccomp = SeccompChoice::Profile(Arc::new(Profile::parse(profile).unwrap()));
+        input.no_new_privileges = true;
+    });
+    assert_eq!(said, "ok\n");
 }
 
 fn execve_grants_no_privileges(backend: Backend) {
