@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use shoal_engine_sys::fs::remove_tree;
 use shoal_engine_sys::{namespace, proc};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
@@ -397,13 +398,6 @@ fn invalid_name(name: &str) -> Failure {
     Failure::invalid(format!(
         "Invalid checkpoint ID ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
     ))
-}
-
-fn remove_tree(path: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// Searches the daemon's `PATH` for CRIU. The search is repeated at each use, so that CRIU can be

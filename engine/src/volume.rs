@@ -28,7 +28,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::time::Timestamp;
 
-use shoal_image::layer::{open_or_make, remove_leftover};
+use shoal_image::folders::{open_or_make, remove_leftover};
 use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, VolumesPruneReport};
 
 mod name;

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use shoal_engine_sys::fs::Directory;
-use shoal_image::layer::{self, LayerStore};
+use shoal_image::layer::LayerStore;
 use shoal_image::{Digest, ImageStore};
 use shoal_kit::clock::Clock;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -127,7 +127,7 @@ impl Cache {
     /// Fails if the disk cannot be read or written.
     pub fn open(options: &BuilderOptions, images: &ImageStore) -> Result<Self, Failure> {
         let open = |path: &Path| -> std::io::Result<(Journal, Records)> {
-            let directory: Directory = layer::open_or_make(path)?;
+            let directory: Directory = shoal_image::folders::open_or_make(path)?;
             Journal::open(directory)
         };
         if let Err(error) = crate::operation::source::git::clean(&options.root) {

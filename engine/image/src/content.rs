@@ -33,7 +33,7 @@ use tokio_util::io::ReaderStream;
 use crate::bridge;
 use crate::digest::{Digest, Hasher};
 use crate::document::LONGEST_DOCUMENT;
-use crate::layer::{self, stream::Limits};
+use crate::layer::stream::Limits;
 use crate::types::ByteStream;
 
 mod follower;
@@ -197,7 +197,7 @@ impl ContentStore {
     /// # Errors
     /// Fails if the directory cannot be created or read.
     pub fn open_alone(path: &Path, limits: Limits) -> Result<Arc<Self>, ContentError> {
-        let root = layer::open_or_make(path)?;
+        let root = crate::folders::open_or_make(path)?;
         Ok(Self::open(&root, limits)?)
     }
 
@@ -215,12 +215,12 @@ impl ContentStore {
                     // The daemon may have ended during a pull.
                     state.received.insert(digest);
                 }
-                None => crate::layer::remove_leftover(&blobs, &entry.name),
+                None => crate::folders::remove_leftover(&blobs, &entry.name),
             }
         }
         for entry in partial.entries()? {
             if entry.name.to_str().and_then(Digest::from_hex).is_none() {
-                crate::layer::remove_leftover(&partial, &entry.name);
+                crate::folders::remove_leftover(&partial, &entry.name);
             }
         }
         let store = Arc::new(Self {

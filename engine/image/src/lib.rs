@@ -43,6 +43,7 @@ pub mod digest;
 pub mod document;
 mod dropped;
 mod failure;
+pub mod folders;
 mod import;
 mod inner;
 pub mod layer;

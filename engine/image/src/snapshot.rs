@@ -242,7 +242,7 @@ impl Snapshots {
         for entry in root.entries().map_err(&opened)? {
             let name = entry.name.to_string_lossy().into_owned();
             if name.starts_with('.') {
-                crate::layer::remove_leftover(&root, &entry.name);
+                crate::folders::remove_leftover(&root, &entry.name);
                 continue;
             }
             let record = match read_record(&root, &entry.name) {

@@ -23,7 +23,7 @@ use crate::document::Document;
 use crate::failure::{failed, invalid};
 use crate::inner::Inner;
 use crate::layer::stream::Limits;
-use crate::layer::{self, LayerError, LayerPin, LayerStore};
+use crate::layer::{LayerError, LayerPin, LayerStore};
 use crate::oci::Descriptor;
 use crate::packed::{PackedImage, PulledImage, Scope};
 use crate::platform::Platform;
@@ -157,7 +157,7 @@ impl ImageStore {
         kept: &BTreeSet<Digest>,
     ) -> Result<Self, Failure> {
         // Opening the store creates files, also on a full disk.
-        if let Ok(root) = layer::open_or_make(&options.root) {
+        if let Ok(root) = crate::folders::open_or_make(&options.root) {
             reserve::release(&root);
         }
         let layers = LayerStore::open(&options.root, limits)?;

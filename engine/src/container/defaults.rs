@@ -14,7 +14,7 @@ pub(crate) fn log_driver(options: &EngineOptions) -> &str {
     if kind.is_empty() { JSON_FILE } else { kind }
 }
 
-/// Fills in the defaults that are stored with the container at its creation. As in dockerd, the
+/// Fills in the defaults that are stored with the container at its creation. The
 /// other defaults (init, name servers, seccomp, privileges, ulimits) are applied at each start.
 pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
     let default_driver = if defaults.log.kind.is_empty() {

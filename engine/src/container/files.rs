@@ -305,7 +305,7 @@ pub(crate) fn remove(folder: &Path) {
         return;
     }
 
-    if let Err(error) = std::fs::remove_dir_all(folder) {
+    if let Err(error) = shoal_engine_sys::fs::remove_tree(folder) {
         tracing::warn!(
             folder = %folder.display(),
             %error,

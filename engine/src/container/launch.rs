@@ -28,7 +28,7 @@ use shoal_runtime::shim::client::{Shim, ShimError};
 use shoal_runtime::shim::config::{
     BUNDLE_FILE, ExecConfig, LogSink, Restore, RuntimeKind, SPEC_FILE, ShimConfig, WindowSize,
 };
-use shoal_runtime::shim::protocol::{FailureKind, RuntimeFailure};
+use shoal_runtime::shim::protocol::{FailureKind, LOG_FAILURE, RuntimeFailure};
 use shoal_runtime::spec::{self, BuiltSpec, ExecBasis};
 use shoal_runtime::user::{self, ContainerUser};
 
@@ -83,7 +83,7 @@ impl From<ShimError> for LaunchError {
 
         // The shim also opens the log, which is no fault of the runtime.
         let cause = chain(&error);
-        let layers = match cause.starts_with("failed to initialize logging driver") {
+        let layers = match cause.starts_with(LOG_FAILURE) {
             true => "",
             false => "failed to create shim task: OCI runtime create failed: ",
         };
@@ -300,8 +300,12 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
         )));
     }
 
+    let is_missing = |folder: &&Path| folder.symlink_metadata().is_err();
+    let missing: Vec<_> = source.ancestors().take_while(is_missing).collect();
     let created = std::fs::create_dir_all(&source).and_then(|()| match map.map(IdMap::root) {
-        Some((user, group)) => std::os::unix::fs::lchown(&source, Some(user), Some(group)),
+        Some((user, group)) => missing
+            .iter()
+            .try_for_each(|folder| std::os::unix::fs::lchown(folder, Some(user), Some(group))),
         None => Ok(()),
     });
     created.map_err(|error| {

@@ -17,6 +17,7 @@ use shoal_runtime::logs::journald;
 use shoal_runtime::logs::remote::Target;
 use shoal_runtime::logs::syslog;
 use shoal_runtime::shim::config::{LogFile, LogSink};
+use shoal_runtime::shim::protocol::LOG_FAILURE;
 
 /// Name of the local driver's log file in the container's folder.
 const LOCAL_FILE: &str = "local.log";
@@ -122,10 +123,7 @@ pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<Log
 }
 
 fn failed(reason: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        ErrorKind::Internal,
-        format!("failed to initialize logging driver: {reason}"),
-    )
+    Failure::new(ErrorKind::Internal, format!("{LOG_FAILURE}: {reason}"))
 }
 
 fn target(address: &Address) -> Result<Target, Failure> {
@@ -213,11 +211,23 @@ fn journal_fields(
     let own = own
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value));
-    let more = attributes
+    own.chain(journal_names(attributes)).collect()
+}
+
+fn journal_names(attributes: Vec<(String, String)>) -> impl Iterator<Item = (String, String)> {
+    attributes
         .into_iter()
-        .map(|(name, value)| (journald::field_name(&name), value));
-    own.chain(more.filter(|(name, _)| !name.is_empty()))
-        .collect()
+        .map(|(name, value)| (journald::field_name(&name), value))
+        .filter(|(name, _)| !name.is_empty())
+}
+
+/// Returns the attributes of all messages that the journal has, and that the container's copy of the log lacks.
+pub(crate) fn journal_attributes(record: &Record) -> Vec<(String, String)> {
+    let options = LogOptions::read(&record.host_config.log_config).ok();
+    let found = options
+        .filter(|options| matches!(options.driver, Driver::Journald))
+        .and_then(|options| attributes(record, &options).ok());
+    journal_names(found.unwrap_or_default()).collect()
 }
 
 /// Expands the template of a log tag, such as `{{.Name}}`. Supports the same fields as dockerd.

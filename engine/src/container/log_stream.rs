@@ -25,6 +25,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 struct Reader {
     cursor: Option<LogCursor>,
     options: LogOptions,
+    /// Attributes of all records, which the file does not have.
+    attributes: Vec<(String, String)>,
     ready: VecDeque<LogFrame>,
     over: bool,
     /// Number of records that `tail` still allows; `None` without `tail`, and with `follow`.
@@ -81,6 +83,7 @@ pub(crate) async fn open(
         cursor: Some(cursor),
         left: options.tail.filter(|_| !options.follow),
         options,
+        attributes: log_source::journal_attributes(&container.record()),
         ready: VecDeque::new(),
         over: false,
         changes: changes.ok(),
@@ -168,7 +171,8 @@ impl Reader {
             frames.truncate(*left);
             *left -= frames.len();
         }
-        for frame in frames {
+        for mut frame in frames {
+            frame.attributes.extend(self.attributes.iter().cloned());
             match log_reader::select(&frame, &self.options) {
                 Some(true) => self.ready.push_back(frame),
                 Some(false) => {}

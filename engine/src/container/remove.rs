@@ -263,7 +263,7 @@ const REMOVE_TRIES: u32 = 200;
 /// files shortly before it exits. Blocks.
 pub(crate) fn remove_folder(folder: &Path) {
     for attempt in 1..=REMOVE_TRIES {
-        let Err(error) = std::fs::remove_dir_all(folder) else {
+        let Err(error) = shoal_engine_sys::fs::remove_tree(folder) else {
             return;
         };
         match error.kind() {

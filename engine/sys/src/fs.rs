@@ -31,6 +31,7 @@ pub use file::{
     metadata, os_name, real_path, remove_attribute, reopen, replace_file, set_attribute,
     set_handle_mode, set_handle_owner, set_mode, set_owner, set_times, sync_filesystem,
 };
+pub use remove::remove_tree;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FileKind {

@@ -3,8 +3,8 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use shoal_engine_sys::fs::{Directory, handle_path};
-use shoal_engine_sys::mount::{Overlay, is_mountpoint};
+use shoal_engine_sys::fs::{Directory, handle_path, remove_tree};
+use shoal_engine_sys::mount::{Overlay, bind, detach, is_mountpoint};
 use shoal_engine_sys::mount_tree::{MountTree, Part, clone_mount, copy_from};
 
 #[test]
@@ -108,4 +108,24 @@ fn a_tree_is_reached_by_its_handle_alone_and_links_in_it_stay_inside() {
 fn nothing_is_copied_from_a_namespace_with_the_same_root() {
     let own = std::fs::File::open("/proc/self/ns/mnt").unwrap();
     assert!(copy_from(own.into(), Vec::new()).is_err());
+}
+
+#[test]
+fn the_removal_of_a_folder_spares_the_files_of_a_mount_in_it() {
+    let host = tempfile::tempdir().unwrap();
+    let [disk, folder] = ["disk", "folder"].map(|name| host.path().join(name));
+    let place = folder.join("place");
+    std::fs::create_dir(&disk).unwrap();
+    std::fs::create_dir_all(&place).unwrap();
+    std::fs::write(disk.join("kept"), "x").unwrap();
+
+    bind(&disk, &place).unwrap();
+    let refused = remove_tree(&folder);
+    detach(&place).unwrap();
+    assert!(refused.unwrap_err().to_string().contains("unmount it"));
+    assert!(disk.join("kept").exists());
+
+    remove_tree(&folder).unwrap();
+    assert!(!folder.exists());
+    remove_tree(&place).expect("a missing parent is no error");
 }

@@ -261,6 +261,10 @@ pub(crate) async fn the_journal_gets_messages_and_fields(host: Host) -> Host {
         "oh\n",
         "a copy of the log must be readable"
     );
+    let containers = host.engine.containers();
+    let mut log = containers.logs(&id, Default::default()).await.unwrap();
+    let first = futures::StreamExt::next(&mut log).await.unwrap().unwrap();
+    assert_eq!(first.attributes["COLOUR"], "red");
 
     host
 }

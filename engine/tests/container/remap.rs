@@ -110,10 +110,12 @@ pub(crate) async fn root_is_nobody_on_the_host(host: Host) -> Host {
             ..binds(&[
                 format!("{}:/shared", shared.display()),
                 format!("{}:/fixed:ro", shared.display()),
+                format!("{}/{runtime}-new/inner:/new", shared.display()),
             ])
         };
         let id = host.create("", &["sleep", "1000"], config).await;
         host.engine.containers().start(&id).await.unwrap();
+        assert_eq!(owner(&shared.join(format!("{runtime}-new"))), (UID, GID));
         let pid = host.inspect(&id).await.state.pid;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         assert!(

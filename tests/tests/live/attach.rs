@@ -98,6 +98,8 @@ fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Re
         lab.ok("w1", "network ls --format {{.Name}}:{{.Scope}}")?
             .contains("app:swarm")
     );
+    let refused = lab.docker("w1", &["network", "rm", "app"])?.refused()?;
+    ensure!(refused.contains("not a swarm manager"), "{refused}");
     let shown = lab
         .docker(
             "w1",

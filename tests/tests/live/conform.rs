@@ -167,7 +167,7 @@ fn without_ids(text: &str) -> String {
 
 /// Creates containers in different states, a network and a second name for the image.
 fn furnish(daemon: &Daemon) -> anyhow::Result<()> {
-    daemon.ok("create --name made -l a=1 -l b=2 IMAGE true")?;
+    daemon.ok("create --name made -l a=1 -l b=2 --expose 70 IMAGE true")?;
     daemon.ok(
         "run -d --name up -l a=1 -p 127.0.0.1:8081:80 --expose 90 -v vol:/v IMAGE sleep 1000",
     )?;

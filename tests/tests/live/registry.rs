@@ -627,6 +627,9 @@ fn the_registries_of_all_daemons_have_the_users_of_the_cluster() -> anyhow::Resu
         run_with_input(create, text.as_bytes())?.ok().map(drop)
     };
     answers("", "401")?;
+    // Scripts search for the names of headers in this spelling.
+    let head = lab.on("m1", &["curl", "-si", "http://127.0.0.1:5000/v2/"])?;
+    ensure!(head.ok()?.contains("Www-Authenticate: "));
     lab.ok("m1", "node update --label-add shoal.registry=true w1")?;
     create("secret", "registry-users", USERS)?;
     answers("", "200")?;

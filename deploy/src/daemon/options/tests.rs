@@ -46,6 +46,14 @@ fn the_file_sets_options_that_the_command_line_does_not_set() {
 }
 
 #[test]
+fn a_generic_resource_may_have_the_amount_0() {
+    let options = with_file(r#"{"node-generic-resources": ["gpu=0", "ssd=2"]}"#, &[]);
+    let resources = options.expect("settings").settings.engine.generic_resources;
+    assert_eq!(resources, [("ssd".to_owned(), 2)].into());
+    assert!(refused(r#"{"node-generic-resources": ["gpu=-1"]}"#, &[]).contains("negative"));
+}
+
+#[test]
 fn members_of_options_may_have_any_letter_case() {
     let usual = r#"{"default-address-pools": [{"base": "10.20.0.0/16", "size": 24}],
         "default-ulimits": {"core": {"Name": "core", "Soft": 0, "Hard": 9}},

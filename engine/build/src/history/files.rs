@@ -33,11 +33,11 @@ impl Files {
     pub(super) fn open(folder: PathBuf) -> Result<Self, Failure> {
         let make = || {
             // Other users of the host must not read the output of builds.
-            let directory = shoal_image::layer::open_or_make(&folder)?;
+            let directory = shoal_image::folders::open_or_make(&folder)?;
             // What a crash has left.
             let temporary = directory.make_path("temporary".as_ref(), 0o700)?;
             for entry in temporary.entries()? {
-                shoal_image::layer::remove_leftover(&temporary, &entry.name);
+                shoal_image::folders::remove_leftover(&temporary, &entry.name);
             }
             for name in ["records", "contents"] {
                 fs::create_dir_all(folder.join(name))?;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use shoal_buildkit::fsutil::Stat;
 use shoal_engine_sys::fs::Directory;
 use shoal_image::Digest;
-use shoal_image::layer::open_or_make;
+use shoal_image::folders::open_or_make;
 use shoal_kit::clock::Clock;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::time::Timestamp;

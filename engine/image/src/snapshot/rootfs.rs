@@ -10,6 +10,7 @@ use shoal_engine_sys::mount::Overlay;
 use shoal_engine_sys::user_namespace::UserNamespace;
 
 use super::SnapshotDriver;
+use crate::folders::remove_leftover;
 
 /// The root directory of a stopped container, or of some layers. The file system is unmounted when this
 /// value is dropped.
@@ -75,7 +76,7 @@ pub(super) fn try_overlay(
     user: Option<&UserNamespace>,
 ) -> io::Result<io::Result<()>> {
     let name = OsStr::new(".probe");
-    root.remove_tree(name)?;
+    remove_leftover(root, name);
     for part in ["lower", "upper", "work"] {
         root.make_path(&Path::new(".probe").join(part), 0o700)?;
     }
@@ -94,7 +95,7 @@ pub(super) fn try_overlay(
         mounted.directory().make_dir(OsStr::new("made"), 0o700)
     });
 
-    root.remove_tree(name)?;
+    remove_leftover(root, name);
     Ok(works)
 }
 

@@ -715,3 +715,21 @@ async fn each_tag_of_an_image_in_use_shows_its_own_digest_first() {
     fixture.store.prune(&all).await.unwrap();
     assert_eq!(digests("app:3"), before);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_build_sends_the_events_tag_and_create() {
+    let fixture = Fixture::new();
+    let listener = Arc::new(Listener(Mutex::default()));
+    let store = &fixture.store;
+    store.set_observer(Arc::clone(&listener) as Arc<dyn ImageObserver>);
+    let config = serde_json::json!({"architecture": "amd64", "os": "linux"});
+    let image = BuiltImage {
+        config: serde_json::from_value(config).unwrap(),
+        ..BuiltImage::default()
+    };
+    let names = vec![Reference::parse("app:1").unwrap()];
+    let add = || store.add_built(vec![image], names, None);
+    let (added, _) = tokio::task::block_in_place(add).unwrap();
+    let expected = ["tag app:1".to_owned(), format!("create {}", added.id)];
+    assert_eq!(*listener.0.lock().unwrap(), expected);
+}

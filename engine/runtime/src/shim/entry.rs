@@ -16,7 +16,7 @@ use shoal_engine_sys::signal::ChildEvents;
 use super::config::{
     BUNDLE_FILE, EXEC_FILE, ExecConfig, LogSink, SOCKET_FILE, SPEC_FILE, ShimConfig,
 };
-use super::protocol::{Response, RuntimeFailure, message};
+use super::protocol::{LOG_FAILURE, Response, RuntimeFailure, message};
 use super::server::{Parts, Server, ServerOptions, Streams};
 use super::warnings::{self, say};
 use super::zygote::{self, ShimLaunch};
@@ -161,9 +161,7 @@ fn log_failure(sink: &LogSink, error: &io::Error) -> RuntimeFailure {
         LogSink::Journald { .. } => "cannot reach the journal".to_owned(),
         _ => "cannot open the log".to_owned(),
     };
-    RuntimeFailure::other(format!(
-        "failed to initialize logging driver: {what}: {error}"
-    ))
+    RuntimeFailure::other(format!("{LOG_FAILURE}: {what}: {error}"))
 }
 
 fn exec_parts(dir: &Path) -> Result<Parts, RuntimeFailure> {

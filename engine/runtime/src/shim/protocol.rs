@@ -208,6 +208,10 @@ pub enum FailureKind {
     Other,
 }
 
+/// How the message begins if a container's log cannot be opened. It is no [`FailureKind`], because an older daemon
+/// could not read a new one.
+pub const LOG_FAILURE: &str = "failed to initialize logging driver";
+
 /// Error of a container runtime or of the shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::path::Path;
 
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::io::Errno;
@@ -10,6 +11,21 @@ use super::{Directory, one_name, real_path};
 
 /// Maximum number of nested directories that [`Directory::remove_tree`] opens at the same time.
 const DEEPEST_WALK: usize = 200;
+
+/// Removes `path` as [`Directory::remove_tree`] does. Unlike [`std::fs::remove_dir_all`], this never deletes the
+/// files of a mount.
+///
+/// # Errors
+/// Also fails if the path does not end in a name.
+pub fn remove_tree(path: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(Errno::INVAL.into());
+    };
+    match Directory::open(&Path::new(".").join(parent)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        parent => parent?.remove_tree(name),
+    }
+}
 
 impl Directory {
     /// Removes a file or directory with all its contents. A missing name is not an error. The

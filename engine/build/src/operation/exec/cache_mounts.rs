@@ -136,7 +136,7 @@ impl CacheMounts {
                         let used = Use::Free;
                         mounts.insert(name, Known { record, used });
                     }
-                    _ => shoal_image::layer::remove_leftover(&root, &entry.name),
+                    _ => shoal_image::folders::remove_leftover(&root, &entry.name),
                 }
             }
             Ok((root, mounts))
