@@ -174,10 +174,10 @@ impl<'a, W: Write> Packer<'a, W> {
             let wanted =
                 bytes == b"security.capability" || self.kept == Kept::All && is_allowed(bytes);
             if wanted && let Some(value) = fs::attribute(&file, &name)? {
-                let value = if bytes == b"security.capability" {
-                    without_namespace(value)
-                } else {
-                    value
+                let value = match &self.map {
+                    _ if bytes == b"security.capability" => without_namespace(value),
+                    Some(map) => map.attribute_inside(bytes, value),
+                    None => value,
                 };
                 found.push((bytes.to_vec(), value));
             }

@@ -45,6 +45,7 @@ mod stack;
 mod view;
 
 pub use copy::copy_contents;
+pub(crate) use copy::owner_on_host;
 pub use rootfs::MountedRoot;
 
 pub(crate) use init::EMPTY as EMPTY_LAYER;

@@ -232,12 +232,7 @@ impl Workspace {
             SnapshotDriver::Overlay => FILES,
         };
         let files = self.staged.directory().enter(OsStr::new(changed))?;
-        adopt::change_owners(&files, &|owner| {
-            map.owner_on_host(owner).ok_or_else(|| {
-                let (uid, gid) = owner;
-                io::Error::other(format!("the id map has no host id for {uid}:{gid}"))
-            })
-        })
+        adopt::change_owners(&files, map)
     }
 
     /// Copies all files of the layers, if this has not been done yet.

@@ -8,8 +8,10 @@ use oci_spec::runtime::{LinuxIdMapping, LinuxIdMappingBuilder};
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::user_namespace::{Maps, UserNamespace};
 
+mod acl;
 mod subordinate;
 
+pub use acl::ACL_ATTRIBUTES;
 pub use subordinate::{AccountFiles, RemapError, resolve};
 
 /// ID that the kernel shows in place of an ID that the user namespace does not map.

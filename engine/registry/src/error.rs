@@ -151,7 +151,7 @@ fn explain(registry: &str, host: &str, error: &rustls::Error) -> Option<String> 
         rustls::Error::InvalidCertificate(why) => Some(match trust::refusal(why, host) {
             Refusal::UnknownAuthority => format!(
                 "no authority that this machine trusts has signed its certificate. Copy the authority's \
-                 certificate to {folder}/ca.crt"
+                 certificate to {folder}/ca.crt. RSA keys need 2048 bits"
             ),
             Refusal::Other(reason) => format!("its certificate {reason}"),
         }),

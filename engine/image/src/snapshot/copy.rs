@@ -114,7 +114,7 @@ impl Copier<'_> {
             self.links.insert(key, path.join(name));
         }
 
-        let (uid, gid) = owner(&metadata, self.map)?;
+        let (uid, gid) = owner_on_host(&metadata, self.map)?;
         match metadata.kind {
             FileKind::File => {
                 let source = from.open_file(Path::new(name))?;
@@ -156,7 +156,7 @@ pub(super) fn copy_attributes(from: impl AsFd, to: impl AsFd) -> io::Result<()> 
     copy_mapped(from, to, None)
 }
 
-fn owner(metadata: &Metadata, map: Option<&IdMap>) -> io::Result<(u32, u32)> {
+pub(crate) fn owner_on_host(metadata: &Metadata, map: Option<&IdMap>) -> io::Result<(u32, u32)> {
     let owner = (metadata.uid, metadata.gid);
     map.map_or(Ok(owner), |map| {
         map.owner_on_host(owner).ok_or_else(|| {
@@ -170,7 +170,7 @@ fn owner(metadata: &Metadata, map: Option<&IdMap>) -> io::Result<(u32, u32)> {
 
 fn copy_mapped(from: impl AsFd, to: impl AsFd, map: Option<&IdMap>) -> io::Result<()> {
     let metadata = fs::metadata(&from)?;
-    let (uid, gid) = owner(&metadata, map)?;
+    let (uid, gid) = owner_on_host(&metadata, map)?;
     fs::set_owner(&to, uid, gid)?;
     fs::set_mode(&to, metadata.mode)?;
     for name in fs::attributes(&from)? {
@@ -181,6 +181,10 @@ fn copy_mapped(from: impl AsFd, to: impl AsFd, map: Option<&IdMap>) -> io::Resul
             continue;
         }
         if let Some(value) = fs::attribute(&from, &name)? {
+            let value = match map {
+                Some(map) => map.attribute_on_host(bytes, value),
+                None => value,
+            };
             fs::set_attribute(&to, &name, &value)?;
         }
     }

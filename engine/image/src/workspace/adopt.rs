@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
-use shoal_model::remap::IdMap;
+use shoal_model::remap::{ACL_ATTRIBUTES, IdMap};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use super::FILES;
@@ -18,6 +18,7 @@ use crate::layer::apply::{OPAQUE_ATTRIBUTE, is_allowed};
 use crate::layer::recipe::RecipeWriter;
 use crate::layer::{LayerPin, LayerRecord, Staged};
 use crate::pack::{names, without_namespace};
+use crate::snapshot::owner_on_host;
 use crate::tar::write::{END, blank, header, padding};
 use crate::tar::{EntryKind, Tap, TarEntry};
 
@@ -340,7 +341,8 @@ impl Adopter {
             return Ok(());
         };
         let owner = map.owner_inside((metadata.uid, metadata.gid));
-        set_owner(file, metadata, owner)
+        set_owner(&file, metadata, owner)?;
+        change_lists(file, |name, list| map.attribute_inside(name, list))
     }
 
     fn describe(&self, kind: EntryKind, path: &[u8], metadata: &Metadata) -> TarEntry {
@@ -395,6 +397,16 @@ fn set_owner(file: impl AsFd, metadata: &Metadata, (uid, gid): (u32, u32)) -> io
     Ok(())
 }
 
+/// Replaces the access control lists of a file.
+fn change_lists(file: impl AsFd, change: impl Fn(&[u8], Vec<u8>) -> Vec<u8>) -> io::Result<()> {
+    for name in ACL_ATTRIBUTES.map(OsStr::new) {
+        if let Some(list) = fs::attribute(&file, name)? {
+            fs::set_attribute(&file, name, &change(name.as_bytes(), list))?;
+        }
+    }
+    Ok(())
+}
+
 fn is_opaque(directory: &Directory) -> io::Result<bool> {
     let value = fs::attribute(directory, OsStr::new(OPAQUE_ATTRIBUTE))?;
     Ok(value.is_some_and(|value| value == b"y"))
@@ -426,43 +438,41 @@ fn clean(file: impl AsFd, removes_opaque: bool) -> io::Result<Vec<(Vec<u8>, Vec<
     Ok(kept)
 }
 
-/// Changes the owners of a directory and everything in it.
-pub(super) fn change_owners(
-    directory: &Directory,
-    change: &dyn Fn((u32, u32)) -> io::Result<(u32, u32)>,
-) -> io::Result<()> {
-    let mut seen = HashMap::new();
-    change_below(directory, change, &mut seen, 0)
+/// Gives a directory and everything in it to the users that the ID map has for them on the host.
+pub(super) fn change_owners(directory: &Directory, map: &IdMap) -> io::Result<()> {
+    change_below(directory, map, &mut HashMap::new(), 0)
+}
+
+fn hand_over(file: impl AsFd, metadata: &Metadata, map: &IdMap) -> io::Result<()> {
+    set_owner(&file, metadata, owner_on_host(metadata, Some(map))?)?;
+    change_lists(file, |name, list| map.attribute_on_host(name, list))
 }
 
 fn change_below(
     directory: &Directory,
-    change: &dyn Fn((u32, u32)) -> io::Result<(u32, u32)>,
+    map: &IdMap,
     seen: &mut HashMap<(u64, u64), OsString>,
     depth: usize,
 ) -> io::Result<()> {
     if depth > DEEPEST {
         return Err(io::Error::other("directories are nested too deeply"));
     }
-    let metadata = fs::metadata(directory)?;
-    let owner = change((metadata.uid, metadata.gid))?;
-    set_owner(directory, &metadata, owner)?;
+    hand_over(directory, &fs::metadata(directory)?, map)?;
     for name in names(directory)? {
         let Some(metadata) = directory.stat(&name)? else {
             continue;
         };
         let key = (metadata.device, metadata.inode);
         if metadata.is_dir() {
-            change_below(&directory.enter(&name)?, change, seen, depth + 1)?;
+            change_below(&directory.enter(&name)?, map, seen, depth + 1)?;
         } else if metadata.is_whiteout()
             || metadata.links > 1 && seen.insert(key, name.clone()).is_some()
         {
             // A file with several names changes once.
         } else if metadata.kind == FileKind::File {
-            let owner = change((metadata.uid, metadata.gid))?;
-            set_owner(directory.open_regular(&name)?, &metadata, owner)?;
+            hand_over(directory.open_regular(&name)?, &metadata, map)?;
         } else {
-            let (uid, gid) = change((metadata.uid, metadata.gid))?;
+            let (uid, gid) = owner_on_host(&metadata, Some(map))?;
             directory.set_owner(&name, uid, gid)?;
         }
     }

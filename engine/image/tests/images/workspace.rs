@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use serde_json::value::RawValue;
-use shoal_engine_sys::fs::{self, Directory, handle_path};
+use shoal_engine_sys::fs::{self, Directory, attribute, handle_path, set_attribute};
 use shoal_image::layer::LayerPin;
 use shoal_image::layer::stream::Limits;
 use shoal_image::reference::Reference;
@@ -18,7 +18,7 @@ use shoal_image::{
     ImageStoreOptions, LayerForm, Packing, Workspace,
 };
 use shoal_kit::clock::ManualClock;
-use shoal_model::remap::{IdMap, IdRange, MountNamespace};
+use shoal_model::remap::{ACL_ATTRIBUTES, IdMap, IdRange, MountNamespace};
 use shoal_model::{Filters, ImageListOptions};
 use shoal_proto::time::Timestamp;
 
@@ -276,6 +276,7 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
         let base = fixture.add(base());
         let mut workspace = Workspace::new(&fixture.store, &[base.record().digest]).unwrap();
         std::fs::write(path_of(workspace.root().unwrap()).join("early"), "early").unwrap();
+        set_list(&path_of(workspace.root().unwrap()).join("early"), (5, 6));
 
         let rootfs = workspace.rootfs(Some(&map)).unwrap();
         let user = MountNamespace::default().of(&map).unwrap();
@@ -294,6 +295,11 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
         );
         assert!(root.join("etc/hosts").exists());
         std::fs::write(root.join("etc/changed"), "after").unwrap();
+        assert_eq!(
+            list_of(&root.join("early")),
+            access_list((300_005, 400_006))
+        );
+        set_list(&root.join("etc/changed"), (301_000, 400_033));
         std::fs::write(root.join("program"), "elf").unwrap();
         chown(root.join("program"), Some(300_007), Some(400_008)).unwrap();
         let mode = std::fs::Permissions::from_mode(0o4755);
@@ -313,6 +319,11 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
         ];
         let expected = expected.map(|(path, text)| (path.to_owned(), text.to_owned()));
         assert_eq!(files, BTreeMap::from(expected), "{driver:?}");
+        let view = fixture.store.open_tree(&[layer.record().digest]).unwrap();
+        for (name, ids) in [("early", (5, 6)), ("etc/changed", (1000, 33))] {
+            let found = list_of(&path_of(view.directory()).join(name));
+            assert_eq!(found, access_list(ids), "{driver:?} {name}");
+        }
         fixture.assert_true_archive(&layer);
     }
 }
@@ -480,4 +491,35 @@ fn attestations_stay_as_long_as_their_image() {
         !documents.iter().any(has),
         "nothing stays of a removed image"
     );
+}
+
+/// Returns an access control list with the mode 644 that also lets a user and a group read.
+fn access_list((user, group): (u32, u32)) -> Vec<u8> {
+    let none = u32::MAX;
+    let kinds = [
+        (1, none),
+        (2, user),
+        (4, none),
+        (8, group),
+        (16, none),
+        (32, none),
+    ];
+    let mut list = vec![2, 0, 0, 0];
+    for (kind, id) in kinds {
+        list.extend([kind, 0, if kind == 1 { 6 } else { 4 }, 0]);
+        list.extend(id.to_le_bytes());
+    }
+    list
+}
+
+fn set_list(path: &Path, ids: (u32, u32)) {
+    let file = std::fs::File::open(path).unwrap();
+    assert!(set_attribute(file, ACL_ATTRIBUTES[0].as_ref(), &access_list(ids)).unwrap());
+}
+
+fn list_of(path: &Path) -> Vec<u8> {
+    let file = std::fs::File::open(path).unwrap();
+    attribute(file, ACL_ATTRIBUTES[0].as_ref())
+        .unwrap()
+        .unwrap()
 }

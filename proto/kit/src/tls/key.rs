@@ -24,6 +24,10 @@ pub enum KeyError {
     Encrypted { path: PathBuf },
     #[error("cannot read a private key from {path}: the file has none")]
     Missing { path: PathBuf },
+    #[error(
+        "the private key in {path} is too short or of a rare kind: use ECDSA P-256, or RSA with 2048 to 4096 bits"
+    )]
+    Unsupported { path: PathBuf },
     #[error("the private key in {path} is damaged")]
     Damaged {
         path: PathBuf,
@@ -35,7 +39,7 @@ pub enum KeyError {
 /// Reads the first private key of a PEM file.
 ///
 /// # Errors
-/// Fails if the file has no readable key, or an encrypted one.
+/// Fails if the file has no readable key, an encrypted one, or one that TLS cannot use.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, KeyError> {
     let path = path.to_owned();
     let text = match read_pem(&path) {
@@ -44,7 +48,13 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, KeyError> {
     };
 
     match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
-        Ok(key) => Ok(key),
+        Ok(key) => match super::provider()
+            .key_provider
+            .load_private_key(key.clone_key())
+        {
+            Ok(_) => Ok(key),
+            Err(_) => Err(KeyError::Unsupported { path }),
+        },
         Err(_) if is_encrypted(&text) => Err(KeyError::Encrypted { path }),
         Err(pem::Error::NoItemsFound) => Err(KeyError::Missing { path }),
         Err(source) => Err(KeyError::Damaged { path, source }),
