@@ -111,14 +111,26 @@ impl Tool {
         self.finish(self.silent(arguments).process_group(0), cancellation)
     }
 
-    /// Runs the runtime binary with arguments that create a process in the container. `streams` are
-    /// the standard streams of the new process.
+    /// Runs `create`, `restore` or `exec`, which make a process in the container. `streams` are the standard streams
+    /// of the new process, and `dir` gets the file with its id.
     fn run_with(
         &self,
-        arguments: &[OsString],
+        mut arguments: Vec<OsString>,
+        dir: &Path,
         streams: ChildStreams,
     ) -> Result<(), RuntimeFailure> {
-        let mut command = self.command(arguments);
+        arguments.extend(["--pid-file".into(), dir.join(PID_FILE).into()]);
+        let mut _folder = None;
+        if let ChildStreams::Terminal { console_socket } = &streams {
+            let path;
+            (path, _folder) = socket_address(console_socket).map_err(|error| {
+                RuntimeFailure::other(format!("cannot reach {console_socket:?}: {error}"))
+            })?;
+            arguments.extend(["--console-socket".into(), path.into()]);
+        }
+        arguments.push(self.id.clone().into());
+
+        let mut command = self.command(&arguments);
         match streams {
             ChildStreams::Pipes {
                 stdin,
@@ -284,9 +296,7 @@ impl Binary {
             ],
         };
         arguments.extend(["--bundle".into(), self.dir.clone().into_os_string()]);
-        arguments.extend(process_arguments(&self.dir, &streams));
-        arguments.push(self.config.id.clone().into());
-        self.tool.run_with(&arguments, streams)
+        self.tool.run_with(arguments, &self.dir, streams)
     }
 }
 
@@ -423,9 +433,7 @@ impl Runtime for BinaryExec {
         let mut arguments: Vec<OsString> =
             vec!["exec".into(), "--detach".into(), "--process".into()];
         arguments.push(self.dir.join(PROCESS_FILE).into());
-        arguments.extend(process_arguments(&self.dir, &streams));
-        arguments.push(self.tool.id.clone().into());
-        self.tool.run_with(&arguments, streams)?;
+        self.tool.run_with(arguments, &self.dir, streams)?;
         read_pid(&self.dir).map(Some)
     }
 
@@ -434,17 +442,17 @@ impl Runtime for BinaryExec {
     }
 }
 
-/// Returns the options of `create`, `restore` and `exec` for the new process: the file for its
-/// process id, and the socket for its terminal.
-fn process_arguments(dir: &Path, streams: &ChildStreams) -> Vec<OsString> {
-    let mut arguments = vec!["--pid-file".into(), dir.join(PID_FILE).into_os_string()];
-    if let ChildStreams::Terminal { console_socket } = streams {
-        arguments.extend([
-            "--console-socket".into(),
-            console_socket.clone().into_os_string(),
-        ]);
-    }
-    arguments
+/// Returns a path of a socket that fits into a socket address. A long path is replaced by one that leads through
+/// the returned handle of the socket's folder.
+fn socket_address(socket: &Path) -> std::io::Result<(PathBuf, Option<std::fs::File>)> {
+    let is_long = std::os::unix::net::SocketAddr::from_pathname(socket).is_err();
+    let (true, Some(folder), Some(name)) = (is_long, socket.parent(), socket.file_name()) else {
+        return Ok((socket.to_owned(), None));
+    };
+    let folder = std::fs::File::open(folder)?;
+    let handle = std::os::fd::AsRawFd::as_raw_fd(&folder);
+    let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{handle}"));
+    Ok((path.join(name), Some(folder)))
 }
 
 fn read_pid(dir: &Path) -> Result<u32, RuntimeFailure> {

@@ -86,8 +86,9 @@ impl<'a> Container<'a> {
         let (mut user, mut cwd) = (ContainerUser::default(), "/".to_owned());
         let process =
             spec::exec_process(&basis, &args, &self.input.env, "/", &user, (false, false)).unwrap();
+        // With so long a name, the paths of the exec's sockets do not fit into a socket address.
         let id = format!(
-            "e{}",
+            "e{:063}",
             self.running.dir.join("..").read_dir().unwrap().count()
         );
         let mut config = ExecConfig {
