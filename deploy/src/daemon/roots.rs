@@ -50,6 +50,16 @@ fn is_running(data_root: &Path, exec_root: &Path) -> bool {
     ours.any(|shim| presence(&shim.path()) == Presence::There)
 }
 
+/// Returns a data root without the folder that `userns-remap` adds, such as `100000.100000`.
+fn without_ids(root: &Path) -> &Path {
+    let name = root.file_name().unwrap_or_default().to_string_lossy();
+    let is_id = |text: &str| text.parse::<u32>().is_ok();
+    let has_ids = name
+        .split_once('.')
+        .is_some_and(|(user, group)| is_id(user) && is_id(group));
+    root.parent().filter(|_| has_ids).unwrap_or(root)
+}
+
 /// Checks that no container runs with other folders, and records these ones.
 pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
     let read =
@@ -58,6 +68,13 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
     if let Some(former) = data.replaces_partner_of(exec_root)
         && (is_running(data_root, exec_root) || is_running(&former, exec_root))
     {
+        if former != data_root && without_ids(&former) == without_ids(data_root) {
+            bail!(
+                "userns-remap has changed while containers still run in {}: stop them with `shoal daemon \
+                 --teardown` and the former value, and change it then",
+                former.display()
+            );
+        }
         bail!(
             "running containers still write to the former data root, which was at {}, and not to a copy of \
              it: go back to that folder, stop them with `shoal daemon --teardown`, and copy it only then",
@@ -84,4 +101,16 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_folder_of_a_range_of_ids_is_left_out() {
+        for (root, plain) in [("/d/100.200", "/d"), ("/d/a.1", "/d/a.1"), ("/d/1", "/d/1")] {
+            assert_eq!(without_ids(Path::new(root)), Path::new(plain));
+        }
+    }
 }

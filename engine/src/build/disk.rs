@@ -150,7 +150,8 @@ impl StepFiles {
         let directory = root.root()?;
         disk.user = resolve(directory, &record.config.user)?;
         let cwd = Path::new(&record.config.working_dir);
-        self.stubs = Stubs::make(directory, targets, cwd, removes_parents)
+        let owner = map.as_ref().map(IdMap::root);
+        self.stubs = Stubs::make(directory, targets, cwd, removes_parents, owner)
             .map_err(|error| Failure::internal(&error))?;
         // This ends the view of the daemon, because two mounts must not write to the same files.
         disk.rootfs = Some(root.rootfs(map.as_ref())?);

@@ -35,14 +35,18 @@ pub(super) struct Stubs(Vec<PathBuf>);
 
 impl Stubs {
     /// Makes the missing mount points below `root`. The folder `cwd` belongs to the result, so it is made,
-    /// too, but stays. With `removes_parents`, the missing parents of mount points are stubs like them.
+    /// too, but stays. With `removes_parents`, the missing parents of mount points are stubs like them. `owner` is the
+    /// root user of a step in a user namespace.
     pub(super) fn make(
         root: &Directory,
         mut targets: Vec<Target>,
         cwd: &Path,
         removes_parents: bool,
+        owner: Option<(u32, u32)>,
     ) -> io::Result<Self> {
-        root.make_place(cwd, 0o755)?;
+        if root.open_dir(cwd).is_err() {
+            root.make_path_for(&root.settle(cwd, ProcLinks::Refused)?, 0o755, owner)?;
+        }
         targets.sort_by_key(|target| target.path.components().count());
         let paths: Vec<_> = targets.iter().map(|target| target.path.clone()).collect();
         let mut stubs = Self::default();
@@ -55,7 +59,7 @@ impl Stubs {
             if is_elsewhere {
                 continue;
             }
-            let made = make(root, target)?;
+            let made = make(root, target, owner)?;
             let first = if removes_parents {
                 0
             } else {
@@ -90,7 +94,7 @@ impl Stubs {
 }
 
 /// Makes a mount point with its missing parents. Returns the paths that did not exist.
-fn make(root: &Directory, target: &Target) -> io::Result<Vec<PathBuf>> {
+fn make(root: &Directory, target: &Target, owner: Option<(u32, u32)>) -> io::Result<Vec<PathBuf>> {
     // The runtime reports mount points that cannot be made.
     let Ok(path) = root.settle(&target.path, ProcLinks::Refused) else {
         return Ok(Vec::new());
@@ -110,6 +114,7 @@ fn make(root: &Directory, target: &Target) -> io::Result<Vec<PathBuf>> {
                     true => parent.make_dir(name, 0o755),
                     false => parent.create_file(name, 0o755).map(drop),
                 })?;
+                owner.map_or(Ok(()), |(uid, gid)| parent.set_owner(name, uid, gid))?;
                 made.push(done.clone());
             }
         }
@@ -177,7 +182,14 @@ mod tests {
                 mode: 0o1777,
             });
             let root = self.directory();
-            Stubs::make(&root, targets.collect(), Path::new("/app"), removes_parents).unwrap()
+            Stubs::make(
+                &root,
+                targets.collect(),
+                Path::new("/app"),
+                removes_parents,
+                None,
+            )
+            .unwrap()
         }
 
         fn has(&self, path: &str) -> bool {

@@ -206,7 +206,7 @@ fn running(
         RootfsKind::Directory => directory_mount(&mount.target).map_err(&failed)?,
     };
 
-    MountTree::build(root, &mount.target, parts)
+    MountTree::build(root, &mount.target, parts, mapped_root(inner, container))
         .map(|tree| Some((Arc::new(tree), lost)))
         .map_err(&failed)
 }
@@ -278,6 +278,11 @@ fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<MountTr
     Ok(tree)
 }
 
+/// Returns the host's user and group for the root of a container in a user namespace.
+fn mapped_root(inner: &Inner, container: &Container) -> Option<(u32, u32)> {
+    inner.snapshots.id_map(&container.id).map(|map| map.root())
+}
+
 /// Creates a missing working directory. dockerd creates it with the container, so clients copy files
 /// into it before the first start.
 fn make_working_directory(
@@ -286,10 +291,7 @@ fn make_working_directory(
     root: &Directory,
 ) -> std::io::Result<()> {
     let path = PathBuf::from(&container.record().config.working_dir);
-    let (uid, gid) = inner
-        .snapshots
-        .id_map(&container.id)
-        .map_or((0, 0), |map| map.root());
+    let (uid, gid) = mapped_root(inner, container).unwrap_or_default();
     let is_missing = |path: &&Path| path.is_absolute() && root.open_dir(path).is_err();
     let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
 
@@ -361,7 +363,7 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
         }
     }
 
-    MountTree::build(root, &mount.target, parts).map_err(&failed)
+    MountTree::build(root, &mount.target, parts, mapped_root(inner, container)).map_err(&failed)
 }
 
 /// Opens the mount of an image, or of the folder `subpath` in it.

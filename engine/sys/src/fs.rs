@@ -396,6 +396,16 @@ impl Directory {
     /// Creates the missing directories of a path and opens the last one. Fails if the path contains
     /// a file, or a link whose target does not exist.
     pub fn make_path(&self, path: &Path, mode: u32) -> io::Result<Self> {
+        self.make_path_for(path, mode, None)
+    }
+
+    /// Works as [`Self::make_path`] does, and gives the new directories to `owner`, a user and a group.
+    pub fn make_path_for(
+        &self,
+        path: &Path,
+        mode: u32,
+        owner: Option<(u32, u32)>,
+    ) -> io::Result<Self> {
         match self.open_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
@@ -405,9 +415,9 @@ impl Directory {
             return self.open_dir(path);
         };
 
-        let parent = self.make_path(path.parent().unwrap_or(Path::new("")), mode)?;
+        let parent = self.make_path_for(path.parent().unwrap_or(Path::new("")), mode, owner)?;
         match parent.make_dir(name, mode) {
-            Ok(()) => {}
+            Ok(()) => owner.map_or(Ok(()), |(uid, gid)| parent.set_owner(name, uid, gid))?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }

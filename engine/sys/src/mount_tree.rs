@@ -49,8 +49,13 @@ impl MountTree {
     ///
     /// `root` is a detached mount. `place` is an empty directory of the host. In the new mount
     /// namespace, `root` is attached to this directory. Missing mount points of `parts` are created
-    /// as directories or files.
-    pub fn build(root: OwnedFd, place: &Path, parts: Vec<Part>) -> io::Result<Self> {
+    /// as directories or files, for the user and the group in `owner`.
+    pub fn build(
+        root: OwnedFd,
+        place: &Path,
+        parts: Vec<Part>,
+        owner: Option<(u32, u32)>,
+    ) -> io::Result<Self> {
         let place = place.to_owned();
         on_own_thread(move || {
             // SAFETY: only the mount namespace of this thread changes. Memory and file descriptors
@@ -76,7 +81,7 @@ impl MountTree {
             let directory = Directory::from(directory);
             let bare = clone_mount(directory.as_fd(), false)?;
             for part in parts {
-                attach(&directory, &part)?;
+                attach(&directory, &part, owner)?;
             }
 
             Ok(Self {
@@ -118,11 +123,11 @@ fn directory_flags() -> OFlags {
     OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC
 }
 
-fn attach(root: &Directory, part: &Part) -> io::Result<()> {
+fn attach(root: &Directory, part: &Part, owner: Option<(u32, u32)>) -> io::Result<()> {
     let is_directory = crate::fs::metadata(&part.mount)?.is_dir();
     let target = match root.open_any(&part.destination, true) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            make_target(root, &part.destination, is_directory)?
+            make_target(root, &part.destination, is_directory, owner)?
         }
         found => found?,
     };
@@ -131,14 +136,21 @@ fn attach(root: &Directory, part: &Part) -> io::Result<()> {
     Ok(move_mount(&part.mount, "", &target, "", empty)?)
 }
 
-fn make_target(root: &Directory, path: &Path, is_directory: bool) -> io::Result<OwnedFd> {
+fn make_target(
+    root: &Directory,
+    path: &Path,
+    is_directory: bool,
+    owner: Option<(u32, u32)>,
+) -> io::Result<OwnedFd> {
     if is_directory {
-        return Ok(root.make_path(path, 0o755)?.into());
+        return Ok(root.make_path_for(path, 0o755, owner)?.into());
     }
 
-    let parent = root.make_path(path.parent().unwrap_or(Path::new("")), 0o755)?;
+    let parent = root.make_path_for(path.parent().unwrap_or(Path::new("")), 0o755, owner)?;
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    Ok(parent.create_file(name, 0o755)?.into())
+    let file = parent.create_file(name, 0o755)?;
+    owner.map_or(Ok(()), |(uid, gid)| crate::fs::set_owner(&file, uid, gid))?;
+    Ok(file.into())
 }
 
 /// Mounts that were copied from another mount namespace.

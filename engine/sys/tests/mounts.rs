@@ -1,6 +1,7 @@
 //! Tests of mounts. They need root.
 
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use shoal_engine_sys::fs::{Directory, handle_path, remove_tree};
@@ -63,11 +64,21 @@ fn a_tree_is_reached_by_its_handle_alone_and_links_in_it_stay_inside() {
         destination: place.into(),
     });
 
-    let tree = MountTree::build(mount("root"), &host.path().join("place"), parts.into()).unwrap();
+    let tree = MountTree::build(
+        mount("root"),
+        &host.path().join("place"),
+        parts.into(),
+        Some((7, 8)),
+    )
+    .unwrap();
     let read = |path: &str| {
         std::io::read_to_string(tree.root().open_file(Path::new(path)).unwrap()).unwrap()
     };
 
+    for made in ["root/deep", "root/deep/data", "root/deep/one"] {
+        let found = std::fs::metadata(host.path().join(made)).unwrap();
+        assert_eq!((found.uid(), found.gid()), (7, 8), "{made}");
+    }
     assert_eq!(read("/link/kept"), "volume");
     assert_eq!(read("deep/one"), "one file");
     assert_eq!(read("/deep/data/up"), "inside");

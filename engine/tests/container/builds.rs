@@ -408,12 +408,14 @@ pub(crate) async fn steps_have_mapped_users(host: Host) -> Host {
     let engine = &host.engine;
     let mut tree = image(engine);
     for _ in 0..2 {
-        let mut request = request(engine, vec![cache_mount(engine).await]);
+        let mut cache = cache_mount(engine).await;
+        cache.target = "/new/cache".to_owned();
+        let mut request = request(engine, vec![cache]);
         request.mounts[0].source = MountSource::Tree(tree);
         let container = worker(engine).create(request).await.unwrap();
-        let script =
-            "echo x >> /made; echo x >> /cache/log; stat -c %u /made /cache/log /srv/content";
-        assert_eq!(run(&*container, script).await, (0, "0\n0\n0\n".to_owned()));
+        let script = "echo x >> /made; echo x >> /new/cache/log; \
+                      stat -c %u /made /new /new/cache/log /srv/content";
+        assert_eq!(run(&*container, script).await, (0, "0\n".repeat(4)));
         tree = container.changes(0).await.unwrap();
     }
     assert_eq!(read(engine, &tree, "/made").as_deref(), Some("x\nx\n"));

@@ -577,7 +577,7 @@ impl Server {
     /// lost, but the container continues.
     fn note_log(&mut self, written: io::Result<()>) {
         if let (Err(error), false) = (&written, self.log_failed) {
-            warn(&format!("cannot write the log: {error}; lines are lost"));
+            warn(&format!("cannot write the log: {error}; lines may be lost"));
         }
         self.log_failed = written.is_err();
     }

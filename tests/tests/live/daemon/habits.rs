@@ -206,7 +206,7 @@ fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> 
     ran?;
     until(10, "the daemon warns", || {
         let log = daemon.log();
-        let is_warning = |line: &str| line.contains("lines are lost") && line.contains(&id);
+        let is_warning = |line: &str| line.contains("cannot write the log") && line.contains(&id);
         ensure!(log.lines().any(is_warning), "{log}");
         Ok(())
     })?;
