@@ -20,7 +20,7 @@ impl LocalTags for EngineTags {
         let age = images.age_of_tag(&reference);
         Some(TagOrigin {
             age_millis: age.map(|age| age.as_millis().try_into().unwrap_or(u64::MAX)),
-            is_own: images.is_own(&reference),
+            is_own: images.is_own(&reference) || images.is_pinned(&reference),
             created: image.created.0,
         })
     }

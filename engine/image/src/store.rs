@@ -363,6 +363,11 @@ impl ImageStore {
         })
     }
 
+    /// Returns whether a name with a digest is that of an own image, see [`Self::pin_digest`].
+    pub fn is_pinned(&self, reference: &Reference) -> bool {
+        self.inner.catalog.load().pinned.contains(reference)
+    }
+
     /// Lets the digest of an own image lead to it even after its tag has moved on, because a service may name it.
     /// Blocks the calling thread.
     ///
@@ -370,7 +375,7 @@ impl ImageStore {
     /// Fails if the catalog cannot be changed.
     pub fn pin_digest(&self, tag: &Reference, digest: Digest) -> Result<(), Failure> {
         let pin = tag.clone().with_digest(digest);
-        if !self.is_own(tag) || self.inner.catalog.load().pinned.contains(&pin) {
+        if !self.is_own(tag) || self.is_pinned(&pin) {
             return Ok(());
         }
         self.inner.change_soon(|catalog| {

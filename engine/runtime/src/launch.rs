@@ -273,8 +273,8 @@ impl Launch {
         process::set_capabilities(&self.capabilities).map_err(cannot(what))
     }
 
-    /// Installs the filter of a process with no_new_privs. It comes last, so that a profile need only allow `execve`
-    /// and the calls of the program.
+    /// Installs the filter of a process with no_new_privs. Without hooks and an init process, the profile then
+    /// need only allow `execve` and the calls of the program.
     fn install_late_filter(&self) -> Result<(), RuntimeFailure> {
         match self.no_new_privileges {
             true => self.install_filter(),

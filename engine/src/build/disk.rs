@@ -402,9 +402,13 @@ fn hand_over(directory: &Directory, map: &IdMap) -> io::Result<()> {
         if metadata.is_dir() {
             hand_over(&directory.enter(&entry.name)?, map)?;
         } else if let Some((uid, gid)) = map.owner_on_host((metadata.uid, metadata.gid)) {
+            if metadata.kind == fs::FileKind::File {
+                map.lists_to_host(directory.open_regular(&entry.name)?)?;
+            }
             directory.set_owner(&entry.name, uid, gid)?;
         }
     }
+    map.lists_to_host(directory)?;
     // The folder itself comes last, because its owner tells whether all files are done.
     fs::set_owner(directory, uid, gid)
 }

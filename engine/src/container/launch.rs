@@ -300,14 +300,11 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
         )));
     }
 
-    let is_missing = |folder: &&Path| folder.symlink_metadata().is_err();
-    let missing: Vec<_> = source.ancestors().take_while(is_missing).collect();
-    let created = std::fs::create_dir_all(&source).and_then(|()| match map.map(IdMap::root) {
-        Some((user, group)) => missing
-            .iter()
-            .try_for_each(|folder| std::os::unix::fs::lchown(folder, Some(user), Some(group))),
-        None => Ok(()),
-    });
+    let created = match map.map(IdMap::root) {
+        None => std::fs::create_dir_all(&source),
+        owner => Directory::open(Path::new("/"))
+            .and_then(|root| root.make_path_for(&source, 0o755, owner).map(drop)),
+    };
     created.map_err(|error| {
         Failure::new(
             ErrorKind::Internal,

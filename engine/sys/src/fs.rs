@@ -417,12 +417,23 @@ impl Directory {
 
         let parent = self.make_path_for(path.parent().unwrap_or(Path::new("")), mode, owner)?;
         match parent.make_dir(name, mode) {
-            Ok(()) => owner.map_or(Ok(()), |(uid, gid)| parent.set_owner(name, uid, gid))?,
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                return parent.enter(name);
+            }
+            made => made?,
         }
 
-        parent.enter(name)
+        let made = parent.enter(name)?;
+        if let Some((uid, gid)) = owner {
+            // A container that can write to the parent must not get the files of somebody else.
+            if !made.is_empty()? {
+                return Err(io::Error::other(
+                    "another process has replaced the new directory",
+                ));
+            }
+            set_owner(&made, uid, gid)?;
+        }
+        Ok(made)
     }
 
     /// Creates a regular file and opens it for reading and writing. Fails if a file with this name

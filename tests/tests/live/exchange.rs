@@ -127,8 +127,8 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
 
     // A change of the service after a new build does not hide that build, although the registry is silent.
     let built = "127.0.0.1:9/built:latest";
-    let build = |length| {
-        let command = lab.docker_command("m1", &["import", "-", built]);
+    let build = |host, length| {
+        let command = lab.docker_command(host, &["import", "-", built]);
         run_with_input(command, &image::large(length)?)?.ok()
     };
     let release = || {
@@ -136,11 +136,18 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
         let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
         lab.ok("m2", &format!("service inspect --format {format} only"))
     };
-    build(4)?;
-    let old = release()?;
-    build(5)?;
-    lab.ok("m2", "service update -d --env-add A=1 only")?;
-    ensure!(release()? != old, "the service stays at {old}");
+    build("m1", 4)?;
+    let mut old = release()?;
+    for (host, length) in [("m1", 5), ("m3", 6)] {
+        build(host, length)?;
+        lab.ok(
+            "m2",
+            &format!("service update -d --env-add A={length} only"),
+        )?;
+        let new = release()?;
+        ensure!(new != old, "the build of {host} does not replace {old}");
+        old = new;
+    }
 
     // A tag that was given again counts as new.
     import("m3", 3)?;

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
-use shoal_model::remap::{ACL_ATTRIBUTES, IdMap};
+use shoal_model::remap::IdMap;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
 use super::FILES;
@@ -342,7 +342,7 @@ impl Adopter {
         };
         let owner = map.owner_inside((metadata.uid, metadata.gid));
         set_owner(&file, metadata, owner)?;
-        change_lists(file, |name, list| map.attribute_inside(name, list))
+        map.lists_to_image(file)
     }
 
     fn describe(&self, kind: EntryKind, path: &[u8], metadata: &Metadata) -> TarEntry {
@@ -397,16 +397,6 @@ fn set_owner(file: impl AsFd, metadata: &Metadata, (uid, gid): (u32, u32)) -> io
     Ok(())
 }
 
-/// Replaces the access control lists of a file.
-fn change_lists(file: impl AsFd, change: impl Fn(&[u8], Vec<u8>) -> Vec<u8>) -> io::Result<()> {
-    for name in ACL_ATTRIBUTES.map(OsStr::new) {
-        if let Some(list) = fs::attribute(&file, name)? {
-            fs::set_attribute(&file, name, &change(name.as_bytes(), list))?;
-        }
-    }
-    Ok(())
-}
-
 fn is_opaque(directory: &Directory) -> io::Result<bool> {
     let value = fs::attribute(directory, OsStr::new(OPAQUE_ATTRIBUTE))?;
     Ok(value.is_some_and(|value| value == b"y"))
@@ -445,7 +435,7 @@ pub(super) fn change_owners(directory: &Directory, map: &IdMap) -> io::Result<()
 
 fn hand_over(file: impl AsFd, metadata: &Metadata, map: &IdMap) -> io::Result<()> {
     set_owner(&file, metadata, owner_on_host(metadata, Some(map))?)?;
-    change_lists(file, |name, list| map.attribute_on_host(name, list))
+    map.lists_to_host(file)
 }
 
 fn change_below(

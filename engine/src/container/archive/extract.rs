@@ -148,48 +148,13 @@ impl<'a> Extraction<'a> {
         )))
     }
 
-    /// Creates a missing directory and makes the container's root user its owner. Fails if the new
-    /// directory contains files when it is opened. In this case the container has replaced it with
-    /// another directory, whose owner must not change.
-    fn make_dir_of_root(&self, path: &Path, map: &IdMap) -> io::Result<()> {
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Ok(());
-        };
-        let parent = self.root.open_dir(parent)?;
-        match parent.make_dir(name, 0o755) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
-            made => made?,
-        }
-
-        let made = parent.enter(name)?;
-        if !made.is_empty()? {
-            return Err(io::Error::other(
-                "the container replaced the new directory during the extraction",
-            ));
-        }
-
-        fs::set_owner(&made, map.root().0, map.root().1)
-    }
-
     fn open_parent(&self, path: &Path) -> Result<Directory, Failure> {
         let relative = path.strip_prefix("/").unwrap_or(path);
         let failed = |error: io::Error| write_failed("mkdir", path, &error);
-        if let Some(map) = &self.map {
-            // Each missing parent directory must belong to the container's root user, so the
-            // directories are created one by one from the top.
-            let mut made = PathBuf::new();
-            for part in relative {
-                made.push(part);
-                match self.root.open_dir(&made) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                        self.make_dir_of_root(&made, map).map_err(failed)?;
-                    }
-                    other => drop(other.map_err(failed)?),
-                }
-            }
-        }
-
-        self.root.make_path(relative, 0o755).map_err(failed)
+        let owner = self.map.as_ref().map(|map| map.root());
+        self.root
+            .make_path_for(relative, 0o755, owner)
+            .map_err(failed)
     }
 
     /// Returns the owner of an entry as a uid and a gid on the host.
@@ -364,18 +329,15 @@ impl<'a> Extraction<'a> {
     }
 }
 
-/// Converts file capabilities to those of the container's user namespace. Without the conversion
-/// they would be valid in the host's namespace.
+/// Converts file capabilities and access control lists to those of the container's user namespace. Without the
+/// conversion they would be valid in the host's namespace.
 fn in_namespace(entry: &TarEntry, map: &IdMap) -> TarEntry {
     let mut entry = entry.clone();
-    for (_, value) in entry
-        .attributes
-        .iter_mut()
-        .filter(|(name, _)| name == b"security.capability")
-    {
+    for (name, value) in &mut entry.attributes {
+        *value = map.attribute_on_host(name, std::mem::take(value));
         // Convert revision 2 of the attribute's format to revision 3: set the revision in byte 3,
         // and append the uid of the namespace's root user.
-        if value.len() == 20 && value[3] == 2 {
+        if name == b"security.capability" && value.len() == 20 && value[3] == 2 {
             value[3] = 3;
             value.extend(map.root().0.to_le_bytes());
         }

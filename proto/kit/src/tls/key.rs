@@ -25,7 +25,7 @@ pub enum KeyError {
     #[error("cannot read a private key from {path}: the file has none")]
     Missing { path: PathBuf },
     #[error(
-        "the private key in {path} is too short or of a rare kind: use ECDSA P-256, or RSA with 2048 to 4096 bits"
+        "the private key in {path} is damaged, too short or of a rare kind: use ECDSA P-256, or RSA with 2048 to 4096 bits"
     )]
     Unsupported { path: PathBuf },
     #[error("the private key in {path} is damaged")]
