@@ -113,11 +113,10 @@ pub(super) fn choose(input: &SpecInput) -> Result<Vec<String>, SpecError> {
         (_, _, true) => Vec::new(),
         _ => DEFAULT.iter().map(|name| (*name).to_owned()).collect(),
     };
-    chosen.extend(add.into_iter().filter(|name| name != "ALL"));
-    // With `--cap-drop ALL`, the added capabilities remain. Otherwise dropping has precedence over
-    // adding.
-    if !contains_all(&drop) {
-        chosen.retain(|name| !drop.contains(name));
+    chosen.retain(|name| !drop.contains(name));
+    // A capability that both lists name is added, unless the other additions are `ALL`.
+    if !contains_all(&add) {
+        chosen.extend(add);
     }
     chosen.sort_unstable();
     chosen.dedup();
@@ -207,6 +206,14 @@ mod tests {
         assert_eq!(chosen(&[], &["all"]), Vec::<String>::new());
         let most = chosen(&["ALL"], &["SYS_ADMIN"]);
         assert!(!most.contains(&"CAP_SYS_ADMIN".to_owned()) && most.len() > 14);
+    }
+
+    #[test]
+    fn adding_a_capability_wins_over_dropping_it() {
+        for name in ["CAP_NET_RAW", "CAP_NET_ADMIN"] {
+            assert!(chosen(&[name], &[name]).contains(&name.to_owned()));
+            assert!(!chosen(&["ALL", name], &[name]).contains(&name.to_owned()));
+        }
     }
 
     #[test]
