@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Node, Task, TaskStatus};
-use shoal_proto::spec::{ResourceAmount, TaskSpec};
+use shoal_proto::spec::{Availability, ResourceAmount, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
 use crate::change::TaskPatch;
@@ -64,6 +64,10 @@ fn enforce_on(draft: &mut Draft<'_>, constraints: &mut Constraints, id: NodeId) 
     let Some(node) = draft.store.node(id).cloned() else {
         return;
     };
+    // As in Swarm, an operator may change the labels of a paused node. They count when it is active again.
+    if node.spec.availability == Availability::Pause {
+        return;
+    }
     let Some(description) = node.description.as_ref().filter(|_| !is_gone(Some(&node))) else {
         return;
     };

@@ -534,3 +534,25 @@ fn a_global_task_gets_its_resources_back_before_waiting_replicas() {
         world.show(agent)
     );
 }
+
+#[test]
+fn the_labels_of_a_paused_node_count_when_it_is_active_again() {
+    for spec in [replicated("web", 1), global("web")] {
+        let mut world = World::new(1);
+        let web = world.create(with_task(spec, |task| {
+            task.placement.constraints = vec!["node.labels.off!=1".into()];
+        }));
+        world.run();
+        let task = world.runnable(web)[0].id;
+        let stays = |world: &World| world.runnable(web).iter().any(|one| one.id == task);
+
+        world.availability(1, Availability::Pause);
+        world.label(1, "off", "1");
+        world.run();
+        assert!(stays(&world), "{}", world.show(web));
+
+        world.availability(1, Availability::Active);
+        world.run();
+        assert!(!stays(&world), "{}", world.show(web));
+    }
+}

@@ -34,8 +34,11 @@ impl Eligible {
     pub(crate) fn keeps(&self, node: Option<&Node>) -> bool {
         node.is_some_and(|node| {
             !is_gone(Some(node))
-                && node.spec.availability != Availability::Drain
-                && self.matches(node)
+                && match node.spec.availability {
+                    Availability::Active => self.matches(node),
+                    Availability::Pause => true,
+                    Availability::Drain => false,
+                }
         })
     }
 }
