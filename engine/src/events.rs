@@ -127,7 +127,7 @@ impl Events {
     }
 
     /// Returns all events that match the filters: past events from `since` on, followed by live
-    /// events up to `until`.
+    /// events up to `until`. With only `until`, all past events count.
     pub fn subscribe(
         &self,
         since: Option<Timestamp>,
@@ -162,9 +162,7 @@ impl Events {
                     .filter(|event| event.time_nano >= since.0)
                     .cloned()
                     .collect(),
-                None if until.is_some_and(|until| until <= self.inner.clock.now()) => {
-                    history.iter().cloned().collect()
-                }
+                None if until.is_some() => history.iter().cloned().collect(),
                 None => Vec::new(),
             };
             (past, self.inner.live.subscribe())
@@ -356,6 +354,15 @@ mod tests {
             .collect()
             .await;
         assert_eq!(all.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn until_in_the_future_also_shows_the_past() {
+        let (events, _) = events();
+        events.publish("volume", "create", "v", BTreeMap::new());
+        let until = Some(Timestamp::from_seconds(1000));
+        let mut stream = events.subscribe(None, until, Filters::default()).unwrap();
+        assert!(futures::FutureExt::now_or_never(stream.next()).is_some());
     }
 
     #[tokio::test]

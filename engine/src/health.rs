@@ -103,12 +103,12 @@ impl Check {
         let health = config.healthcheck.as_ref()?;
         let command = match health.test.as_deref().unwrap_or_default() {
             [kind, command @ ..] if kind == "CMD" && !command.is_empty() => command.to_vec(),
-            [kind, line, ..] if kind == "CMD-SHELL" => {
+            [kind, line @ ..] if kind == "CMD-SHELL" && !line.is_empty() => {
                 let mut words = config
                     .shell
                     .clone()
                     .unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
-                words.push(line.clone());
+                words.extend_from_slice(line);
                 words
             }
             _ => return None,
@@ -253,7 +253,11 @@ fn check_from(
         if let Some(before) = state.task.take() {
             before.cancel();
         }
-        *state = HealthState::default();
+        // The log may tell why the container was restarted.
+        *state = HealthState {
+            log: std::mem::take(&mut state.log),
+            ..HealthState::default()
+        };
         if check.is_some() {
             state.status = status;
             state.task = Some(token.clone());

@@ -22,6 +22,7 @@ mod container {
     pub(crate) mod chaos;
     pub(crate) mod checks;
     pub(crate) mod cluster;
+    pub(crate) mod combinations;
     pub(crate) mod companion;
     pub(crate) mod connections;
     pub(crate) mod dockerfiles;

@@ -42,16 +42,15 @@ pub(super) fn list(
     filters.check(&LIST_FILTERS)?;
     let dangling = filters.boolean("dangling")?;
     let until = filters.instant("until", inner.options.clock.now())?;
-    let created = |name: &str| -> Result<Option<Timestamp>, Failure> {
-        filters
-            .get(name)
-            .next()
-            .map(|image| catalog.find(image).map(|image| image.record.created))
-            .transpose()
+    let created = |name: &str| -> Result<Vec<Timestamp>, Failure> {
+        let named = filters.get(name);
+        named
+            .map(|image| Ok(catalog.find(image)?.record.created))
+            .collect()
     };
 
-    let before = created("before")?;
-    let since = created("since")?;
+    let before = created("before")?.into_iter().min();
+    let since = created("since")?.into_iter().max();
 
     let names = catalog.references_by_image();
     let parents: BTreeSet<Digest> = catalog

@@ -118,6 +118,13 @@ impl NetworkController {
         lock(&self.core.state).network(name).is_ok()
     }
 
+    /// Returns the id and the name of the local network with this name, id or prefix of an id.
+    pub fn id_and_name(&self, wanted: &str) -> Option<(String, String)> {
+        let state = lock(&self.core.state);
+        let network = state.network(wanted).ok()?;
+        Some((network.id.clone(), network.name.clone()))
+    }
+
     /// Checks that containers may choose the address `wanted` on a local network. Accepts every
     /// address on an unknown network.
     pub fn check_address(&self, network: &str, wanted: Ipv4Addr) -> Result<(), Failure> {
@@ -224,6 +231,12 @@ impl NetworkController {
             path: live.path.clone(),
             user: netns::is_bound(&user).then_some(user),
         })
+    }
+
+    /// Sets [`SandboxOptions::creates_links`] for a container that joins the sandbox of another one.
+    pub async fn expect_links(&self, id: &str) -> Result<(), Failure> {
+        let id = id.to_owned();
+        self.run(move |core| core.expect_links(&id)).await
     }
 
     /// Connects a container to a local network and publishes its ports.

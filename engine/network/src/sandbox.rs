@@ -71,6 +71,24 @@ fn set_ipv6(namespace: &netns::Namespace, link: &str, is_on: bool) {
 }
 
 impl Core {
+    /// Switches IPv6 on for the links that the processes of a sandbox will create.
+    pub(super) fn expect_links(&self, id: &str) -> Result<()> {
+        let live = {
+            let mut state = lock(&self.state);
+            match state.records.get_mut(id) {
+                Some(record) if !record.options.creates_links => {
+                    record.options.creates_links = true
+                }
+                _ => return Ok(()),
+            }
+            state.live.get(id).cloned()
+        };
+        if let Some(Ok(namespace)) = live.as_ref().map(|live| live.namespace()) {
+            set_ipv6(&namespace, "default", true);
+        }
+        self.save_sandbox(id)
+    }
+
     /// Creates a network namespace with an active loopback link.
     pub(super) fn create_sandbox(
         &self,

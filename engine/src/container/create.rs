@@ -227,7 +227,7 @@ fn plan(
     network::check_addresses(inner, &networks)?;
 
     let (path, args) = merge::command_line(&config);
-    let record = Record {
+    let mut record = Record {
         id: id.to_owned(),
         name: String::new(),
         created: inner.now(),
@@ -250,6 +250,7 @@ fn plan(
         state: State::default(),
         health: Default::default(),
     };
+    network::replace_ids(inner, &mut record);
 
     Ok((record, warnings))
 }

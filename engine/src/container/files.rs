@@ -145,7 +145,8 @@ fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
     for entry in extra {
         if let Some((name, address)) = entry.split_once([':', '=']) {
             let address = if address == "host-gateway" {
-                "127.0.0.1"
+                let gateway = inner.networks.host_gateway();
+                &gateway.map_or_else(|| "127.0.0.1".to_owned(), |found| found.to_string())
             } else {
                 address
             };

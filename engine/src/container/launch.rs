@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::environment::Environment;
 use super::instance::Container;
 use super::record::{MountKind, MountRecord, Record};
-use super::{files, log_source, signal, spec_input};
+use super::{exec_user, files, log_source, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
@@ -623,16 +623,11 @@ fn exec_basis(container: &Container, folder: &Path) -> std::io::Result<Arc<ExecB
     Ok(read)
 }
 
-/// Returns a path that shows the files of a container as its process `pid` sees them, including its mounts.
-fn running_root(pid: impl std::fmt::Display) -> PathBuf {
-    PathBuf::from(format!("/proc/{pid}/root"))
-}
-
 /// Fails if a running container does not know the user of an exec.
 pub(crate) async fn check_exec_user(container: &Container, name: &str) -> Result<(), Failure> {
-    let root = running_root(container.record().state.pid);
+    let pid = container.record().state.pid.into();
     let name = name.to_owned();
-    let resolved = tokio::task::spawn_blocking(move || user::resolve_at(&root, &name, &[])).await;
+    let resolved = tokio::task::spawn_blocking(move || exec_user::resolve(pid, &name, &[])).await;
     let resolved = resolved.map_err(|error| Failure::internal(&error))?;
     resolved
         .map(drop)
@@ -653,8 +648,8 @@ fn exec_process(
     };
 
     let groups = record.host_config.group_add.clone().unwrap_or_default();
-    let root = running_root(record.state.pid);
-    let user = user::resolve_at(&root, name, &groups).map_err(|error| chain(&error))?;
+    let user = exec_user::resolve(record.state.pid.into(), name, &groups)
+        .map_err(|error| chain(&error))?;
     let mut seen = record.clone();
     seen.config.tty = config.tty;
     let mut environment = Environment::of(&seen, of_links);

@@ -212,12 +212,12 @@ impl<'a> Selection<'a> {
                 .map(|(port, _)| port.as_str())
         };
 
-        let any_of = |name: &str, of: &dyn Fn(&str) -> bool| {
-            !self.filters.contains(name) || self.filters.get(name).any(of)
-        };
-        any_of("publish", &|wanted| {
-            ports::matches(wanted, published.iter().map(String::as_str))
-        }) && any_of("expose", &|wanted| ports::matches(wanted, exposed()))
+        // As in dockerd, one of the two filters is enough.
+        let wanted = |name| self.filters.get(name);
+        let is_published = |port| ports::matches(port, published.iter().map(String::as_str));
+        wanted("publish").chain(wanted("expose")).next().is_none()
+            || wanted("publish").any(is_published)
+            || wanted("expose").any(|port| ports::matches(port, exposed()))
     }
 }
 

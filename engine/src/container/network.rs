@@ -2,6 +2,7 @@
 //! each network and, while the container runs, the addresses that the network has assigned.
 
 mod attachment;
+mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,6 +13,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::capabilities;
 
 pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
+pub(crate) use names::{primary, replace_ids};
 
 use super::instance::Container;
 use super::lifecycle::Phase;
@@ -19,7 +21,7 @@ use super::record::Record;
 use super::teardown::Teardowns;
 use super::{endpoint, links, ports};
 use crate::engine::Inner;
-use shoal_model::{EndpointSettings, NetworkingConfig};
+use shoal_model::{EndpointSettings, HostConfig, NetworkingConfig};
 use shoal_network::{
     EndpointInfo, OverlayAttachment, PortPublish, Sandbox, SandboxOptions, SandboxUser,
 };
@@ -38,7 +40,7 @@ pub(crate) enum Mode {
 
 /// Returns the name of the network that a network mode selects. The mode `default` selects the
 /// default bridge.
-pub(crate) fn network_of(mode: &str) -> &str {
+fn network_of(mode: &str) -> &str {
     match mode {
         "" | "default" => "bridge",
         other => other,
@@ -54,11 +56,8 @@ pub(crate) fn mode(record: &Record) -> Mode {
     if mode == "host" {
         return Mode::Host;
     }
-    let primary = network_of(mode);
-    let mut networks: Vec<String> = Vec::new();
-    if record.networks.contains_key(primary) {
-        networks.push(primary.to_owned());
-    }
+    let primary = primary(record);
+    let mut networks: Vec<String> = primary.map(str::to_owned).into_iter().collect();
     let cluster = |name: &str| {
         record
             .internal
@@ -71,7 +70,7 @@ pub(crate) fn mode(record: &Record) -> Mode {
         record
             .networks
             .keys()
-            .filter(|name| *name != primary && !cluster(name))
+            .filter(|name| Some(name.as_str()) != primary && !cluster(name))
             .cloned(),
     );
 
@@ -154,15 +153,19 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
             .clone()
     };
 
-    let added = host.cap_add.as_deref().unwrap_or_default();
     SandboxOptions {
         name: record.name.clone(),
         dns: or(&host.dns, &defaults.dns),
         dns_search: or(&host.dns_search, &defaults.dns_search),
         dns_options: or(&host.dns_options, &defaults.dns_options),
         links: links::names(record),
-        creates_links: host.privileged || capabilities::includes(added, "CAP_NET_ADMIN"),
+        creates_links: creates_links(host),
     }
+}
+
+fn creates_links(host: &HostConfig) -> bool {
+    let added = host.cap_add.as_deref().unwrap_or_default();
+    host.privileged || capabilities::includes(added, "CAP_NET_ADMIN")
 }
 
 /// Returns the network sandbox for a container that is about to start, and creates it unless
@@ -220,6 +223,9 @@ pub(crate) async fn namespace(
                     return Err(other_user_namespace("network", &other.id));
                 }
                 share_users(inner, record, sandbox.user.as_deref())?;
+            }
+            if creates_links(&record.host_config) {
+                inner.networks.expect_links(&other.id).await?;
             }
             Ok(Some(sandbox))
         }
@@ -320,6 +326,7 @@ pub(crate) fn owner(inner: &Arc<Inner>, container: &Arc<Container>) -> Arc<Conta
 /// addresses in its record.
 #[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
+    replace_ids(inner, &mut container.record());
     let record = container.record().clone();
     let Mode::Own(networks) = mode(&record) else {
         host_endpoint(inner, container);
@@ -398,7 +405,7 @@ pub(crate) async fn attach_one(
     // network.
     if options.mac.is_none()
         && !record.config.mac_address.is_empty()
-        && name == network_of(&record.host_config.network_mode)
+        && Some(name) == primary(record)
     {
         options.mac = Some(record.config.mac_address.clone());
     }
@@ -587,9 +594,10 @@ pub(crate) async fn connect(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     network: &str,
-    settings: EndpointSettings,
+    mut settings: EndpointSettings,
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
+    replace_ids(inner, &mut container.record());
     let found = inner.networks.inspect_network(network);
     let mode = mode(&container.record());
     // Scripts that create a container anew connect it to all its former networks.
@@ -634,6 +642,9 @@ pub(crate) async fn connect(
     endpoint::check(&found.name, &settings)?;
     {
         let mut record = container.record();
+        if let Some(earlier) = record.networks.get(&found.name) {
+            names::complete(&mut settings, earlier);
+        }
         record
             .asked_macs
             .insert(found.name.clone(), settings.mac_address.clone());
@@ -702,6 +713,7 @@ pub(crate) async fn disconnect(
     force: bool,
 ) -> Result<(), Failure> {
     let _turn = container.operation.lock().await;
+    replace_ids(inner, &mut container.record());
     if !force {
         container.check_saving().await?;
     }

@@ -112,6 +112,13 @@ pub fn publish_list(
         }
     }
 
+    // A port that may be any of several must not take the one that another binding names.
+    list.sort_by_key(|one| {
+        (
+            one.host_port == 0,
+            one.host_port_end.saturating_sub(one.host_port),
+        )
+    });
     Ok(list)
 }
 
@@ -235,6 +242,18 @@ mod tests {
             port_bindings: Some(map),
             ..HostConfig::default()
         }
+    }
+
+    #[test]
+    fn fixed_ports_come_before_ranges_and_free_ones() {
+        let asked = [
+            ("79/tcp", "", ""),
+            ("80/tcp", "", "8080-8082"),
+            ("81/tcp", "", "8080"),
+        ];
+        let list = publish_list(&ContainerConfig::default(), &host(&asked)).unwrap();
+        let order: Vec<_> = list.iter().map(|one| one.container_port).collect();
+        assert_eq!(order, [81, 80, 79]);
     }
 
     #[test]

@@ -74,8 +74,9 @@ pub(crate) fn describe(
         shm,
         // With a user namespace, the default network sysctls were already set when the network
         // sandbox was created. They cannot be set now, because their values contain ids that do not
-        // exist in the user namespace.
-        default_network_sysctls: sandbox.is_some() && user_namespace.is_none(),
+        // exist in the user namespace. A container that joins another one must not undo its settings.
+        default_network_sysctls: sandbox.as_ref().is_some_and(|own| own.id == record.id)
+            && user_namespace.is_none(),
         network: sandbox.map_or(NamespaceMode::Host, |sandbox| {
             NamespaceMode::Join(sandbox.path)
         }),
@@ -371,7 +372,12 @@ pub(crate) fn limits(host: &HostConfig) -> Result<Limits, Failure> {
         writes_per_second: throttles(host.blkio_device_write_iops.as_deref())?,
         huge_pages: Default::default(),
     }
-    .with_nano_cpus(host.nano_cpus))
+    // As in dockerd, the quota -1 lifts the limit of `--cpus`, which nothing else can do.
+    .with_nano_cpus(if host.cpu_quota < 0 {
+        0
+    } else {
+        host.nano_cpus
+    }))
 }
 
 fn throttles(devices: Option<&[ThrottleDevice]>) -> Result<Vec<Throttle>, Failure> {

@@ -19,8 +19,9 @@ use shoal_engine::model::{
 use shoal_engine::{Engine, EngineOptions};
 
 use super::{
-    attack, bench, builds, chaos, cluster, companion, connections, dockerfiles, fields, files,
-    graphs, habits, life, limits, logging, mounts, neighbour, options, remap, restore, sessions,
+    attack, bench, builds, chaos, cluster, combinations, companion, connections, dockerfiles,
+    fields, files, graphs, habits, life, limits, logging, mounts, neighbour, options, remap,
+    restore, sessions,
 };
 
 type Test = fn(Host) -> Pin<Box<dyn Future<Output = Host>>>;
@@ -92,6 +93,11 @@ const TESTS: &[(&str, Test)] = tests![
     habits::execs_enter_containers_with_cgroups_of_their_own,
     habits::a_background_child_may_write_after_its_exec_has_ended,
     habits::a_power_failure_loses_no_files_of_a_container,
+    combinations::an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd,
+    combinations::a_sidecar_keeps_the_sysctls_and_may_use_ipv6,
+    combinations::a_negative_quota_lifts_the_limit_of_cpus,
+    combinations::a_network_is_listed_once_and_keeps_its_settings,
+    combinations::the_log_of_health_checks_outlasts_a_restart,
     fields::every_field_is_heard,
     options::terminals_have_their_size_from_the_start,
     options::working_directories_are_made_in_read_only_roots,

@@ -333,6 +333,12 @@ async fn lists_are_filtered() {
     assert_eq!(list("reference", "one:*").unwrap(), ["one:v1"]);
     assert_eq!(list("before", "me/two:v1").unwrap(), ["one:v1"]);
     assert_eq!(list("since", "one:v1").unwrap(), ["", "me/two:v1"]);
+    let both = Filters::default().with("before", "me/two:v1");
+    let options = ImageListOptions {
+        filters: both.with("before", "one:v1"),
+        ..ImageListOptions::default()
+    };
+    assert!(fixture.store.list(&options).unwrap().is_empty());
     assert_eq!(list("until", "2s").unwrap(), ["one:v1"]);
     assert_eq!(
         list("colour", "red").unwrap_err().message,

@@ -152,9 +152,12 @@ pub(super) async fn connect(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     network: &str,
-    settings: EndpointSettings,
+    mut settings: EndpointSettings,
 ) -> Result<(), Failure> {
     endpoint::options(&settings, &[])?;
+    if let Some(earlier) = container.record().networks.get(network) {
+        super::names::complete(&mut settings, earlier);
+    }
     let (running, taken) = {
         let record = container.record();
         (

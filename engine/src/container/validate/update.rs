@@ -1,5 +1,7 @@
 //! Updates of a container's resource limits and restart policy.
 
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use shoal_model::{HostConfig, UpdateRequest};
 use shoal_proto::error::Failure;
 
@@ -10,7 +12,7 @@ use super::{invalid, limits, restart_policy, supported};
 /// # Errors
 /// The resulting configuration would be invalid. `host` is unchanged in this case.
 pub fn update(host: &mut HostConfig, update: &UpdateRequest) -> Result<Vec<String>, Failure> {
-    fixed(update)?;
+    fixed(host, update)?;
     conflicts(host, update)?;
 
     let mut next = host.clone();
@@ -62,6 +64,10 @@ fn conflicts(host: &HostConfig, update: &UpdateRequest) -> Result<(), Failure> {
 fn replace_limits(host: &mut HostConfig, update: &UpdateRequest) {
     replace(&mut host.cpu_shares, &update.cpu_shares);
     replace(&mut host.nano_cpus, &update.nano_cpus);
+    if update.nano_cpus > 0 {
+        // An earlier update may have lifted the limit.
+        host.cpu_quota = 0;
+    }
     replace(&mut host.cpu_period, &update.cpu_period);
     replace(&mut host.cpu_quota, &update.cpu_quota);
     replace(&mut host.cpu_realtime_period, &update.cpu_realtime_period);
@@ -107,17 +113,35 @@ fn replace_list<T: Clone>(current: &mut Option<Vec<T>>, new: &Option<Vec<T>>) {
     }
 }
 
-/// Fails if the request changes a setting that is fixed for the lifetime of a container.
-fn fixed(update: &UpdateRequest) -> Result<(), Failure> {
-    let some =
-        |list: &Option<Vec<serde_json::Value>>| list.as_ref().is_some_and(|list| !list.is_empty());
+/// Returns whether a request has another list than the container.
+fn differs<T: DeserializeOwned + PartialEq>(
+    asked: Option<&[Value]>,
+    current: Option<&[T]>,
+) -> bool {
+    let asked = asked.unwrap_or_default();
+    let read = serde_json::from_value::<Vec<T>>(asked.into());
+    !asked.is_empty() && read.ok().as_deref() != current
+}
+
+/// Fails if the request changes a setting that is fixed for the lifetime of a container. Clients may send back what
+/// they have read.
+fn fixed(host: &HostConfig, update: &UpdateRequest) -> Result<(), Failure> {
+    macro_rules! changes {
+        ($list:ident) => {
+            differs(update.$list.as_deref(), host.$list.as_deref())
+        };
+    }
+    let parent = &update.cgroup_parent;
     let asked = [
-        ("Devices", some(&update.devices)),
-        ("DeviceCgroupRules", some(&update.device_cgroup_rules)),
-        ("DeviceRequests", some(&update.device_requests)),
-        ("Ulimits", some(&update.ulimits)),
-        ("CgroupParent", !update.cgroup_parent.is_empty()),
-        ("Init", update.init.is_some()),
+        ("Devices", changes!(devices)),
+        ("DeviceCgroupRules", changes!(device_cgroup_rules)),
+        ("DeviceRequests", changes!(device_requests)),
+        ("Ulimits", changes!(ulimits)),
+        (
+            "CgroupParent",
+            !parent.is_empty() && *parent != host.cgroup_parent,
+        ),
+        ("Init", update.init.is_some() && update.init != host.init),
     ];
 
     match asked.iter().find(|(_, asked)| *asked) {
@@ -133,6 +157,14 @@ mod tests {
     use super::*;
 
     const MIB: i64 = 1024 * 1024;
+
+    #[test]
+    fn fixed_settings_may_be_sent_back_unchanged() {
+        let with = |soft| serde_json::json!({"Init": true, "Ulimits": [{"Name": "nofile", "Soft": soft, "Hard": 9}]});
+        let mut host = serde_json::from_value(with(1)).unwrap();
+        assert!(update(&mut host, &serde_json::from_value(with(1)).unwrap()).is_ok());
+        assert!(update(&mut host, &serde_json::from_value(with(2)).unwrap()).is_err());
+    }
 
     #[test]
     fn updates_change_only_the_given_fields() {

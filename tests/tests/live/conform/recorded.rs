@@ -409,6 +409,7 @@ pub(super) const LISTS: &[Listed] = &[
     (r#"{"expose":["90"]}"#, "", Ok(&["up"])),
     (r#"{"expose":["80-95/tcp"]}"#, "", Ok(&["up"])),
     (r#"{"expose":["90/udp"]}"#, "", Ok(&[])),
+    (r#"{"expose":["1"],"publish":["8081"]}"#, "", Ok(&["up"])),
     (r#"{"expose":["70"]}"#, "&all=1", Ok(&[])),
     (r#"{"health":["none"]}"#, "", Ok(RUNNING)),
     (r#"{"is-task":["true"]}"#, "", Ok(&[])),

@@ -1,0 +1,65 @@
+//! The names under which a container's record lists its networks. Clients may also give their ids.
+
+use shoal_model::EndpointSettings;
+
+use super::network_of;
+use crate::container::record::Record;
+use crate::engine::Inner;
+
+/// Length of an id as Docker's lists show it. Something shorter may be the name of a network that does not exist yet.
+const SHORT_ID: usize = 12;
+
+/// Lists the local networks that a client has given by their ids under their names.
+pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
+    let asked = record.networks.keys().filter(|key| key.len() >= SHORT_ID);
+    let found: Vec<_> = asked
+        .filter_map(|key| Some((key.clone(), inner.networks.id_and_name(key)?)))
+        .filter(|(key, (_, name))| key != name)
+        .collect();
+    for (key, (id, name)) in found {
+        let mut settings = record.networks.remove(&key).unwrap_or_default();
+        settings.network_id = id;
+        // Earlier versions listed such a network twice, with its addresses under the name.
+        if let Some(mut known) = record.networks.remove(&name) {
+            complete(&mut known, &settings);
+            settings = known;
+        }
+        if let Some(mac) = record.asked_macs.remove(&key).filter(|mac| !mac.is_empty()) {
+            record.asked_macs.insert(name.clone(), mac);
+        }
+        record.networks.insert(name, settings);
+    }
+}
+
+/// Returns the name of the network that the container's network mode selects, unless the container has left it.
+pub(crate) fn primary(record: &Record) -> Option<&str> {
+    let asked = network_of(&record.host_config.network_mode);
+    let by_id = || {
+        let mut all = record.networks.iter().filter(|_| asked.len() >= SHORT_ID);
+        all.find(|(_, settings)| settings.network_id.starts_with(asked))
+    };
+    let (name, _) = record.networks.get_key_value(asked).or_else(by_id)?;
+    Some(name)
+}
+
+/// Adds the wishes of an earlier request for the same network where `settings` has none.
+pub(super) fn complete(settings: &mut EndpointSettings, earlier: &EndpointSettings) {
+    fn or<T: Clone + Default + PartialEq>(wish: &mut Option<T>, earlier: &Option<T>) {
+        if wish.as_ref().is_none_or(|wish| *wish == T::default()) {
+            wish.clone_from(earlier);
+        }
+    }
+    or(&mut settings.ipam_config, &earlier.ipam_config);
+    or(&mut settings.aliases, &earlier.aliases);
+    or(&mut settings.links, &earlier.links);
+    or(&mut settings.driver_opts, &earlier.driver_opts);
+    if settings.gw_priority == 0 {
+        settings.gw_priority = earlier.gw_priority;
+    }
+    if settings.mac_address.is_empty() {
+        settings.mac_address.clone_from(&earlier.mac_address);
+    }
+    if settings.network_id.is_empty() {
+        settings.network_id.clone_from(&earlier.network_id);
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests of options that meet each other, where dockerd has a rule of its own.
+
+use serde_json::{from_value, json};
+use shoal_engine::container::StopOptions;
+use shoal_engine::model::HostConfig;
+use shoal_engine::model::network::NetworkCreate;
+
+use super::harness::{Host, request};
+
+fn options(value: serde_json::Value) -> HostConfig {
+    from_value(value).unwrap()
+}
+
+async fn stop(host: &Host, id: &str) {
+    let at_once = StopOptions {
+        timeout_s: Some(0),
+        ..StopOptions::default()
+    };
+    host.engine.containers().stop(id, at_once).await.unwrap();
+}
+
+pub(crate) async fn an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd(host: Host) -> Host {
+    let passwd = host.folder.path().join("passwd");
+    std::fs::write(&passwd, "other:x:1000:77::/mounted:/bin/sh\n").unwrap();
+    let bind = format!("{}:/etc/passwd:ro", passwd.display());
+    let mut wanted = request(&["sleep", "1000"], options(json!({ "Binds": [bind] })));
+    wanted.config.user = "ann".to_owned();
+    let containers = host.engine.containers();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+
+    let said = host.exec(&id, "id -u; id -g; echo $HOME").await;
+    assert_eq!(said, "1000\n1000\n/mounted\n");
+    host
+}
+
+pub(crate) async fn a_sidecar_keeps_the_sysctls_and_may_use_ipv6(host: Host) -> Host {
+    let strict = json!({"NetworkMode": "bridge", "Sysctls": {"net.ipv4.ip_unprivileged_port_start": "1024"}});
+    let id = host.create("", &["sleep", "1000"], options(strict)).await;
+    host.engine.containers().start(&id).await.unwrap();
+
+    let sidecar = json!({"NetworkMode": format!("container:{id}"), "CapAdd": ["NET_ADMIN"]});
+    let script =
+        "cd /proc/sys/net; cat ipv4/ip_unprivileged_port_start ipv6/conf/default/disable_ipv6";
+    let (_, said) = host.run(&["sh", "-c", script], options(sidecar)).await;
+    assert_eq!(said, "1024\n0\n");
+    host
+}
+
+pub(crate) async fn a_negative_quota_lifts_the_limit_of_cpus(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let limited = options(json!({ "NanoCpus": 500_000_000 }));
+    let id = host.create("", &["sleep", "1000"], limited).await;
+    containers.start(&id).await.unwrap();
+    let script = "cd /sys/fs/cgroup; cat cpu.max cpu/cpu.cfs_quota_us 2>/dev/null";
+    for (update, quotas) in [
+        (json!({ "CpuQuota": -1 }), ["-1", "max"]),
+        (json!({ "NanoCpus": 250_000_000 }), ["25000"; 2]),
+    ] {
+        let update = from_value(update).unwrap();
+        containers.update(&id, update).await.unwrap();
+        let said = host.exec(&id, script).await;
+        assert!(quotas.iter().any(|quota| said.starts_with(quota)), "{said}");
+    }
+    host
+}
+
+pub(crate) async fn a_network_is_listed_once_and_keeps_its_settings(host: Host) -> Host {
+    let (containers, networks) = (host.engine.containers(), host.engine.networks());
+    let lan = NetworkCreate {
+        name: "lan".to_owned(),
+        ..NetworkCreate::default()
+    };
+    let lan = networks.create(lan).await.unwrap().id;
+    let mut wanted = request(&["sleep", "1000"], options(json!({ "NetworkMode": lan })));
+    let endpoints = json!({"EndpointsConfig": { &lan: {"Aliases": ["one"]} }});
+    wanted.networking_config = from_value(endpoints).unwrap();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    let listed = async || json!(host.inspect(&id).await.network_settings.networks);
+
+    networks.connect(&lan, &id, None).await.unwrap();
+    containers.start(&id).await.unwrap();
+    let found = listed().await;
+    assert_eq!(found.as_object().map(|all| all.len()), Some(1), "{found}");
+    assert_eq!(found["lan"]["Aliases"], json!(["one"]), "{found}");
+    assert_ne!(found["lan"]["IPAddress"], "", "{found}");
+
+    networks.disconnect(&lan, &id, false).await.unwrap();
+    stop(&host, &id).await;
+    containers.start(&id).await.unwrap();
+    assert!(listed().await["lan"].is_null());
+    host
+}
+
+pub(crate) async fn the_log_of_health_checks_outlasts_a_restart(host: Host) -> Host {
+    let mut wanted = request(&["sleep", "1000"], HostConfig::default());
+    let test = "[ -e /checked ] && exec sleep 1000; touch /checked; echo first";
+    let check = json!({"Test": ["CMD", "sh", "-c", test], "Interval": 10_000_000});
+    wanted.config.healthcheck = from_value(check).unwrap();
+    let containers = host.engine.containers();
+    let id = containers.create(None, wanted).await.unwrap().id;
+    let is_logged =
+        async || json!(host.inspect(&id).await.state.health)["Log"][0]["Output"] == "first\n";
+    containers.start(&id).await.unwrap();
+    host.until("a check has run", is_logged).await;
+
+    stop(&host, &id).await;
+    containers.start(&id).await.unwrap();
+    assert!(is_logged().await);
+    host
+}
