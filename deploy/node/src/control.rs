@@ -9,6 +9,10 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec};
 
+/// Warning for a node whose folder `cluster` was removed while it had tasks.
+pub const STRAY_TASKS: &str = "this node is in no cluster but has containers of tasks, which the cluster may have \
+    started elsewhere, too: put the folder `cluster` back, join again, or remove them with `swarm leave --force`";
+
 /// Membership of this node in a cluster, in Docker's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LocalNodeState {

@@ -43,6 +43,11 @@ pub trait Machine: Debug + Send + Sync {
     /// Tells the engine that the node is in no cluster, so that containers do not wait for one.
     fn stay_outside(&self);
 
+    /// Returns whether this host has containers of tasks.
+    fn has_tasks(&self) -> bool {
+        false
+    }
+
     /// Removes the containers of tasks and the cluster's networks, after the node has left its cluster.
     fn remove_tasks(&self) -> BoxFuture<'_, ()>;
 }

@@ -106,6 +106,10 @@ impl Node {
         if node.member().is_none() {
             node.shared.options.machine.stay_outside();
         }
+        if matches!(node.membership(), Membership::None) && node.shared.options.machine.has_tasks()
+        {
+            tracing::warn!("{}", crate::control::STRAY_TASKS);
+        }
         node
     }
 
@@ -414,6 +418,10 @@ impl Node {
     async fn do_leave(&self, force: bool) -> Result<(), Failure> {
         let _operation = self.begin()?;
         let departure = match self.membership() {
+            Membership::None if force && self.shared.options.machine.has_tasks() => {
+                self.shared.options.machine.remove_tasks().await;
+                return Ok(());
+            }
             Membership::None => {
                 return Err(Failure::unavailable("This node is not part of a swarm"));
             }

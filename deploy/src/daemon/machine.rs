@@ -90,6 +90,10 @@ impl Machine for RealMachine {
         self.0.stay_outside();
     }
 
+    fn has_tasks(&self) -> bool {
+        !self.0.list_task_containers().is_empty()
+    }
+
     fn remove_tasks(&self) -> BoxFuture<'_, ()> {
         remove_tasks(&self.0).boxed()
     }

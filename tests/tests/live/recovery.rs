@@ -278,6 +278,19 @@ fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Resu
     lab.ok("m3", "network rm before")?;
     let kept = run("find", &[&folder, "-name", "raft.former-*"])?.ok()?;
     ensure!(!kept.is_empty(), "the damaged files are deleted");
+
+    // Docker's way to reset a node.
+    lab.load_image(&["m3"])?;
+    let create = "service create -d --name db --stop-signal KILL --constraint node.hostname==m3";
+    lab.ok("m3", &format!("{create} {NAME} sleep 1000"))?;
+    converged(&lab, "m3", "db", "1/1")?;
+    kill(&lab, &["m3"])?;
+    std::fs::remove_dir_all(&folder)?;
+    lab.shoal(&["start", "m3"])?.ok()?;
+    let warnings = lab.ok("m3", "info --format {{.Warnings}}")?;
+    ensure!(warnings.contains("has containers of tasks"), "{warnings}");
+    lab.ok("m3", "swarm leave --force")?;
+    ensure!(lab.ok("m3", "ps -aq")?.is_empty());
     lab.down()
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use shoal_engine::container::ListOptions;
 use shoal_engine::events::Delivery;
 use shoal_engine::model::image::ImageListOptions;
-use shoal_node::control::{LocalNodeState, LocalNodeStatus};
+use shoal_node::control::{LocalNodeState, LocalNodeStatus, STRAY_TASKS};
 use shoal_proto::error::Failure;
 
 use super::build_cache;
@@ -127,7 +127,7 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
         info.insert("Debug".to_owned(), json!(facts.debug));
         info.insert(
             "Warnings".to_owned(),
-            warnings(info.get("Warnings"), &facts),
+            warnings(info.get("Warnings"), &context),
         );
         info.insert("Swarm".to_owned(), swarm::info::info(&context).await);
         gate::shown::info(info, request.version);
@@ -181,7 +181,10 @@ fn generic_resources(facts: &DaemonFacts) -> Value {
     }
 }
 
-fn warnings(of_engine: Option<&Value>, facts: &DaemonFacts) -> Value {
+fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
+    let has_strays = context.node.status().state == LocalNodeState::Inactive
+        && !context.engine.list_task_containers().is_empty();
+    let facts = context.facts.load();
     let of_engine = of_engine
         .and_then(Value::as_array)
         .into_iter()
@@ -192,6 +195,7 @@ fn warnings(of_engine: Option<&Value>, facts: &DaemonFacts) -> Value {
         .iter()
         .map(|text| json!(text))
         .chain(of_engine)
+        .chain(has_strays.then(|| json!(format!("WARNING: {STRAY_TASKS}"))))
         .collect();
     if all.is_empty() {
         Value::Null

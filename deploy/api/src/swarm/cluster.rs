@@ -62,7 +62,10 @@ pub(crate) async fn join(context: Arc<Context>, mut request: Request) -> Answer 
 }
 
 pub(crate) async fn leave(context: Arc<Context>, request: Request) -> Answer {
-    if context.node.status().state == LocalNodeState::Inactive {
+    // A node in no cluster may still have tasks to remove.
+    if context.node.status().state == LocalNodeState::Inactive
+        && context.engine.list_task_containers().is_empty()
+    {
         return Err(Failure::unavailable(NOT_MEMBER).into());
     }
     context.node.leave(request.query.flag("force")).await?;

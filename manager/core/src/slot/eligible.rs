@@ -34,11 +34,8 @@ impl Eligible {
     pub(crate) fn keeps(&self, node: Option<&Node>) -> bool {
         node.is_some_and(|node| {
             !is_gone(Some(node))
-                && match node.spec.availability {
-                    Availability::Active => self.matches(node),
-                    Availability::Pause => true,
-                    Availability::Drain => false,
-                }
+                && node.spec.availability != Availability::Drain
+                && self.matches(node)
         })
     }
 }
