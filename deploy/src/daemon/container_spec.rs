@@ -256,7 +256,12 @@ fn cpu_quota(nano_cpus: i64) -> (i64, i64) {
 fn extra_hosts(lines: &[String]) -> Vec<String> {
     lines
         .iter()
-        .filter_map(|line| line.split_once(char::is_whitespace))
+        .filter_map(|line| {
+            line.split('#')
+                .next()?
+                .trim()
+                .split_once(char::is_whitespace)
+        })
         .flat_map(|(addr, names)| {
             names
                 .split_whitespace()
@@ -567,6 +572,12 @@ mod tests {
     use shoal_proto::spec::{PortConfig, TaskSpec};
 
     use super::*;
+
+    #[test]
+    fn lines_of_hosts_may_have_blanks_and_comments() {
+        let lines = [" 10.0.0.1  a b # mine", "# 10.0.0.2 c"].map(str::to_owned);
+        assert_eq!(extra_hosts(&lines), ["a:10.0.0.1", "b:10.0.0.1"]);
+    }
 
     fn task(container: ContainerSpec) -> Task {
         Task {

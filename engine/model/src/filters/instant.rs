@@ -43,6 +43,11 @@ fn nanos_since_1970(text: &str, now: Timestamp) -> Option<i128> {
     if let Ok(instant) = text.parse::<jiff::Timestamp>() {
         return Some(instant.as_nanosecond());
     }
+    if let Some((date, zone)) = text.split_at_checked("2020-01-01".len())
+        && let Ok(midnight) = format!("{date}T00:00{zone}").parse::<jiff::Timestamp>()
+    {
+        return Some(midnight.as_nanosecond());
+    }
     // As in dockerd, a date without a zone is in the host's time zone.
     if let Ok(local) = text.parse::<DateTime>() {
         return Some(TimeZone::system().to_timestamp(local).ok()?.as_nanosecond());
@@ -73,6 +78,8 @@ mod tests {
             ("1000", 1000),
             ("1970-01-01T00:00:10Z", 10),
             ("1970-01-01T02:01+02:00", 60),
+            ("1970-01-01Z", 0),
+            ("1970-01-01-02:00", 7200),
         ] {
             assert_eq!(read(text), Ok(Some(Timestamp::from_seconds(seconds))));
         }

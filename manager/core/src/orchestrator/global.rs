@@ -9,6 +9,7 @@ use shoal_proto::task_state::TaskState;
 
 use crate::draft::Draft;
 use crate::plan::SlotKey;
+use crate::restart::is_gone;
 use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
@@ -25,7 +26,13 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
     };
     for task in tasks.iter().filter(|task| is_runnable(task)) {
         let node = task.node_id.and_then(|id| draft.store.node(id));
-        if !eligible.keeps(node.map(Arc::as_ref)) {
+        // As in Swarm, the labels of a paused node count when it is active again, but new constraints count at once.
+        let is_paused = |node: &Arc<Node>| {
+            node.spec.availability == Availability::Pause && !is_gone(Some(node))
+        };
+        let is_frozen =
+            node.is_some_and(is_paused) && task.spec.placement == service.spec.task.placement;
+        if !is_frozen && !eligible.keeps(node.map(Arc::as_ref)) {
             draft.set_desired(task, TaskState::Shutdown);
         }
     }

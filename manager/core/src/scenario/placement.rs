@@ -556,3 +556,18 @@ fn the_labels_of_a_paused_node_count_when_it_is_active_again() {
         assert!(!stays(&world), "{}", world.show(web));
     }
 }
+
+#[test]
+fn a_new_constraint_takes_a_global_task_from_a_paused_node() {
+    let mut world = World::new(1);
+    let agent = world.create(global("agent"));
+    world.run();
+    world.availability(1, Availability::Pause);
+    world.update(agent, |spec| {
+        *spec = with_task(spec.clone(), |task| {
+            task.placement.constraints = vec!["node.labels.on==1".into()];
+        });
+    });
+    world.run();
+    assert!(world.runnable(agent).is_empty(), "{}", world.show(agent));
+}

@@ -19,17 +19,21 @@ pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
         }
         other => return Err(ApiError::invalid(format!("invalid MountType: {other:?}"))),
     };
+    // Some clients send the options of all kinds, and fill in one.
+    fn is_set<T: Default + PartialEq>(options: Option<&T>) -> bool {
+        options.is_some_and(|options| *options != T::default())
+    }
     let misplaced = [
         (
-            kind != MountKind::Bind && given.bind_options.is_some(),
+            kind != MountKind::Bind && is_set(given.bind_options.as_ref()),
             "BindOptions",
         ),
         (
-            kind != MountKind::Volume && given.volume_options.is_some(),
+            kind != MountKind::Volume && is_set(given.volume_options.as_ref()),
             "VolumeOptions",
         ),
         (
-            kind != MountKind::Tmpfs && given.tmpfs_options.is_some(),
+            kind != MountKind::Tmpfs && is_set(given.tmpfs_options.as_ref()),
             "TmpfsOptions",
         ),
         (given.image_options.is_some(), "ImageOptions"),

@@ -152,11 +152,13 @@ impl Converter<'_> {
 
     fn meta(&self, stage: &Stage) -> pb::Meta {
         let options = self.options;
+        let mut env = stage.environment.entries();
+        let proxy_env = proxies(options, &mut env);
         pb::Meta {
-            env: stage.environment.entries(),
+            env,
             cwd: stage.directory().to_owned(),
             user: stage.image.config.user.clone(),
-            proxy_env: proxies(options),
+            proxy_env,
             extra_hosts: options.hosts.clone(),
             hostname: options.hostname.clone(),
             ulimit: options.ulimits.clone(),
@@ -460,9 +462,21 @@ fn device(text: &str) -> Result<pb::CdiDevice, Error> {
 }
 
 /// Returns the proxies among the build arguments. Commands see them as variables, but they are no part of the
-/// cache's key.
-fn proxies(options: &super::Options) -> Option<pb::ProxyEnv> {
-    let get = |name: &str| {
+/// cache's key. The classic builder lets a variable of `env` win; the argument's other spelling is then added to it.
+fn proxies(options: &super::Options, env: &mut Vec<String>) -> Option<pb::ProxyEnv> {
+    let mut get = |name: &str| {
+        let is_set = |env: &[String], name: &str| {
+            let mut names = env.iter().filter_map(|entry| entry.split_once('='));
+            names.any(|(other, _)| other == name)
+        };
+        if options.is_classic && (is_set(env, name) || is_set(env, &name.to_uppercase())) {
+            for (argument, value) in &options.arguments {
+                if argument.eq_ignore_ascii_case(name) && !is_set(env, argument) {
+                    env.push(format!("{argument}={value}"));
+                }
+            }
+            return String::new();
+        }
         let mut arguments = options.arguments.iter();
         let argument = arguments.rfind(|(argument, _)| argument.eq_ignore_ascii_case(name));
         argument.map(|(_, value)| value.clone()).unwrap_or_default()

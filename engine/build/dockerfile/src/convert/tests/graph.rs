@@ -32,3 +32,19 @@ result #4
 ";
     assert_eq!(graph, expected);
 }
+
+#[test]
+fn the_classic_builder_lets_a_variable_win_over_a_proxy_argument() {
+    let options = [
+        ("shoal.classic", "1"),
+        ("build-arg:http_proxy", "proxy"),
+        ("build-arg:no_proxy", "a"),
+        ("build-arg:NO_PROXY", "a"),
+    ];
+    let text = "FROM base\nENV no_proxy=mine\nRUN true\n";
+    let targets = run(request(text, &options), &host()).unwrap();
+    let graph = dump(&targets[0].definition);
+    for part in ["no_proxy=mine", "NO_PROXY=a", "proxy proxy \n"] {
+        assert!(graph.contains(part), "{part} is not in {graph}");
+    }
+}
