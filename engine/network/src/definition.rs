@@ -288,14 +288,16 @@ fn read_ipam(request: &NetworkCreate, requested: &mut RequestedBridge) -> Result
         )));
     }
 
-    let pools = ipam.config.as_deref().unwrap_or_default();
-    let [pool] = pools else {
+    // As in dockerd, the IPv6 subnets of a network without IPv6 do not count.
+    let pools = ipam.config.iter().flatten();
+    let pools: Vec<_> = pools
+        .filter(|pool| pool.subnet.parse::<ipnet::Ipv6Net>().is_err())
+        .collect();
+    let [pool] = pools[..] else {
         return if pools.is_empty() {
             Ok(())
         } else {
-            Err(invalid(
-                "bridge driver supports only one IPv4 subnet, and none for IPv6",
-            ))
+            Err(invalid("bridge driver supports only one IPv4 subnet"))
         };
     };
 
@@ -371,6 +373,7 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
     };
 
     match name {
+        OPTION_BRIDGE if value.is_empty() => {}
         OPTION_BRIDGE => {
             let length_ok = (1..=15).contains(&value.len());
             if !length_ok

@@ -470,8 +470,13 @@ impl Core {
             self.forget_neighbour(&endpoint);
         }
 
-        {
+        let was_gateway = {
             let mut state = lock(&self.state);
+            let gateway = state
+                .records
+                .get(id)
+                .and_then(|record| state.gateway(record));
+            let was_gateway = gateway.is_some_and(|one| one.info.endpoint_id == endpoint_id);
             if let Some(record) = state.records.get_mut(id) {
                 record
                     .endpoints
@@ -479,9 +484,13 @@ impl Core {
             }
 
             state.rebuild_zone(&endpoint.info.network_id);
-        }
+            was_gateway
+        };
 
-        errors.note(self.restore_default_route(id));
+        // Otherwise the route stays, which the container may have set itself, for example into a VPN.
+        if was_gateway {
+            errors.note(self.restore_default_route(id));
+        }
         errors.note(self.sync_sandbox(id));
         // The companion has closed the ports by now, so that another container can open them.
         lock(&self.state).ports.release(&endpoint.info.ports);

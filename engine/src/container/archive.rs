@@ -206,8 +206,18 @@ pub(crate) async fn extract(
 /// Fails if `target` is read-only. As in dockerd, a path in a volume is writable if the volume is,
 /// and any other path is writable if the root file system is.
 fn check_writable(record: &Record, target: &Path) -> Result<(), Failure> {
-    let mut tmpfs = record.host_config.tmpfs.iter().flatten();
-    if record.state.phase.has_process() && tmpfs.any(|(path, _)| target.starts_with(path)) {
+    let mounted = record
+        .mounts
+        .iter()
+        .filter(|mount| mount.kind == MountKind::Tmpfs && mount.writable);
+    let tmpfs = record
+        .host_config
+        .tmpfs
+        .iter()
+        .flatten()
+        .map(|(path, _)| path);
+    let mut tmpfs = tmpfs.chain(mounted.map(|mount| &mount.destination));
+    if record.state.phase.has_process() && tmpfs.any(|path| target.starts_with(path)) {
         return Ok(());
     }
     let volumes = record

@@ -19,8 +19,13 @@ pub(super) fn resolve(pid: i64, name: &str, groups: &[String]) -> Result<Contain
     let Some(own) = own.transpose().map_err(failed)? else {
         return user::resolve(&seen, name, groups);
     };
-    let Ok(mut found) = user::resolve(&own, name, groups) else {
-        return user::resolve(&seen, name, groups);
+    let mut found = match (user::resolve(&own, name, groups), name.split_once(':')) {
+        (Err(UserError::NoUser(_)), _) => return user::resolve(&seen, name, groups),
+        (Err(UserError::NoGroup(_)), Some((user, group))) => {
+            let gid = user::resolve(&seen, &format!("0:{group}"), &[])?.gid;
+            user::resolve(&own, &format!("{user}:{gid}"), groups)?
+        }
+        (found, _) => found?,
     };
     if let Ok(mounted) = user::resolve(&seen, &found.uid.to_string(), &[])
         && mounted.home != "/"

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::environment::Environment;
 use super::instance::Container;
 use super::record::{MountKind, MountRecord, Record};
-use super::{exec_user, files, log_source, signal, spec_input};
+use super::{exec_user, files, log_source, network, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
@@ -194,10 +194,19 @@ pub(crate) fn prepare_disk(
         });
     }
 
-    disk.files = files::mounts(inner, container)
-        .into_iter()
-        .map(|(path, target)| (path, target.to_owned()))
-        .collect();
+    // A container that joins another one also gets the network files that the other one has mounted.
+    let owners_mounts = network::owner(inner, container).record().mounts.clone();
+    for (path, target) in files::mounts(inner, container) {
+        let is_it =
+            |mount: &&MountRecord| mount.kind == MountKind::Bind && mount.destination == target;
+        match owners_mounts.iter().find(is_it) {
+            Some(mount) => disk.mounts.push(ResolvedMount {
+                source: PathBuf::from(&mount.source),
+                record: mount.clone(),
+            }),
+            None => disk.files.push((path, target.to_owned())),
+        }
+    }
 
     let secrets = inner.files_folder(&record.id);
     for file in &record.files {
@@ -302,8 +311,13 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
 
     let created = match map.map(IdMap::root) {
         None => std::fs::create_dir_all(&source),
-        owner => Directory::open(Path::new("/"))
-            .and_then(|root| root.make_path_for(&source, 0o755, owner).map(drop)),
+        owner => {
+            // A new folder in which another start has made its own would count as replaced.
+            static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+            let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+            Directory::open(Path::new("/"))
+                .and_then(|root| root.make_path_for(&source, 0o755, owner).map(drop))
+        }
     };
     created.map_err(|error| {
         Failure::new(

@@ -51,9 +51,10 @@ fn is_default(mode: &str) -> bool {
     matches!(mode, "" | "default" | DEFAULT)
 }
 
-/// Checks the links of a new container.
+/// Checks the links of a new container. On a network with a DNS server, the target may come later, or be an alias.
 pub(super) fn check(inner: &Inner, host: &HostConfig) -> Result<(), Failure> {
-    for link in parse_all(host.links.as_ref())? {
+    let links = parse_all(host.links.as_ref())?;
+    for link in links.iter().filter(|_| is_default(&host.network_mode)) {
         inner.containers.find(&link.target).map_err(|failure| {
             // Do not return "not found" here, because clients take it to mean that the image is
             // missing.
@@ -251,7 +252,8 @@ fn variables(own: &str, linked: &Linked) -> Vec<String> {
     // Sorts TCP before UDP for equal port numbers, as dockerd does.
     exposed.sort_unstable();
     let mut all = Vec::new();
-    if let Some((port, protocol)) = exposed.first() {
+    let first_tcp = exposed.iter().find(|(_, protocol)| *protocol == "tcp");
+    if let Some((port, protocol)) = first_tcp.or(exposed.first()) {
         all.push(format!("{alias}_PORT={protocol}://{address}:{port}"));
     }
     for ((first, protocol), (last, of_last)) in runs(&exposed) {

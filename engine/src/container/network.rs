@@ -163,6 +163,37 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
     }
 }
 
+/// When the runtime has to set a container's network sysctls.
+pub(super) enum Sysctls {
+    /// Links take the defaults over when they arrive, and the sysctls of their endpoints come last.
+    BeforeLinks,
+    /// A sysctl names a link such as `eth0`.
+    AfterLinks,
+}
+
+/// Returns `None` if a container has no network sysctls.
+pub(super) fn sysctls_order(host: &HostConfig) -> Option<Sysctls> {
+    let names = host.sysctls.iter().flatten();
+    let mut order = None;
+    for (name, _) in names {
+        match name.split(['.', '/']).collect::<Vec<_>>()[..] {
+            ["net", _, "conf" | "neigh", link, ..] if !["all", "default", "lo"].contains(&link) => {
+                return Some(Sysctls::AfterLinks);
+            }
+            ["net", ..] => order = Some(Sysctls::BeforeLinks),
+            _ => {}
+        }
+    }
+    order
+}
+
+/// Returns whether a container's sysctls say if new links have IPv6.
+fn decides_on_ipv6(host: &HostConfig) -> bool {
+    let sysctls = host.sysctls.as_ref();
+    let names = ["all", "default"].map(|link| format!("net.ipv6.conf.{link}.disable_ipv6"));
+    sysctls.is_some_and(|sysctls| names.iter().any(|name| sysctls.contains_key(name)))
+}
+
 fn creates_links(host: &HostConfig) -> bool {
     let added = host.cap_add.as_deref().unwrap_or_default();
     host.privileged || capabilities::includes(added, "CAP_NET_ADMIN")
@@ -224,7 +255,7 @@ pub(crate) async fn namespace(
                 }
                 share_users(inner, record, sandbox.user.as_deref())?;
             }
-            if creates_links(&record.host_config) {
+            if creates_links(&record.host_config) && !decides_on_ipv6(&other.record().host_config) {
                 inner.networks.expect_links(&other.id).await?;
             }
             Ok(Some(sandbox))
@@ -649,6 +680,7 @@ pub(crate) async fn connect(
             .asked_macs
             .insert(found.name.clone(), settings.mac_address.clone());
         record.networks.insert(found.name.clone(), settings);
+        replace_ids(inner, &mut record);
     }
 
     if running {

@@ -483,6 +483,8 @@ fn resume(inner: &Arc<Inner>) {
         let was_to_be_removed = match state.phase {
             Phase::Removing => true,
             Phase::Exited => auto_remove && has_run(state),
+            // Its client has lost the daemon before the start, and the name would stay taken.
+            Phase::Created => auto_remove,
             _ => false,
         };
         match state.phase {

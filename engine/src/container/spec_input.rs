@@ -372,12 +372,7 @@ pub(crate) fn limits(host: &HostConfig) -> Result<Limits, Failure> {
         writes_per_second: throttles(host.blkio_device_write_iops.as_deref())?,
         huge_pages: Default::default(),
     }
-    // As in dockerd, the quota -1 lifts the limit of `--cpus`, which nothing else can do.
-    .with_nano_cpus(if host.cpu_quota < 0 {
-        0
-    } else {
-        host.nano_cpus
-    }))
+    .with_nano_cpus(host.nano_cpus))
 }
 
 fn throttles(devices: Option<&[ThrottleDevice]>) -> Result<Vec<Throttle>, Failure> {

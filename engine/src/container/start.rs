@@ -192,17 +192,20 @@ async fn run(
     let namespace = namespace?;
     let disk = disk.map_err(|error| LaunchError::from(Failure::internal(&error)))??;
 
-    let (attached, spawned) = tokio::join!(
-        inner
-            .metrics
-            .stepped(Step::Network, network::attach(inner, container)),
-        inner.metrics.stepped(
-            Step::Shim,
-            launch::spawn(
-                inner, container, &record, namespace, disk, checkpoint, given_up
-            )
-        ),
+    let attach = network::attach(inner, container);
+    let attach = inner.metrics.stepped(Step::Network, attach);
+    let spawn = launch::spawn(
+        inner, container, &record, namespace, disk, checkpoint, given_up,
     );
+    let spawn = inner.metrics.stepped(Step::Shim, spawn);
+    let (attached, spawned) = match network::sysctls_order(&record.host_config) {
+        None => tokio::join!(attach, spawn),
+        Some(network::Sysctls::AfterLinks) => (attach.await, spawn.await),
+        Some(network::Sysctls::BeforeLinks) => {
+            let spawned = spawn.await;
+            (attach.await, spawned)
+        }
+    };
     // Store the shim before returning an error of another step, because `clean_up` ends only a
     // stored shim.
     let shim = match spawned {

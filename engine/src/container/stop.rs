@@ -29,7 +29,8 @@ pub(crate) async fn stop(
 ) -> Result<(), Failure> {
     let config = container.record().config.clone();
     let asked = options.signal.as_deref().filter(|text| !text.is_empty());
-    let stop_signal = stop_signal(asked.unwrap_or(&config.stop_signal))?;
+    let asked = asked.map(signal::parse).transpose()?;
+    let stop_signal = asked.unwrap_or_else(|| stop_signal(&config.stop_signal));
     let grace_s = options.timeout_s.or(config.stop_timeout).unwrap_or(GRACE_S);
 
     container.boots.store(false, Ordering::Relaxed);
@@ -48,13 +49,9 @@ pub(crate) async fn stop(
     Ok(())
 }
 
-/// Parses the name or number of a stop signal; an empty text selects SIGTERM.
-fn stop_signal(text: &str) -> Result<i32, Failure> {
-    if text.is_empty() {
-        Ok(signal::TERM)
-    } else {
-        signal::parse(text)
-    }
+/// Returns the configured stop signal. It is SIGTERM if there is none, or if an image has brought an invalid one.
+fn stop_signal(text: &str) -> i32 {
+    signal::parse(text).unwrap_or(signal::TERM)
 }
 
 /// Converts a grace period in seconds to a duration. Returns `None`, which means no limit, for a
@@ -118,7 +115,7 @@ async fn stop_for_now(
         return Ok(());
     };
     let config = container.record().config.clone();
-    deliver(inner, container, &shim, stop_signal(&config.stop_signal)?).await;
+    deliver(inner, container, &shim, stop_signal(&config.stop_signal)).await;
 
     let limit = match config.stop_timeout {
         Some(seconds) if !is_final => {
@@ -225,7 +222,7 @@ pub(crate) async fn kill(
         ))
     };
     let configured_stop_signal = container.record().config.stop_signal.clone();
-    let stop_signal = stop_signal(&configured_stop_signal)?;
+    let stop_signal = stop_signal(&configured_stop_signal);
     if number == signal::KILL
         && let Some(over) = container.start_over()
         && cancel_start(container, &over).await

@@ -34,16 +34,68 @@ pub(crate) async fn an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd(hos
     host
 }
 
-pub(crate) async fn a_sidecar_keeps_the_sysctls_and_may_use_ipv6(host: Host) -> Host {
-    let strict = json!({"NetworkMode": "bridge", "Sysctls": {"net.ipv4.ip_unprivileged_port_start": "1024"}});
-    let id = host.create("", &["sleep", "1000"], options(strict)).await;
+pub(crate) async fn a_sidecar_gets_the_network_settings_of_its_owner(host: Host) -> Host {
+    let resolver = host.folder.path().join("resolver");
+    std::fs::write(&resolver, "search mounted\n").unwrap();
+    let owner = json!({
+        "NetworkMode": "bridge",
+        "Binds": [format!("{}:/etc/resolv.conf:ro", resolver.display())],
+        "Sysctls": {"net.ipv4.ip_unprivileged_port_start": "1024", "net.ipv4.conf.default.arp_ignore": "2"},
+    });
+    let id = host.create("", &["sleep", "1000"], options(owner)).await;
     host.engine.containers().start(&id).await.unwrap();
 
     let sidecar = json!({"NetworkMode": format!("container:{id}"), "CapAdd": ["NET_ADMIN"]});
-    let script =
-        "cd /proc/sys/net; cat ipv4/ip_unprivileged_port_start ipv6/conf/default/disable_ipv6";
+    let script = "(echo more >> /etc/resolv.conf) 2>/dev/null; cd /proc/sys/net; cat /etc/resolv.conf \
+        ipv4/ip_unprivileged_port_start ipv4/conf/eth0/arp_ignore ipv6/conf/default/disable_ipv6";
     let (_, said) = host.run(&["sh", "-c", script], options(sidecar)).await;
-    assert_eq!(said, "1024\n0\n");
+    assert_eq!(said, "search mounted\n1024\n2\n0\n");
+    host
+}
+
+pub(crate) async fn a_link_on_a_network_may_come_before_its_target(host: Host) -> Host {
+    let lan = NetworkCreate {
+        name: "lan".to_owned(),
+        ..NetworkCreate::default()
+    };
+    host.engine.networks().create(lan).await.unwrap();
+    let linked = options(json!({"NetworkMode": "lan", "Links": ["later:peer"]}));
+    let first = host.create("", &["sleep", "1000"], linked).await;
+    host.engine.containers().start(&first).await.unwrap();
+    let plain = options(json!({"NetworkMode": "lan"}));
+    let later = host.create("later", &["sleep", "1000"], plain).await;
+    host.engine.containers().start(&later).await.unwrap();
+
+    let address =
+        json!(host.inspect(&later).await.network_settings.networks)["lan"]["IPAddress"].clone();
+    let said = host.exec(&first, "busybox nslookup -type=a peer.").await;
+    assert!(said.contains(address.as_str().unwrap()), "{said}");
+    host
+}
+
+pub(crate) async fn a_route_of_the_container_outlasts_a_disconnect(host: Host) -> Host {
+    let networks = host.engine.networks();
+    let pools = json!({"Config": [{"Subnet": "fd00:9::/64"}]});
+    let inner = json!({"Name": "inner", "Internal": true, "IPAM": pools});
+    networks.create(from_value(inner).unwrap()).await.unwrap();
+    let admin = options(json!({"NetworkMode": "bridge", "CapAdd": ["NET_ADMIN"]}));
+    let id = host.create("", &["sleep", "1000"], admin).await;
+    host.engine.containers().start(&id).await.unwrap();
+    networks.connect("inner", &id, None).await.unwrap();
+
+    host.exec(&id, "ip route replace default dev lo").await;
+    networks.disconnect("inner", &id, false).await.unwrap();
+    let routes = host.exec(&id, "ip route").await;
+    assert!(routes.starts_with("default dev lo"), "{routes}");
+    host
+}
+
+pub(crate) async fn a_new_daemon_removes_what_was_to_run_once(host: Host) -> Host {
+    let once = options(json!({"AutoRemove": true}));
+    let id = host.create("job", &["true"], once).await;
+    let host = host.reopen().await;
+    let is_gone = async || host.engine.containers().inspect(&id, false).await.is_err();
+    host.until("the container is gone", is_gone).await;
     host
 }
 
@@ -85,6 +137,8 @@ pub(crate) async fn a_network_is_listed_once_and_keeps_its_settings(host: Host) 
     assert_eq!(found["lan"]["Aliases"], json!(["one"]), "{found}");
     assert_ne!(found["lan"]["IPAddress"], "", "{found}");
 
+    stop(&host, &id).await;
+    containers.start(&id).await.unwrap();
     networks.disconnect(&lan, &id, false).await.unwrap();
     stop(&host, &id).await;
     containers.start(&id).await.unwrap();

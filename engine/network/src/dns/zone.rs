@@ -173,7 +173,12 @@ pub struct View {
 impl View {
     /// Returns the addresses of a name. Returns `None` if no zone contains the name.
     pub fn resolve(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
-        let name = self.resolver.links.get(name).map_or(name, String::as_str);
+        let target = self.resolver.links.get(name);
+        let linked = target.and_then(|target| self.resolve_in_zones(target));
+        linked.or_else(|| self.resolve_in_zones(name))
+    }
+
+    fn resolve_in_zones(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
         let mut known = None;
         for zone in &self.zones {
             let zone = zone.load();

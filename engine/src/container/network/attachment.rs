@@ -155,18 +155,17 @@ pub(super) async fn connect(
     mut settings: EndpointSettings,
 ) -> Result<(), Failure> {
     endpoint::options(&settings, &[])?;
-    if let Some(earlier) = container.record().networks.get(network) {
-        super::names::complete(&mut settings, earlier);
-    }
-    let (running, taken) = {
+    let (running, stored) = {
         let record = container.record();
-        (
-            record.state.phase.has_process(),
-            stored_name(&record, network).is_some(),
-        )
+        let stored = stored_name(&record, network);
+        if let Some(earlier) = stored.as_ref().and_then(|name| record.networks.get(name)) {
+            super::names::complete(&mut settings, earlier);
+        }
+        (record.state.phase.has_process(), stored)
     };
+    let network = stored.as_deref().unwrap_or(network);
 
-    if taken && running {
+    if stored.is_some() && running {
         return Err(Failure::conflict(format!(
             "{} is already attached to network {network}",
             container.name()

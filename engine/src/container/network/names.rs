@@ -29,6 +29,16 @@ pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
         }
         record.networks.insert(name, settings);
     }
+
+    // [`primary`] needs the id before the first start, too.
+    let mode = &record.host_config.network_mode;
+    if mode.len() >= SHORT_ID
+        && !record.networks.contains_key(mode)
+        && let Some((id, name)) = inner.networks.id_and_name(mode)
+        && let Some(settings) = record.networks.get_mut(&name)
+    {
+        settings.network_id = id;
+    }
 }
 
 /// Returns the name of the network that the container's network mode selects, unless the container has left it.

@@ -64,9 +64,9 @@ fn conflicts(host: &HostConfig, update: &UpdateRequest) -> Result<(), Failure> {
 fn replace_limits(host: &mut HostConfig, update: &UpdateRequest) {
     replace(&mut host.cpu_shares, &update.cpu_shares);
     replace(&mut host.nano_cpus, &update.nano_cpus);
-    if update.nano_cpus > 0 {
-        // An earlier update may have lifted the limit.
-        host.cpu_quota = 0;
+    // As in dockerd, the quota -1 lifts the limit of `--cpus`, which nothing else can do.
+    if update.cpu_quota < 0 && update.nano_cpus == 0 {
+        host.nano_cpus = 0;
     }
     replace(&mut host.cpu_period, &update.cpu_period);
     replace(&mut host.cpu_quota, &update.cpu_quota);
