@@ -1,6 +1,7 @@
 //! `POST /build`, the route for build contexts in an archive, and `POST /build/cancel`.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -65,7 +66,7 @@ fn json_of<T: DeserializeOwned + Default>(query: &Query, name: &str) -> Result<T
 }
 
 /// Translates the parameters into the options of the frontend.
-fn options(query: &Query) -> Result<BTreeMap<String, String>, ApiError> {
+fn options(query: &Query, gateway: Option<Ipv4Addr>) -> Result<BTreeMap<String, String>, ApiError> {
     if query.flag("squash") {
         return Err(ApiError::invalid(
             "squash is not supported: use a stage and COPY --from",
@@ -104,7 +105,11 @@ fn options(query: &Query) -> Result<BTreeMap<String, String>, ApiError> {
         options.extend(pairs.map(|(name, value)| (format!("{prefix}{name}"), value)));
     }
     let hosts = query.all("extrahosts").into_iter();
-    let hosts: Vec<_> = hosts.map(|host| host.replacen(':', "=", 1)).collect();
+    let hosts = hosts.map(|host| match (host.strip_suffix(":host-gateway"), gateway) {
+        (Some(name), Some(gateway)) => format!("{name}={gateway}"),
+        _ => host.replacen(':', "=", 1),
+    });
+    let hosts: Vec<_> = hosts.collect();
     if !hosts.is_empty() {
         options.insert("add-hosts".to_owned(), hosts.join(","));
     }
@@ -165,7 +170,8 @@ fn is_address(remote: &str) -> bool {
 
 pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;
-    let mut options = options(query)?;
+    let gateway = context.engine.networks().controller().host_gateway();
+    let mut options = options(query, gateway)?;
     let wants_trace = match query.text("version") {
         "" | "1" => false,
         "2" => true,
@@ -241,9 +247,10 @@ mod tests {
         let query = Query::parse(
             "dockerfile=a%2FDockerfile&t=x&t=y:1&buildargs=%7B%22A%22%3A%221%22%2C%22B%22%3Anull%7D&\
              labels=null&nocache=1&networkmode=default&cpuquota=5&memory=0&shmsize=0&extrahosts=db:::1&pull=1&\
+             extrahosts=up:host-gateway&\
              ulimits=%5B%7B%22Name%22%3A%22core%22%2C%22Soft%22%3A0%2C%22Hard%22%3A1%7D%5D",
         );
-        let options = options(&query).unwrap();
+        let options = options(&query, Some(Ipv4Addr::new(172, 17, 0, 1))).unwrap();
         let shown: Vec<_> = options
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
@@ -251,7 +258,7 @@ mod tests {
         assert_eq!(
             shown,
             [
-                "add-hosts=db=::1",
+                "add-hosts=db=::1,up=172.17.0.1",
                 "build-arg:A=1",
                 "cpu-quota=5",
                 "filename=a/Dockerfile",
@@ -262,7 +269,7 @@ mod tests {
         );
         assert_eq!(exports(&query).unwrap()[0].attributes["name"], "x,y:1");
         let refused = |text: &str| {
-            super::options(&Query::parse(text))
+            super::options(&Query::parse(text), None)
                 .unwrap_err()
                 .message()
                 .to_owned()

@@ -28,7 +28,9 @@ const MOST_IMAGES: usize = 32;
 pub(super) async fn load(services: &Services, job: &Job, source: &CacheSource) -> Vec<Arc<List>> {
     let name = match source {
         CacheSource::Registry(place) => place.name.to_string(),
-        CacheSource::Client { folder, .. } => folder.clone(),
+        CacheSource::Client { folder: name, .. } | CacheSource::Invalid { name, .. } => {
+            name.clone()
+        }
     };
     let title = format!("importing cache manifest from {name}");
     let shown = Steps::begin(&job.progress, 0, &title);
@@ -37,6 +39,7 @@ pub(super) async fn load(services: &Services, job: &Job, source: &CacheSource) -
         CacheSource::Client { folder, manifest } => {
             from_client(services, job, folder, manifest).await
         }
+        CacheSource::Invalid { reason, .. } => Err(BuildError::invalid(reason.clone())),
     };
     if matches!(&lists, Ok(lists) if lists.is_empty()) {
         shown

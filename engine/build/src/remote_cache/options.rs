@@ -33,6 +33,8 @@ pub enum CacheSource {
     Registry(RegistryPlace),
     /// A folder of the client.
     Client { folder: String, manifest: Digest },
+    /// A name that no image can have, such as one with an empty variable as its tag. It costs only the cache.
+    Invalid { name: String, reason: String },
 }
 
 /// Where to write a cache.
@@ -128,7 +130,8 @@ fn source(entry: &CacheOptionsEntry) -> Result<CacheSource, BuildError> {
     match entry.r#type.as_str() {
         "registry" => {
             attributes.check_names(&["ref", "registry.insecure"])?;
-            Ok(CacheSource::Registry(attributes.place()?))
+            let is_insecure = attributes.flag("registry.insecure", false)?;
+            Ok(image(attributes.text("ref"), is_insecure))
         }
         "local" => {
             attributes.check_names(&["src", "digest", "tag"])?;
@@ -232,8 +235,8 @@ pub fn sources_of_frontend(
 
     let old = options.get(OLD_IMPORTS).map_or("", String::as_str);
     let old = old.split(',').map(str::trim);
-    let old = old.filter(|name| !name.is_empty()).map(image);
-    let mut sources = old.collect::<Result<Vec<_>, _>>()?;
+    let old = old.filter(|name| !name.is_empty());
+    let mut sources: Vec<_> = old.map(|name| image(name, false)).collect();
     if let Some(text) = options.get(IMPORTS) {
         let entries: Vec<Entry> = serde_json::from_str(text).map_err(|error| {
             BuildError::invalid(format!("invalid frontend option {IMPORTS}: {error}"))
@@ -246,13 +249,17 @@ pub fn sources_of_frontend(
 }
 
 /// Reads the name of an image that contains a cache.
-fn image(name: &str) -> Result<CacheSource, BuildError> {
-    let invalid = |error| BuildError::invalid(format!("--cache-from {name}: {error}"));
-    let reference = Reference::parse(name).map_err(invalid)?;
-    Ok(CacheSource::Registry(RegistryPlace {
-        name: reference.or_latest(),
-        is_insecure: false,
-    }))
+fn image(name: &str, is_insecure: bool) -> CacheSource {
+    match Reference::parse(name) {
+        Ok(reference) => CacheSource::Registry(RegistryPlace {
+            name: reference.or_latest(),
+            is_insecure,
+        }),
+        Err(error) => CacheSource::Invalid {
+            name: name.to_owned(),
+            reason: error.to_string(),
+        },
+    }
 }
 
 /// Returns the caches that a build reads.
@@ -261,7 +268,7 @@ fn image(name: &str) -> Result<CacheSource, BuildError> {
 /// Fails if an option is invalid, or the kind of a cache is not supported.
 pub fn sources(options: &CacheOptions) -> Result<Vec<CacheSource>, BuildError> {
     let old = options.import_refs_deprecated.iter();
-    let old = old.map(|name| image(name));
+    let old = old.map(|name| Ok(image(name, false)));
     old.chain(options.imports.iter().map(source)).collect()
 }
 
@@ -355,6 +362,8 @@ mod tests {
         assert_eq!(source, CacheSource::Registry(place("app")));
         let source = read("type=registry,ref=app,registry.insecure=true").unwrap();
         assert!(matches!(source, CacheSource::Registry(place) if place.is_insecure));
+        let source = read("type=registry,ref=app:feature/x").unwrap();
+        assert!(matches!(source, CacheSource::Invalid { .. }));
         let manifest = Digest::of(b"x");
         let source = read(&format!("type=local,src=/x,tag=a,digest={manifest}")).unwrap();
         let folder = "/x".to_owned();

@@ -171,8 +171,7 @@ impl Converter<'_> {
     /// Sets the network, the security mode, the devices and the size of the shared memory.
     fn limits(&self, run: &Run, exec: &mut Exec, meta: &mut pb::Meta) -> Result<(), Error> {
         let network = match run.network.as_deref() {
-            None => self.options.network,
-            Some("default") => pb::NetMode::Unset,
+            None | Some("default") => self.options.network,
             Some("none") => pb::NetMode::None,
             Some("host") => pb::NetMode::Host,
             Some(other) => {
@@ -462,7 +461,8 @@ fn device(text: &str) -> Result<pb::CdiDevice, Error> {
 }
 
 /// Returns the proxies among the build arguments. Commands see them as variables, but they are no part of the
-/// cache's key. The classic builder lets a variable of `env` win; the argument's other spelling is then added to it.
+/// cache's key. The classic builder lets a variable of `env` win; the argument's other spelling is then added to it,
+/// and counts for the key.
 fn proxies(options: &super::Options, env: &mut Vec<String>) -> Option<pb::ProxyEnv> {
     let mut get = |name: &str| {
         let is_set = |env: &[String], name: &str| {
