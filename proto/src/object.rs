@@ -265,6 +265,11 @@ pub enum UpdateState {
 }
 
 impl UpdateState {
+    /// Returns whether an update or a rollback is replacing tasks.
+    pub const fn is_running(self) -> bool {
+        matches!(self, Self::Updating | Self::RollbackStarted)
+    }
+
     /// Returns the name of the state in the API.
     pub const fn as_str(self) -> &'static str {
         match self {

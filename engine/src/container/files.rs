@@ -193,8 +193,8 @@ pub(crate) fn rewrite_hosts(inner: &Inner, container: &Container) {
 }
 
 /// Returns the network files to mount into a container, as pairs of host path and container path. A
-/// container that shares another container's network uses that container's files. Files are left
-/// out if the user has mounted something at their path.
+/// container that shares another container's network uses that container's files, unless the start finds
+/// a mount of that container in their place. Files are left out if the user has mounted something at their path.
 pub(crate) fn mounts(
     inner: &Arc<Inner>,
     container: &Arc<Container>,

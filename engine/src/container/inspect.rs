@@ -82,8 +82,9 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
 /// first network is also shown in the top-level field, where older clients look for it.
 fn config(record: &Record) -> ContainerConfig {
     let mut config = record.config.clone();
+    let mode = record.host_config.network_mode.as_str();
     if config.mac_address.is_empty()
-        && let Some(asked) = network::primary(record).and_then(|name| record.asked_macs.get(name))
+        && let Some(asked) = record.asked_macs.get(network::network_of(mode))
     {
         config.mac_address.clone_from(asked);
     }

@@ -202,7 +202,10 @@ pub(crate) fn prepare_disk(
         match owners_mounts.iter().find(is_it) {
             Some(mount) => disk.mounts.push(ResolvedMount {
                 source: PathBuf::from(&mount.source),
-                record: mount.clone(),
+                record: MountRecord {
+                    writable: mount.writable && !record.host_config.readonly_rootfs,
+                    ..mount.clone()
+                },
             }),
             None => disk.files.push((path, target.to_owned())),
         }

@@ -13,7 +13,8 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::capabilities;
 
 pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
-pub(crate) use names::{primary, replace_ids};
+use names::primary;
+pub(crate) use names::replace_ids;
 
 use super::instance::Container;
 use super::lifecycle::Phase;
@@ -40,7 +41,7 @@ pub(crate) enum Mode {
 
 /// Returns the name of the network that a network mode selects. The mode `default` selects the
 /// default bridge.
-fn network_of(mode: &str) -> &str {
+pub(crate) fn network_of(mode: &str) -> &str {
     match mode {
         "" | "default" => "bridge",
         other => other,

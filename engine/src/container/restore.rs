@@ -483,8 +483,9 @@ fn resume(inner: &Arc<Inner>) {
         let was_to_be_removed = match state.phase {
             Phase::Removing => true,
             Phase::Exited => auto_remove && has_run(state),
-            // Its client has lost the daemon before the start, and the name would stay taken.
-            Phase::Created => auto_remove,
+            // Its client has lost the daemon before the start, and the name would stay taken. With a silent shim,
+            // it may run after all.
+            Phase::Created => auto_remove && !inner.shim_folder(&container.id).exists(),
             _ => false,
         };
         match state.phase {

@@ -192,11 +192,12 @@ async fn run(
     let namespace = namespace?;
     let disk = disk.map_err(|error| LaunchError::from(Failure::internal(&error)))??;
 
-    let attach = network::attach(inner, container);
+    // Without the boxes, a debug build has several copies of these large futures on its stack.
+    let attach = Box::pin(network::attach(inner, container));
     let attach = inner.metrics.stepped(Step::Network, attach);
-    let spawn = launch::spawn(
+    let spawn = Box::pin(launch::spawn(
         inner, container, &record, namespace, disk, checkpoint, given_up,
-    );
+    ));
     let spawn = inner.metrics.stepped(Step::Shim, spawn);
     let (attached, spawned) = match network::sysctls_order(&record.host_config) {
         None => tokio::join!(attach, spawn),

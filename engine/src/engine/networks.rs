@@ -1,6 +1,6 @@
 //! Operations on networks that also involve containers or publish events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -132,7 +132,12 @@ impl Networks {
     /// Removes unused local networks that match the filters.
     pub async fn prune(&self, filters: &Filters) -> Result<NetworksPruneReport, Failure> {
         self.inner.teardowns.all().await;
+        let before = self.list(&Filters::default())?;
         let report = self.inner.networks.prune_networks(filters).await?;
+        let deleted: BTreeSet<_> = report.networks_deleted.iter().flatten().collect();
+        for network in before.iter().filter(|one| deleted.contains(&one.name)) {
+            self.tell("destroy", &network.id, &network.name, &network.driver);
+        }
         self.inner.events.publish(
             "network",
             "prune",

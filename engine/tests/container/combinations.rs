@@ -1,11 +1,13 @@
 //! Tests of options that meet each other, where dockerd has a rule of its own.
 
+use futures::StreamExt;
 use serde_json::{from_value, json};
 use shoal_engine::container::StopOptions;
-use shoal_engine::model::HostConfig;
+use shoal_engine::events::Delivery;
 use shoal_engine::model::network::NetworkCreate;
+use shoal_engine::model::{Filters, HostConfig};
 
-use super::harness::{Host, request};
+use super::harness::{Host, patience, request};
 
 fn options(value: serde_json::Value) -> HostConfig {
     from_value(value).unwrap()
@@ -143,6 +145,12 @@ pub(crate) async fn a_network_is_listed_once_and_keeps_its_settings(host: Host) 
     stop(&host, &id).await;
     containers.start(&id).await.unwrap();
     assert!(listed().await["lan"].is_null());
+
+    let filters = Filters::default().with("event", "destroy");
+    let mut events = host.engine.events().subscribe(None, None, filters).unwrap();
+    networks.prune(&Filters::default()).await.unwrap();
+    let told = tokio::time::timeout(patience(10), events.next()).await;
+    assert!(matches!(told, Ok(Some(Delivery::Event(event))) if event.id == lan));
     host
 }
 

@@ -37,7 +37,6 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
-use crate::update;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::is_spread_descriptor;
@@ -103,7 +102,8 @@ fn place_group(
 
     let replaces = |task: &&Arc<Task>| task.by_update && outgoing(&draft.store, task).is_some();
     let updated = draft.store.service(service);
-    if updated.is_some_and(|service| update::is_running(service)) || tasks.iter().any(replaces) {
+    let status = updated.and_then(|service| service.update_status.as_ref());
+    if status.is_some_and(|status| status.state.is_running()) || tasks.iter().any(replaces) {
         note_outgoing(&draft.store, cluster, service);
     }
 

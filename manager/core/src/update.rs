@@ -49,11 +49,8 @@ const KILLED: i32 = 137;
 
 /// Returns whether an update or a rollback of the service is running and not paused.
 pub(crate) fn is_running(service: &Service) -> bool {
-    let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(
-        state,
-        Some(UpdateState::Updating | UpdateState::RollbackStarted)
-    )
+    let status = service.update_status.as_ref();
+    status.is_some_and(|status| status.state.is_running())
 }
 
 fn is_rollback(service: &Service) -> bool {

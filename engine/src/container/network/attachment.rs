@@ -157,7 +157,9 @@ pub(super) async fn connect(
     endpoint::options(&settings, &[])?;
     let (running, stored) = {
         let record = container.record();
-        let stored = stored_name(&record, network);
+        // A short text is rather the name of another network than the beginning of an id.
+        let is_meant = |name: &String| name == network || network.len() >= super::names::SHORT_ID;
+        let stored = stored_name(&record, network).filter(is_meant);
         if let Some(earlier) = stored.as_ref().and_then(|name| record.networks.get(name)) {
             super::names::complete(&mut settings, earlier);
         }

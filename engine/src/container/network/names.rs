@@ -7,7 +7,7 @@ use crate::container::record::Record;
 use crate::engine::Inner;
 
 /// Length of an id as Docker's lists show it. Something shorter may be the name of a network that does not exist yet.
-const SHORT_ID: usize = 12;
+pub(super) const SHORT_ID: usize = 12;
 
 /// Lists the local networks that a client has given by their ids under their names.
 pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
@@ -42,7 +42,7 @@ pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
 }
 
 /// Returns the name of the network that the container's network mode selects, unless the container has left it.
-pub(crate) fn primary(record: &Record) -> Option<&str> {
+pub(super) fn primary(record: &Record) -> Option<&str> {
     let asked = network_of(&record.host_config.network_mode);
     let by_id = || {
         let mut all = record.networks.iter().filter(|_| asked.len() >= SHORT_ID);

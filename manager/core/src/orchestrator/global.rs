@@ -30,8 +30,8 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
         let is_paused = |node: &Arc<Node>| {
             node.spec.availability == Availability::Pause && !is_gone(Some(node))
         };
-        let is_frozen =
-            node.is_some_and(is_paused) && task.spec.placement == service.spec.task.placement;
+        let is_frozen = node.is_some_and(is_paused)
+            && task.spec.placement.constraints == service.spec.task.placement.constraints;
         if !is_frozen && !eligible.keeps(node.map(Arc::as_ref)) {
             draft.set_desired(task, TaskState::Shutdown);
         }

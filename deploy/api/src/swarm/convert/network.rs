@@ -57,6 +57,8 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
             .config
             .unwrap_or_default()
             .into_iter()
+            // As in dockerd, the IPv6 subnets of a network without IPv6 do not count.
+            .filter(|pool| pool.subnet.parse::<ipnet::Ipv6Net>().is_err())
             .map(pool)
             .collect::<Result<_, _>>()?,
     })
