@@ -198,7 +198,7 @@ pub struct PublishedPort {
 }
 
 /// Connection between a container and a network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointInfo {
     pub network_id: String,
     pub network_name: String,

@@ -150,7 +150,7 @@ pub(crate) async fn a_network_is_listed_once_and_keeps_its_settings(host: Host) 
     let mut events = host.engine.events().subscribe(None, None, filters).unwrap();
     networks.prune(&Filters::default()).await.unwrap();
     let told = tokio::time::timeout(patience(10), events.next()).await;
-    assert!(matches!(told, Ok(Some(Delivery::Event(event))) if event.id == lan));
+    assert!(matches!(told, Ok(Some(Delivery::Event(event))) if event.actor.id == lan));
     host
 }
 

@@ -11,9 +11,6 @@ const MAC_CONFLICT: &str = "conflicting options: mac-address and the network mod
 const MAC_MISMATCH: &str = "\
     the container-wide MAC address must match the endpoint-specific MAC address for the main \
     network, or be left empty";
-const MAC_NOT_NAMED: &str = "\
-    unable to migrate container-wide MAC address to a specific network: HostConfig.NetworkMode \
-    must match the identity of a network in NetworkSettings.Networks";
 const MAC_DEPRECATED: &str = "\
     The container-wide MacAddress field is now deprecated. It should be specified in \
     EndpointsConfig instead.";
@@ -242,7 +239,11 @@ fn hardware_address(
     let has_none = matches!(mode, "host" | "none") || mode.starts_with("container:");
     if version.at_least(44) {
         if !has_none {
-            let endpoint = main_endpoint(endpoints.get_or_insert_default(), mode, version)?;
+            // Updaters create a container with one of its networks, and connect the main one later.
+            let Some(endpoint) = main_endpoint(endpoints.get_or_insert_default(), mode, version)
+            else {
+                return Ok(Some(MAC_DEPRECATED.to_owned()));
+            };
             if !endpoint.mac_address.is_empty() && endpoint.mac_address != asked {
                 return Err(ApiError::invalid(MAC_MISMATCH));
             }
@@ -254,17 +255,20 @@ fn hardware_address(
     if has_none {
         return Err(ApiError::invalid(MAC_CONFLICT));
     }
-    main_endpoint(endpoints.get_or_insert_default(), mode, version)?.mac_address = asked;
+    if let Some(endpoint) = main_endpoint(endpoints.get_or_insert_default(), mode, version) {
+        endpoint.mac_address = asked;
+    }
     Ok(None)
 }
 
 /// Returns the endpoint settings of the network that the network mode names. If the request has no
-/// endpoint settings for any network, adds empty ones for this network.
+/// endpoint settings for any network, adds empty ones for this network. Returns `None` if it has only
+/// those of other networks.
 fn main_endpoint<'a>(
     endpoints: &'a mut Endpoints,
     mode: &str,
     version: ApiVersion,
-) -> Result<&'a mut EndpointSettings, ApiError> {
+) -> Option<&'a mut EndpointSettings> {
     if let Some(of_default) = endpoints.remove("default") {
         endpoints.insert("bridge".to_owned(), of_default);
     }
@@ -279,9 +283,9 @@ fn main_endpoint<'a>(
         None => name.to_owned(),
         Some(only) if !version.at_least(44) => only.clone(),
         Some(_) if endpoints.contains_key(name) => name.to_owned(),
-        Some(_) => return Err(ApiError::invalid(MAC_NOT_NAMED)),
+        Some(_) => return None,
     };
-    Ok(endpoints.entry(key).or_default().get_or_insert_default())
+    Some(endpoints.entry(key).or_default().get_or_insert_default())
 }
 
 #[cfg(test)]
@@ -486,7 +490,7 @@ mod tests {
         assert_eq!(found(44, own), Ok((String::new(), of("a", "n"), 0)));
         let other = r#"{"MacAddress":"m","HostConfig":{"NetworkMode":"a"},"NetworkingConfig":{"EndpointsConfig":{"b":{}}}}"#;
         assert_eq!(found(43, other), Ok(("m".to_owned(), of("b", "m"), 0)));
-        assert_eq!(found(44, other), Err(MAC_NOT_NAMED.to_owned()));
+        assert_eq!(found(44, other), Ok(("m".to_owned(), of("b", ""), 1)));
         let none = r#"{"MacAddress":"m","HostConfig":{"NetworkMode":"none"}}"#;
         assert_eq!(found(43, none), Err(MAC_CONFLICT.to_owned()));
         assert_eq!(found(44, none), Ok((String::new(), Vec::new(), 1)));

@@ -23,7 +23,7 @@ fn is_derived(info: &EndpointInfo) -> bool {
 }
 
 /// Returns the MAC address of a new endpoint with the IP address `addr`, beside the `others` on its network.
-/// Two endpoints get the same one only if both have asked for it.
+/// Two endpoints get the same one only if both have asked for it, and it does not look like a copied one.
 pub(super) fn choose<'a>(
     others: impl Iterator<Item = &'a EndpointInfo>,
     addr: Ipv4Addr,
@@ -38,7 +38,10 @@ pub(super) fn choose<'a>(
     };
     if let Some(wanted) = wanted.filter(|text| !text.is_empty()) {
         let mac = parse_mac(wanted)?;
-        if !is_taken(mac, true) {
+        // Two containers that had the same IP address at different times bring the same copy.
+        let is_copy = mac[0] == mac_of(addr)[0] && mac[2] == addr.octets()[0];
+        let is_used = is_taken(mac, true) || is_copy && is_taken(mac, false);
+        if !is_used {
             return Ok(mac);
         }
         tracing::warn!(mac = wanted, %addr, "another container has the requested MAC address; using a free one");
@@ -111,4 +114,24 @@ impl Core {
 
 fn bridge_link(state: &State, network: &str) -> Option<String> {
     Some(state.networks.get(network)?.bridge.as_ref()?.link.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_copies_of_an_address_do_not_meet() {
+        let addr = Ipv4Addr::new(172, 30, 1, 5);
+        let beside_holder = |mac: &str| {
+            let holder = EndpointInfo {
+                ip: Some(Ipv4Addr::new(172, 30, 1, 4)),
+                mac: mac.to_owned(),
+                ..EndpointInfo::default()
+            };
+            format_mac(choose([&holder].into_iter(), addr, Some(mac)).unwrap())
+        };
+        assert_eq!(beside_holder("02:42:ac:1e:01:03"), "02:42:ac:1e:01:05");
+        assert_eq!(beside_holder("00:00:5e:00:01:01"), "00:00:5e:00:01:01");
+    }
 }
