@@ -136,6 +136,13 @@ pub(crate) async fn fetch_layer(
             Stage::Downloading { current, .. } => progress.current = *current,
             Stage::Extracting => {
                 progress.current = progress.total;
+                // Displays show the end of a step only after that of all its parts.
+                if !progress.is_unpacking {
+                    report(LayerProgress {
+                        is_done: true,
+                        ..progress
+                    });
+                }
                 progress.is_unpacking = true;
             }
             Stage::Done => progress.is_done = true,

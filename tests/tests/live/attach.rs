@@ -66,7 +66,9 @@ fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Re
         "one",
         "--network app --network-alias first --hostname uno",
     )?;
-    run(&lab, "m2", "two", "--network app")?;
+    // Updaters copy the MAC address of the former container.
+    let copied = "--network app --mac-address 02:42:0a:00:09:09";
+    run(&lab, "m2", "two", copied)?;
     for (host, container, other) in [
         ("w1", "one", "two"),
         ("m2", "two", "one"),

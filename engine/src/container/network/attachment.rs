@@ -64,8 +64,9 @@ fn request(
     settings: &EndpointSettings,
 ) -> Result<AttachmentWish, Failure> {
     // Other nodes derive the MAC address of an endpoint from its IP address, so users cannot choose
-    // the MAC address.
-    if !settings.mac_address.is_empty() || !record.config.mac_address.is_empty() {
+    // the MAC address. Tools that recreate a container only copy the one that it had.
+    let is_chosen = |mac: &String| !mac.is_empty() && !mac.starts_with("02:42:");
+    if is_chosen(&settings.mac_address) || is_chosen(&record.config.mac_address) {
         return Err(Failure::invalid(format!(
             "cannot set a MAC address on network {name}: cluster networks derive it from the IP \
              address"
