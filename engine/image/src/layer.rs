@@ -140,8 +140,8 @@ pub struct LayerStore {
     links: Directory,
     staging: Directory,
     known: Mutex<HashMap<Digest, Known>>,
-    /// Lock that is held while the files of a damaged layer are replaced.
-    restoring: Mutex<()>,
+    /// Lock that is held while the record of a layer, or the files of a damaged one, are replaced.
+    changing: Mutex<()>,
     next: AtomicU64,
     limits: Limits,
 }
@@ -227,7 +227,7 @@ impl LayerStore {
             links,
             staging,
             known: Mutex::new(known),
-            restoring: Mutex::default(),
+            changing: Mutex::default(),
             next: AtomicU64::new(0),
             limits,
         };
@@ -608,12 +608,18 @@ impl LayerStore {
         created: Option<Timestamp>,
         named: Option<Vec<PathBuf>>,
     ) -> Result<LayerPin, LayerError> {
+        // The stages of a build describe their common layers at the same time.
+        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let layer = self.pin(&layer.record.digest).unwrap_or(layer);
         let old = &layer.record;
         let record = LayerRecord {
             created: old.created.or(created),
             named: old.named.clone().or(named),
             ..LayerRecord::clone(old)
         };
+        if record == **old {
+            return Ok(layer);
+        }
         // Other layers stay usable during the write.
         let write = || -> io::Result<()> {
             let directory = self.layers.enter(OsStr::new(&record.digest.hex()))?;

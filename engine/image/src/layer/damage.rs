@@ -166,10 +166,7 @@ impl LayerStore {
         place: &OsStr,
         verified: bool,
     ) -> Result<bool, LayerError> {
-        let _alone = self
-            .restoring
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         // After a power failure, the layer either has the mark of a damaged one, or whole files.
         self.sync()?;
         let replace_all = || {

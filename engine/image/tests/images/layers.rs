@@ -10,6 +10,7 @@ use shoal_image::layer::stream::Limits;
 use shoal_image::layer::{LayerError, LayerStore, apply};
 use shoal_image::tar::write::blank;
 use shoal_image::tar::{EntryKind, TarEntry};
+use shoal_proto::time::Timestamp;
 
 use super::support::{Archive, Store};
 
@@ -274,4 +275,23 @@ fn a_wrong_digest_leaves_nothing() {
     assert!(names(&store.host.path().join("image/layers")).is_empty());
     assert!(names(&store.host.path().join("image/staging")).is_empty());
     assert!(store.layers.all().is_empty());
+}
+
+#[test]
+fn several_steps_describe_a_layer_at_the_same_time() {
+    let store = Store::new();
+    let bytes = Archive::default().file("a", b"1").bytes();
+    let pins: Vec<_> = (0..8)
+        .map(|_| store.layers.add(&bytes[..], None).unwrap())
+        .collect();
+    let created = Some(Timestamp::from_seconds(7));
+    std::thread::scope(|scope| {
+        for pin in pins {
+            let layers = &store.layers;
+            scope.spawn(move || {
+                let described = layers.describe(pin, created, None).unwrap();
+                assert_eq!(described.record().created, created);
+            });
+        }
+    });
 }
