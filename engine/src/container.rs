@@ -35,7 +35,7 @@ pub mod detach;
 pub(crate) mod end;
 mod endpoint;
 pub(crate) mod environment;
-mod exec_user;
+pub(crate) mod exec_user;
 pub(crate) mod file_access;
 pub(crate) mod file_watch;
 pub(crate) mod files;

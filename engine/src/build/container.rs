@@ -32,7 +32,7 @@ use crate::container::environment::Environment;
 use crate::container::network::Mode;
 use crate::container::record::Record;
 use crate::container::teardown::Teardowns;
-use crate::container::{files, launch, network, remove};
+use crate::container::{exec_user, files, launch, network, remove};
 use crate::engine::Inner;
 
 /// Container of a step. Dropping the last reference removes it.
@@ -263,8 +263,7 @@ impl Shared {
         set_process(&mut record, &request);
         let id = inner.new_id();
         let folder = inner.exec_folder(&id);
-        let root = format!("/proc/{}/root", main.shim.pid());
-        let user = shoal_runtime::user::resolve_at(root.as_ref(), &record.config.user, &[]);
+        let user = exec_user::resolve(main.shim.pid().into(), &record.config.user, &[]);
         let user = user.map_err(|error| Failure::invalid(chain(&error)))?;
         let process = spec::exec_process(
             &main.basis,

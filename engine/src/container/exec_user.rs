@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use shoal_engine_sys::fs::Directory;
@@ -12,9 +13,11 @@ use shoal_runtime::user::{self, ContainerUser, UserError};
 ///
 /// As at the container's start, a `passwd` or `group` file that is mounted from elsewhere decides `HOME`, but not the
 /// ids. Unlike in dockerd, it does count for names that the container's own files lack.
-pub(super) fn resolve(pid: i64, name: &str, groups: &[String]) -> Result<ContainerUser, UserError> {
+pub(crate) fn resolve(pid: i64, name: &str, groups: &[String]) -> Result<ContainerUser, UserError> {
     let failed = |source| UserError::Read { file: "/", source };
-    let seen = Directory::open(Path::new(&format!("/proc/{pid}/root"))).map_err(failed)?;
+    let seen = mounts_of(pid)
+        .and_then(mount_tree::root_of)
+        .map_err(failed)?;
     let own = has_mounted_accounts(&seen).then(|| without_mounts(pid));
     let Some(own) = own.transpose().map_err(failed)? else {
         return user::resolve(&seen, name, groups);
@@ -45,8 +48,11 @@ fn has_mounted_accounts(root: &Directory) -> bool {
 
 /// Opens the root file system of a process without the mounts in it.
 fn without_mounts(pid: i64) -> io::Result<Directory> {
-    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/mnt"))?;
-    Ok(mount_tree::copy_from(namespace.into(), Vec::new())?
+    Ok(mount_tree::copy_from(mounts_of(pid)?, Vec::new())?
         .root
         .into())
+}
+
+fn mounts_of(pid: i64) -> io::Result<OwnedFd> {
+    std::fs::File::open(format!("/proc/{pid}/ns/mnt")).map(OwnedFd::from)
 }

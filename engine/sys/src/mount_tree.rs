@@ -170,12 +170,7 @@ pub struct Found {
 pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<Found> {
     let own = statx(CWD, "/", AtFlags::empty(), StatxFlags::BASIC_STATS)?;
     on_own_thread(move || {
-        // SAFETY: this thread stops sharing its root and working directory with other threads,
-        // which the kernel requires before a mount namespace is joined. Memory and file descriptors
-        // are not affected.
-        unsafe { unshare_unsafe(UnshareFlags::FS) }?;
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
-        let root = rustix::fs::open("/", directory_flags(), Mode::empty())?;
+        let root = enter(&namespace)?;
         let there = statx(&root, "", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
         let identity =
             |status: &Statx| (status.stx_dev_major, status.stx_dev_minor, status.stx_ino);
@@ -195,6 +190,21 @@ pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<Found> 
             parts,
         })
     })
+}
+
+/// Opens the root of another mount namespace. `/proc/PID/root` shows less if the process has called `chroot`.
+pub fn root_of(namespace: OwnedFd) -> io::Result<Directory> {
+    on_own_thread(move || enter(&namespace).map(Directory::from))
+}
+
+/// Moves the calling thread into a mount namespace for good, and opens the root of the namespace.
+fn enter(namespace: &OwnedFd) -> io::Result<OwnedFd> {
+    // SAFETY: this thread stops sharing its root and working directory with other threads,
+    // which the kernel requires before a mount namespace is joined. Memory and file descriptors
+    // are not affected.
+    unsafe { unshare_unsafe(UnshareFlags::FS) }?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+    Ok(rustix::fs::open("/", directory_flags(), Mode::empty())?)
 }
 
 /// Copies the mount at `path` from another mount namespace, with all mounts below it. Returns

@@ -36,6 +36,24 @@ pub(crate) async fn an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd(hos
     host
 }
 
+pub(crate) async fn an_exec_finds_its_user_outside_the_jail_of_the_first_process(
+    host: Host,
+) -> Host {
+    let script = "mkdir /jail; cp /bin/busybox /jail/sleep; exec chroot /jail /sleep 1000";
+    let id = host
+        .create("", &["sh", "-c", script], options(json!({})))
+        .await;
+    host.engine.containers().start(&id).await.unwrap();
+    host.exec(
+        &id,
+        "until [ ! -e /proc/1/root/jail ]; do usleep 10000; done",
+    )
+    .await;
+
+    assert_eq!(host.exec(&id, "echo $HOME").await, "/root\n");
+    host
+}
+
 pub(crate) async fn a_sidecar_gets_the_network_settings_of_its_owner(host: Host) -> Host {
     let resolver = host.folder.path().join("resolver");
     std::fs::write(&resolver, "search mounted\n").unwrap();

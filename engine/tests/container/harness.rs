@@ -94,6 +94,7 @@ const TESTS: &[(&str, Test)] = tests![
     habits::a_background_child_may_write_after_its_exec_has_ended,
     habits::a_power_failure_loses_no_files_of_a_container,
     combinations::an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd,
+    combinations::an_exec_finds_its_user_outside_the_jail_of_the_first_process,
     combinations::a_sidecar_gets_the_network_settings_of_its_owner,
     combinations::a_link_on_a_network_may_come_before_its_target,
     combinations::a_route_of_the_container_outlasts_a_disconnect,

@@ -49,7 +49,6 @@ enum Test {
     Equals(String),
     Differs(String),
     Matches(Regex),
-    /// Entries have no labels, so those with a wanted label are none.
     Never,
 }
 
@@ -94,9 +93,24 @@ impl Field {
 }
 
 impl Condition {
+    /// Entries have no labels: none fits if a label is wanted, and otherwise all do.
+    fn of_label(is_wanted: bool) -> Self {
+        Self {
+            field: Field::Id,
+            test: if is_wanted {
+                Test::Never
+            } else {
+                Test::Present
+            },
+        }
+    }
+
     fn parse(text: &str) -> Result<Self, BuildError> {
         let end = text.find(['=', '!', '~']).unwrap_or(text.len());
         let (name, rest) = text.split_at(end);
+        if name.trim() == "label" {
+            return Ok(Self::of_label(!rest.starts_with("!=")));
+        }
         let field = Field::parse(name.trim())
             .ok_or_else(|| BuildError::invalid(format!("invalid filter {name:?}")))?;
         let value = |rest: &str| rest.trim().trim_matches('"').to_owned();
@@ -216,10 +230,7 @@ pub fn from_api(filters: &Filters, now: Timestamp) -> Result<(Filter, Duration),
     let age = until.map_or(Duration::ZERO, |time| now.since(time));
     let mut conditions = Vec::new();
     if filters.contains("label") {
-        conditions.push(Condition {
-            field: Field::Id,
-            test: Test::Never,
-        });
+        conditions.push(Condition::of_label(true));
     }
     for name in FIELDS.iter().filter(|name| filters.contains(name)) {
         let operator = if *name == "id" { "~=" } else { "==" };
@@ -304,6 +315,10 @@ mod tests {
         assert!(filter.fits(&usage("abc", 1, 1)) && !filter.fits(&usage("xyz", 1, 1)));
         let (labelled, _) = from_api(&Filters::default().with("label", "x"), NOW).unwrap();
         assert!(!labelled.fits(&usage("abc", 1, 1)));
+        // buildx sends its filters as text.
+        for (text, fits) in [("label==a=b", false), ("label!=a=b", true)] {
+            assert_eq!(Filter::parse(text).unwrap().fits(&usage("abc", 1, 1)), fits);
+        }
         for wrong in [
             Filters::default().with("name", "x"),
             Filters::default().with("until", "soon"),

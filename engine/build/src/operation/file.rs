@@ -133,6 +133,7 @@ impl FileOperation {
         images: &ImageStore,
         inputs: Vec<Tree>,
         cancel: &CancellationToken,
+        warn: &mut dyn FnMut(String),
     ) -> Result<Vec<Tree>, BuildError> {
         let mut run = Run {
             step: self,
@@ -149,6 +150,7 @@ impl FileOperation {
                 None => run.begin(number)?,
             };
             run.act(number, &mut changed)?;
+            changed.written.warnings.drain(..).for_each(&mut *warn);
             if self.is_passed_on(number) {
                 open = Some(changed);
             } else {
@@ -269,7 +271,11 @@ impl Operation for FileOperation {
         let step = self.clone();
         let images = context.services.images.clone();
         let cancel = context.cancel.clone();
-        Box::pin(blocking(move || step.perform(&images, inputs, &cancel)))
+        let (job, vertex) = (context.job.clone(), context.vertex.to_string());
+        let mut warn = move |text| job.progress.log(&vertex, 2, text);
+        Box::pin(blocking(move || {
+            step.perform(&images, inputs, &cancel, &mut warn)
+        }))
     }
 }
 

@@ -257,7 +257,6 @@ async fn answer(
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let user = shared.access.user(request.headers()).await;
-    let has_guests = shared.access.has_guests();
     let mut realm = realm(&request, scheme);
     if user.is_ok() && request.headers().contains_key(AUTHORIZATION) {
         // The token is valid. Without this, dockerd would repeat a refused request for a minute.
@@ -270,13 +269,17 @@ async fn answer(
     };
     let reason = result.as_ref().err().map(|refusal| refusal.message.clone());
     let mut reply = result.unwrap_or_else(|refusal| refusal.reply());
+    if reply.status() == StatusCode::UNAUTHORIZED {
+        let challenge = if shared.access.has_guests() {
+            &realm
+        } else {
+            BASIC
+        };
+        set(&mut reply, WWW_AUTHENTICATE, challenge);
+    }
     // A full disk is answered with 403 or 507.
     if reply.status().is_server_error() || reply.status() == StatusCode::FORBIDDEN {
         drop(tokio::task::spawn_blocking(move || shared.index.recover()).await);
-    }
-    if reply.status() == StatusCode::UNAUTHORIZED {
-        let challenge = if has_guests { &realm } else { BASIC };
-        set(&mut reply, WWW_AUTHENTICATE, challenge);
     }
     set(&mut reply, VERSION, "registry/2.0");
     let status = reply.status().as_u16();

@@ -210,6 +210,7 @@ impl Editor<'_> {
         self.check_parent(action, target)?;
         let is_folder = !settings.is_layer
             && (means_folder(&action.dest) || self.root.open_dir(target).is_ok());
+        written.is_one_file = !is_folder;
         let (made, path) = if is_folder {
             let (made, path) = self.parents.make(self.root, target, parents)?;
             (made, path.join(name))

@@ -19,6 +19,9 @@ use crate::BuildError;
 /// Size in bytes up to which a file is copied through memory, which takes fewer system calls.
 const SMALL: u64 = 128 << 10;
 
+/// Number of replaced files that the log of a step names.
+const MOST_WARNINGS: usize = 10;
+
 /// The files that the copies of one instruction have written, so that none of them gets lost in silence.
 #[derive(Debug, Default)]
 pub(super) struct Written {
@@ -27,11 +30,35 @@ pub(super) struct Written {
     /// Names of the sources for messages.
     sources: Vec<String>,
     pub(super) has_several: bool,
+    /// Whether the target is the name of a file, so that only one source can arrive.
+    pub(super) is_one_file: bool,
+    /// Says which files later sources have replaced.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Written {
     pub(super) fn begin(&mut self, source: &Path) {
         self.sources.push(format!("/{}", source.display()));
+    }
+
+    /// Notes that the present source replaces a different file, which the source `number` has written.
+    fn replace(&mut self, number: usize, path: &Path) -> Result<(), BuildError> {
+        let source = |number: usize| self.sources.get(number - 1).cloned().unwrap_or_default();
+        let [first, second] = [number, self.sources.len()].map(source);
+        let both = format!(
+            "\"{first}\" and \"{second}\" are both copied to \"/{}\"",
+            path.display()
+        );
+        if self.is_one_file {
+            return Err(BuildError::invalid(format!(
+                "{both}: choose a folder as the target, or use two instructions if the second is to replace the first"
+            )));
+        }
+        if self.warnings.len() < MOST_WARNINGS {
+            self.warnings
+                .push(format!("warning: {both}; the second one stays\n"));
+        }
+        Ok(())
     }
 }
 
@@ -93,9 +120,7 @@ impl<'a> FileCopier<'a> {
             };
             match made {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && tries == 0 => {
-                    if !self.make_room(from, name, metadata, (to, to_name), &path())? {
-                        return Ok(());
-                    }
+                    self.make_room(from, name, metadata, (to, to_name), &path())?;
                     tries += 1;
                 }
                 Err(error) => {
@@ -115,17 +140,17 @@ impl<'a> FileCopier<'a> {
         Ok(())
     }
 
-    /// Removes a file that has the name of the new one. Returns false if that file is equal, and can stay.
+    /// Removes a file that has the name of the new one.
     fn make_room(
-        &self,
+        &mut self,
         from: &Directory,
         name: &OsStr,
         metadata: &Metadata,
         (to, to_name): (&Made, &OsStr),
         path: &Path,
-    ) -> Result<bool, BuildError> {
+    ) -> Result<(), BuildError> {
         let Some(existing) = to.directory.stat(to_name)? else {
-            return Ok(true);
+            return Ok(());
         };
         if existing.is_dir() && !self.settings.replaces {
             return Err(BuildError::invalid(format!(
@@ -133,23 +158,13 @@ impl<'a> FileCopier<'a> {
                 path.display()
             )));
         }
-        if let Some(number) = self.written.files.get(path)
-            && *number != self.written.sources.len()
+        if let Some(&number) = self.written.files.get(path)
+            && number != self.written.sources.len()
+            && !is_equal((from, name, metadata), (&to.directory, to_name, &existing))?
         {
-            if is_equal((from, name, metadata), (&to.directory, to_name, &existing))? {
-                return Ok(false);
-            }
-            let source = |number: usize| self.written.sources.get(number - 1);
-            let sources = [*number, self.written.sources.len()];
-            let [first, second] = sources.map(|number| source(number).cloned().unwrap_or_default());
-            return Err(BuildError::invalid(format!(
-                "\"{first}\" and \"{second}\" are both copied to \"/{}\": choose a folder as the target, or use \
-                 two instructions if the second is to replace the first",
-                path.display()
-            )));
+            self.written.replace(number, path)?;
         }
-        to.directory.remove_tree(to_name)?;
-        Ok(true)
+        Ok(to.directory.remove_tree(to_name)?)
     }
 
     fn link(&self, first: &Path, to: &Made, name: &OsStr) -> io::Result<()> {

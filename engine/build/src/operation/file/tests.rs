@@ -44,7 +44,7 @@ impl Fixture {
     fn run(&self, operation: pb::FileOp) -> Result<Vec<Tree>, BuildError> {
         let step = FileOperation::new(operation, 2)?;
         let inputs = vec![self.stage.clone(), self.context.clone()];
-        step.perform(&self.images, inputs, &CancellationToken::new())
+        step.perform(&self.images, inputs, &CancellationToken::new(), &mut drop)
     }
 
     /// Performs actions one after the other on the stage, and returns the files that are new or changed.

@@ -152,9 +152,8 @@ fn nothing_is_replaced_by_something_else() {
     fixture.assert_refused(copy("/*.txt", "/one"), &["/x.txt", "/y.txt", "/one"]);
 }
 
-/// dockerd keeps one of the files.
 #[test]
-fn two_files_never_become_one() {
+fn a_later_source_replaces_a_file_in_a_folder_with_a_warning() {
     let fixture = fixture();
     let both = |first: &str, second: &str| {
         [first, second]
@@ -162,9 +161,17 @@ fn two_files_never_become_one() {
             .to_vec()
     };
     for sources in [("/x.txt", "/two/x.txt"), ("/same", "/two")] {
-        let refused = fixture.changes(both(sources.0, sources.1)).unwrap_err();
+        let step = FileOperation::new(chain(0, both(sources.0, sources.1)), 2).unwrap();
+        let inputs = vec![fixture.stage.clone(), fixture.context.clone()];
+        let mut said = String::new();
+        let cancel = CancellationToken::new();
+        let result = step.perform(&fixture.images, inputs, &cancel, &mut |text| said += &text);
+        assert_eq!(
+            list(&fixture.images, &result.unwrap()[0])["both/x.txt"],
+            "644 0:0 other"
+        );
         for word in [sources.0, sources.1, "\"/both/x.txt\""] {
-            assert!(refused.contains(word), "{refused}");
+            assert!(said.contains(word), "{said}");
         }
     }
     let expected = [("both", "755 0:0 /"), ("both/x.txt", "644 0:0 x")];
@@ -321,7 +328,9 @@ fn times_are_those_of_the_source_or_of_the_step() {
         let step = FileOperation::new(chain(-1, vec![action]), 2).unwrap();
         let cancel = CancellationToken::new();
         let inputs = vec![Tree::empty(), source];
-        let result = step.perform(&fixture.images, inputs, &cancel).unwrap();
+        let result = step
+            .perform(&fixture.images, inputs, &cancel, &mut drop)
+            .unwrap();
         let view = result[0].open(&fixture.images).unwrap();
         let root = handle_path(view.directory().as_fd());
         for path in ["new", "new/f"] {
