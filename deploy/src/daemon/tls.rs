@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use rustls::server::WebPkiClientVerifier;
+use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{RootCertStore, ServerConfig};
-use shoal_kit::tls::certificates;
+use shoal_kit::tls::{certificates, trust};
 
 /// Paths of the PEM files with certificates and keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,20 +54,15 @@ impl TlsFiles {
 }
 
 fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
-    let cannot = || format!("cannot trust {}", authority.display());
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(authority)? {
-        roots.add(certificate).with_context(cannot)?;
-    }
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), shoal_kit::tls::provider())
-        .build()
-        .with_context(cannot)
+    trust::client_verifier(certificates(authority)?)
+        .with_context(|| format!("cannot trust {}", authority.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-    use rustls::ClientConfig;
+    use rustls::version::{TLS12, TLS13};
+    use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
     use rustls_pki_types::pem::PemObject;
     use rustls_pki_types::{CertificateDer, PrivateKeyDer};
     use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -130,12 +124,23 @@ mod tests {
         trusted: &str,
         shown: Option<(String, String)>,
     ) -> bool {
+        let new = is_accepted_with(&TLS13, Arc::clone(&server), trusted, shown.clone()).await;
+        assert_eq!(is_accepted_with(&TLS12, server, trusted, shown).await, new);
+        new
+    }
+
+    async fn is_accepted_with(
+        version: &'static SupportedProtocolVersion,
+        server: Arc<ServerConfig>,
+        trusted: &str,
+        shown: Option<(String, String)>,
+    ) -> bool {
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(trusted.as_bytes()).expect("certificate"))
             .expect("root");
         let builder = ClientConfig::builder_with_provider(shoal_kit::tls::provider())
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[version])
             .expect("versions")
             .with_root_certificates(roots);
         let client = match shown {
@@ -143,9 +148,8 @@ mod tests {
                 let certificate =
                     CertificateDer::from_pem_slice(certificate.as_bytes()).expect("certificate");
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("key");
-                builder
-                    .with_client_auth_cert(vec![certificate], key)
-                    .expect("client")
+                let identity = shoal_kit::tls::identity(vec![certificate], key);
+                builder.with_client_cert_resolver(identity.expect("client"))
             }
             None => builder.with_no_client_auth(),
         };
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_authority_may_have_a_certificate_of_version_1() {
+    async fn authorities_and_clients_may_have_certificates_of_version_1() {
         let folder = tempfile::tempdir().expect("folder");
         let write = |name: &str, text: &str| {
             let path = folder.path().join(name);
@@ -204,6 +208,10 @@ mod tests {
         };
         let server = files.server_config().expect("configuration");
         assert!(is_accepted(Arc::clone(&server), &pem, Some(issue(&ours))).await);
+        let shown = |key: &KeyPair| Some((pem.clone(), key.serialize_pem()));
+        assert!(is_accepted(Arc::clone(&server), &pem, shown(ours.key())).await);
+        let stranger = KeyPair::generate().expect("key");
+        assert!(!is_accepted(Arc::clone(&server), &pem, shown(&stranger)).await);
         assert!(!is_accepted(server, &pem, Some(issue(&authority().0))).await);
     }
 

@@ -9,6 +9,7 @@
 //! also serve new nodes. All other services refuse callers without a certificate.
 
 mod channel;
+mod homemade;
 mod key;
 mod listener;
 pub mod trust;

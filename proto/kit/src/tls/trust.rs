@@ -1,5 +1,4 @@
-//! Checks the certificates of servers for clients that know them by their host name: registries, and daemons
-//! behind TLS.
+//! Checks certificates that users have made: those of registries, of daemons behind TLS, and of their clients.
 
 use std::error::Error as StdError;
 use std::io;
@@ -8,10 +7,15 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
+    SignatureScheme,
+};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
+use super::homemade::{self, Check, Purpose};
 use super::provider;
 
 /// Returns a verifier that accepts the servers of `authorities`. A server may also use the certificate of
@@ -61,17 +65,26 @@ impl ServerCertVerifier for Verifier {
         let Some(inner) = &self.inner else {
             return Ok(ServerCertVerified::assertion());
         };
-        match inner.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            // As in Go, a trusted certificate needs no issuer. `Other` stands for the refusal of an
-            // authority's certificate. The verifier checks the dates first, and has an error of its own for them.
-            Err(Error::InvalidCertificate(
-                CertificateError::Other(_) | CertificateError::UnknownIssuer,
-            )) if self.authorities.contains(certificate) => {
-                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            result => result,
+        let Err(error) = inner.verify_server_cert(certificate, intermediates, name, ocsp, now)
+        else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        // As in Go, a trusted certificate needs no issuer. `Other` stands for the refusal of an
+        // authority's certificate. The verifier checks the dates first, and has an error of its own for them.
+        let is_trusted = matches!(
+            error,
+            Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer)
+        ) && self.authorities.contains(certificate);
+        let check = Check {
+            authorities: &self.authorities,
+            purpose: Purpose::Server,
+            now,
+        };
+        if !is_trusted && !check.accepts(certificate, intermediates) {
+            return Err(error);
         }
+        verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -104,6 +117,83 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let algorithms = &self.provider.signature_verification_algorithms;
         algorithms.supported_schemes()
+    }
+}
+
+/// Returns a verifier that accepts the clients of `authorities`.
+///
+/// # Errors
+/// Fails if an authority is invalid, or if there is none.
+pub fn client_verifier(
+    authorities: Vec<CertificateDer<'static>>,
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let mut roots = RootCertStore::empty();
+    for certificate in &authorities {
+        roots.add(certificate.clone())?;
+    }
+    let inner = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    let inner = inner.map_err(|error| Error::General(error.to_string()))?;
+    Ok(Arc::new(ClientVerifier { inner, authorities }))
+}
+
+#[derive(Debug)]
+struct ClientVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    authorities: Vec<CertificateDer<'static>>,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let check = Check {
+            authorities: &self.authorities,
+            purpose: Purpose::Client,
+            now,
+        };
+        match self
+            .inner
+            .verify_client_cert(certificate, intermediates, now)
+        {
+            Err(_) if check.accepts(certificate, intermediates) => {
+                Ok(ClientCertVerified::assertion())
+            }
+            // This is about the form of the certificate, which is not the reason.
+            Err(Error::InvalidCertificate(CertificateError::Other(_))) => {
+                let reason = "it is not from the authority, not valid now, or not for clients";
+                Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        homemade::verify_tls12(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        homemade::verify_tls13(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
     }
 }
 
@@ -146,6 +236,16 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
         // `openssl req -x509` makes such certificates. rustls passes the reason on without a type of its own.
         CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
             return Refusal::UnknownAuthority;
+        }
+        CertificateError::Other(reason)
+            if reason.to_string().contains("UnsupportedCertVersion") =>
+        {
+            "has version 1, which names no host: issue one with a subjectAltName".to_owned()
+        }
+        CertificateError::Other(reason)
+            if reason.to_string().contains("UnsupportedCriticalExtension") =>
+        {
+            "has a critical extension that is not supported, such as certificatePolicies".to_owned()
         }
         CertificateError::NotValidForName => format!("is not valid for the name {host}"),
         CertificateError::NotValidForNameContext { presented, .. } => {
