@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use shoal_kit::call_format::FormatChannel;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{RegistryAccessRequest, RegistryAccessResponse};
 use tokio::time::Instant;
@@ -49,10 +50,17 @@ impl AgentHandle {
     ///
     /// # Errors
     /// Fails if no manager answers in time, or if the manager is of an older release.
-    pub async fn registry_access(&self) -> Result<RegistryAccessResponse, Status> {
+    pub async fn registry_access(&self) -> Result<RegistryAccessResponse, Failure> {
         let question = |mut manager: DispatcherClient<FormatChannel>| async move {
             manager.registry_access(RegistryAccessRequest {}).await
         };
-        self.ask_manager(question).await
+        self.ask_manager(question)
+            .await
+            .map_err(|status| match status.code() {
+                Code::PermissionDenied => {
+                    Failure::new(ErrorKind::PermissionDenied, status.message())
+                }
+                _ => Failure::unavailable(status.message()),
+            })
     }
 }

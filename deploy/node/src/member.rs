@@ -282,8 +282,7 @@ impl Member {
 
     /// Returns the users and rights that the cluster has for the registries of its nodes.
     pub(crate) async fn registry_access(&self) -> Result<RegistryAccessResponse, Failure> {
-        let answer = self.agent.registry_access().await;
-        answer.map_err(|status| Failure::unavailable(status.message()))
+        self.agent.registry_access().await
     }
 
     /// Makes the end of the agent count as the loss of the node, not as a restart.

@@ -5,12 +5,13 @@
 //! without a restart, and the registry keeps working while no manager answers. The files are in the exec
 //! root, which is in memory: the hashes of the passwords do not reach the disk.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use shoal_kit::identity::write_private;
-use shoal_proto::error::{Failure, chain};
+use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::spec::{REGISTRY_RIGHTS, REGISTRY_USERS};
 use shoal_proto::wire::RegistryAccessResponse;
 use shoal_registry_server::{AccessError, AccessFiles, Server};
@@ -23,6 +24,9 @@ const CLUSTER: &str = "cluster";
 
 /// Interval at which the cluster is asked for changes.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Contents of the objects that were written to the files, by name; `None` for a missing object.
+type Known = BTreeMap<&'static str, Option<Vec<u8>>>;
 
 /// Files with the users and rights of the cluster; `None` if the registry has a file of its own.
 #[derive(Debug, Default)]
@@ -78,26 +82,31 @@ impl ClusterAccess {
         if self.users.is_none() && self.rights.is_none() {
             return;
         }
-        let mut known = None;
+        let mut known = Known::default();
         let mut problem = None;
         loop {
             let answer = tokio::select! {
                 () = stop.cancelled() => return,
                 answer = ask() => answer,
             };
-            let stored = answer.and_then(|access| {
-                self.store(&access, known.as_ref())?;
-                Ok(access)
-            });
+            let stored = match answer {
+                Ok(access) => self.store(&access, &mut known),
+                // A node that may no longer ask, for example after a demotion, would never hear of a revoked user.
+                Err(why) if why.kind == ErrorKind::PermissionDenied => self
+                    .store(&RegistryAccessResponse::default(), &mut known)
+                    .and(Err(why)),
+                Err(why) => Err(why),
+            };
             match stored {
-                Ok(access) => {
-                    known = Some(access);
-                    problem = None;
-                }
+                Ok(()) => problem = None,
                 Err(failure) if problem.as_ref() == Some(&failure.message) => {}
                 Err(failure) => {
                     let reason = &failure.message;
-                    tracing::warn!(reason, "the registry keeps its present users and rights");
+                    if failure.kind == ErrorKind::PermissionDenied {
+                        tracing::warn!(reason, "the registry gets no users and rights");
+                    } else {
+                        tracing::warn!(reason, "the registry keeps its present users and rights");
+                    }
                     problem = Some(failure.message);
                 }
             }
@@ -108,24 +117,29 @@ impl ClusterAccess {
         }
     }
 
-    /// Writes what has changed since the last answer, `known`. A missing object gives an empty file,
-    /// which permits nothing.
-    fn store(
-        &self,
-        access: &RegistryAccessResponse,
-        known: Option<&RegistryAccessResponse>,
-    ) -> Result<(), Failure> {
-        let old_users = known.map(|known| &known.users);
-        if let Some(path) = &self.users
-            && old_users != Some(&access.users)
-        {
-            write(path, "secret", REGISTRY_USERS, access.users.as_deref())?;
-        }
-        let old_rights = known.map(|known| &known.rights);
-        if let Some(path) = &self.rights
-            && old_rights != Some(&access.rights)
-        {
-            write(path, "config", REGISTRY_RIGHTS, access.rights.as_deref())?;
+    /// Writes what differs from the files. A missing object gives an empty file, which permits nothing.
+    fn store(&self, access: &RegistryAccessResponse, known: &mut Known) -> Result<(), Failure> {
+        let objects = [
+            (
+                &self.users,
+                "secret",
+                REGISTRY_USERS,
+                access.users.as_deref(),
+            ),
+            (
+                &self.rights,
+                "config",
+                REGISTRY_RIGHTS,
+                access.rights.as_deref(),
+            ),
+        ];
+        for (path, kind, name, content) in objects {
+            if let Some(path) = path
+                && known.get(name).map(Option::as_deref) != Some(content)
+            {
+                write(path, kind, name, content)?;
+                known.insert(name, content.map(Vec::from));
+            }
         }
         Ok(())
     }
@@ -152,7 +166,7 @@ fn write(path: &Path, kind: &str, name: &str, content: Option<&[u8]>) -> Result<
     if content.is_some() {
         tracing::info!("the registry uses the {kind} {name} of the cluster");
     } else {
-        tracing::warn!("the registry refuses its clients: the cluster has no {kind} {name}");
+        tracing::warn!("the registry refuses its clients: the cluster has sent no {kind} {name}");
     }
     Ok(())
 }
@@ -201,6 +215,8 @@ mod tests {
             Err(Failure::unavailable("no manager answers")),
             response(Some(b"anna:plain"), Some(b"anna pull *")),
             response(None, Some(b"anna push *")),
+            response(Some(USERS.as_bytes()), Some(b"anna push *")),
+            Err(Failure::new(ErrorKind::PermissionDenied, "demoted")),
         ];
         let answers = Mutex::new(answers.into_iter());
         let seen = Mutex::new(Vec::new());
@@ -233,7 +249,9 @@ mod tests {
                 [USERS, "anna pull *"],
                 [USERS, "anna pull *"],
                 [USERS, "anna pull *"],
-                ["", "anna push *"]
+                ["", "anna push *"],
+                [USERS, "anna push *"],
+                ["", ""]
             ]
         );
     }
