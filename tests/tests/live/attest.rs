@@ -182,6 +182,9 @@ fn images_carry_true_attestations() -> anyhow::Result<()> {
             .is_some_and(|all| all.len() == 2),
         "{kept}"
     );
+    build(&format!("--push -t {name}"))?.ok()?;
+    let plain = pushed()?;
+    ensure!(plain["layers"].is_array(), "{plain}");
     build(&format!("--push --annotation index:a=b -t {name}"))?.ok()?;
     let annotated = pushed()?;
     ensure!(

@@ -92,7 +92,10 @@ async fn write(
 ) -> Result<BTreeMap<String, String>, BuildError> {
     let part = steps.part("exporting layers");
     let (images, trees) = prepare(services, &result.targets, options.limits_times).await?;
-    let mut images = options.describe(images, &result.targets, push.is_wanted)?;
+    // An index for the default provenance alone would put the image at risk: `garbage-collect --delete-untagged` of
+    // registry 2 deletes the manifests of an index.
+    let with_inline = push.is_wanted && (images.len() > 1 || options.annotates_index());
+    let mut images = options.describe(images, &result.targets, with_inline)?;
     for warning in &images.warnings {
         steps.warn(warning);
     }

@@ -89,6 +89,13 @@ impl ImageOptions {
         })
     }
 
+    pub(super) fn annotates_index(&self) -> bool {
+        let documents = [Document::Index, Document::IndexDescriptor];
+        documents
+            .into_iter()
+            .any(|document| !self.annotations_of(document, None).is_empty())
+    }
+
     /// Adds annotations and statements to the images, which are in the order of the targets. `with_inline` tells
     /// whether the images get statements that are only for images that leave this node.
     ///
@@ -128,8 +135,7 @@ impl ImageOptions {
             repositories: Vec::new(),
         };
         let has_index = images.len() > 1 || has_statements;
-        let needs_index = !packing.index.is_empty() || !packing.top.is_empty();
-        if needs_index && !has_index {
+        if self.annotates_index() && !has_index {
             return Err(BuildError::invalid(
                 "an image for a single platform has no index to annotate: annotate its manifest, or add \
                  --provenance=true",
