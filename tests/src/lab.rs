@@ -113,7 +113,7 @@ impl Lab {
         // With HTTP/1.0, the answer is not chunked and ends when the connection closes.
         write!(
             stream,
-            "GET /v1.51{path} HTTP/1.0\r\nHost: shoal\r\nConnection: close\r\n\r\n"
+            "GET /v1.51{path} HTTP/1.0\r\nHost: shoal\r\nUser-Agent: shoal\r\nConnection: close\r\n\r\n"
         )?;
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer)?;

@@ -141,10 +141,10 @@ struct RmArgs {
   shoal node update --label-add zone=b w1")]
 struct UpdateArgs {
     /// Availability of the node ("active", "pause", "drain")
-    #[arg(long, value_parser = ["active", "pause", "drain"])]
+    #[arg(long, ignore_case = true, value_parser = ["active", "pause", "drain"])]
     availability: Option<String>,
     /// Role of the node ("worker", "manager")
-    #[arg(long, value_parser = ["worker", "manager"])]
+    #[arg(long, ignore_case = true, value_parser = ["worker", "manager"])]
     role: Option<String>,
     /// Add or update a node label (key=value)
     #[arg(long, value_name = "KEY=VALUE")]
@@ -339,8 +339,12 @@ impl UpdateArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let node = node(context, &self.node).await?;
         let mut spec = node.at("Spec").clone();
-        set_some(&mut spec, "Availability", self.availability);
-        set_some(&mut spec, "Role", self.role);
+        set_some(
+            &mut spec,
+            "Availability",
+            self.availability.map(|word| word.to_lowercase()),
+        );
+        set_some(&mut spec, "Role", self.role.map(|word| word.to_lowercase()));
         if !self.label_add.is_empty() || !self.label_rm.is_empty() {
             let labels = object_at(&mut spec, "Labels");
             for key in &self.label_rm {

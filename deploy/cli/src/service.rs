@@ -118,11 +118,13 @@ async fn registry_auth(context: &Context, flags: &SpecFlags, body: &Value) -> Op
     login.is_known().then(|| login.header())
 }
 
-/// Adds the digest that the registry has for a service's image, so that all tasks run the same
+/// Adds the digest and the platforms that the registry has for a service's image, so that all tasks run the same
 /// image. Warns if the registry does not tell it.
 async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut Value) {
     const IMAGE: &str = "TaskTemplate.ContainerSpec.Image";
     let image = body.text(IMAGE).to_owned();
+    // The platforms of an earlier image must not stay if the lookup fails.
+    set_platforms(body, &Value::Null);
     if flags.no_resolve_image || image.contains('@') {
         return;
     }
@@ -141,12 +143,27 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut Value) {
             if !digest.is_empty() {
                 set(body, IMAGE, format!("{image}@{digest}"));
             }
+            set_platforms(body, &found);
         }
         Err(_) => output::note(format!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will \
              access {image} independently,\npossibly leading to different nodes running \
              different\nversions of the image.\n"
         )),
+    }
+}
+
+/// Limits a service to the platforms that its image has, instead of those of an earlier image.
+fn set_platforms(body: &mut Value, found: &Value) {
+    const PLATFORMS: &str = "TaskTemplate.Placement.Platforms";
+    let platform = |platform: &Value| {
+        // As with docker, `arm` fits all nodes, because they report names such as `armv7l`.
+        let architecture = Some(platform.text("architecture")).filter(|name| *name != "arm");
+        serde_json::json!({ "Architecture": architecture.unwrap_or_default(), "OS": platform.text("os") })
+    };
+    let platforms: Vec<_> = found.items("Platforms").iter().map(platform).collect();
+    if !platforms.is_empty() || !body.items(PLATFORMS).is_empty() {
+        set(body, PLATFORMS, platforms);
     }
 }
 

@@ -173,6 +173,9 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
         );
         Ok(())
     })?;
+    // Other programs than the command lines get the answer of the registry.
+    let (status, found) = lab.request("GET", "m2", &format!("/distribution/{tag}/json"), "")?;
+    ensure!(status >= 400, "{found}");
     lab.down()
 }
 

@@ -38,6 +38,14 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         }));
     }
 
+    // The command lines ask for a service. Other programs want to know whether an image has been pushed.
+    let client = request.header("user-agent");
+    if client != "shoal" && !client.starts_with("Docker-Client/") {
+        return json(&described(
+            &ask(&context, name, credentials(&request)).await?,
+        ));
+    }
+
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
     if let Some(reference) = &reference {
         context.kept_digests.forget(reference);
@@ -51,7 +59,13 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     };
     let is_anonymous = login == no_login;
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
-    let refusal = if own.is_some_and(is_plain) {
+    let plain = reference.as_ref().filter(|name| is_plain(name));
+    let search = match (plain, context.node.manager().filter(exchanges_images)) {
+        (Some(name), Some(manager)) => Some(manager.find_tag(&name.to_string()).await),
+        _ => None,
+    };
+    let is_hidden = own.is_some_and(is_plain) || search.as_ref().is_some_and(has_own_image);
+    let refusal = if is_hidden {
         None
     } else {
         let mut found = ask(&context, name, login).await;
@@ -64,11 +78,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
             found = ask(&context, name, login).await;
         }
         match found {
-            Ok(found) => {
-                return json(
-                    &value!({ "Descriptor": found.descriptor, "Platforms": found.platforms }),
-                );
-            }
+            Ok(found) => return json(&described(&found)),
             Err(failure) => Some(failure),
         }
     };
@@ -80,7 +90,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         && let Some(found) = find_in_cluster(
             &context,
             &manager,
-            reference,
+            (reference, search),
             refusal.as_ref(),
             is_anonymous,
         )
@@ -93,6 +103,10 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
         // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
         None => json(&answer("", "", 0, &[])),
     }
+}
+
+fn described(found: &Distribution) -> Value {
+    value!({ "Descriptor": found.descriptor, "Platforms": found.platforms })
 }
 
 async fn ask(context: &Context, name: &str, login: Credentials) -> Result<Distribution, Failure> {
@@ -155,7 +169,7 @@ fn exchanges_images(manager: &ManagerHandle) -> bool {
 async fn find_in_cluster(
     context: &Context,
     manager: &ManagerHandle,
-    tag: &Reference,
+    (tag, search): (&Reference, Option<TagSearch>),
     refusal: Option<&Failure>,
     is_anonymous: bool,
 ) -> Result<Option<Value>, Failure> {
@@ -164,7 +178,10 @@ async fn find_in_cluster(
         return Ok(None);
     }
     let name = tag.to_string();
-    let mut search = manager.find_tag(&name).await;
+    let mut search = match search {
+        Some(made) => made,
+        None => manager.find_tag(&name).await,
+    };
     // The nodes may have a login that the client lacks, and pull a newer image by the tag.
     let is_private = refusal.is_some_and(is_denied);
     if is_private && is_anonymous && !is_plain(tag) && search.is_complete && search.latest.is_none()

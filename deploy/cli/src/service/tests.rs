@@ -292,3 +292,15 @@ fn ports_and_ulimits_have_the_forms_of_docker() {
     let limits = json!([{"Name": "nofile", "Soft": 2, "Hard": 2}]);
     assert_eq!(body["TaskTemplate"]["ContainerSpec"]["Ulimits"], limits);
 }
+
+#[test]
+fn the_platforms_of_a_new_image_replace_those_of_the_old_one() {
+    let placed = |platforms| json!({"TaskTemplate": {"Placement": {"Platforms": platforms}}});
+    let mut body = placed(json!([{"Architecture": "arm64", "OS": "linux"}]));
+    let found = ["amd64", "arm"].map(|name| json!({"architecture": name, "os": "linux"}));
+    super::set_platforms(&mut body, &json!({ "Platforms": found }));
+    let wanted = ["amd64", ""].map(|name| json!({"Architecture": name, "OS": "linux"}));
+    assert_eq!(body, placed(json!(wanted)));
+    super::set_platforms(&mut body, &json!({}));
+    assert_eq!(body, placed(json!([])));
+}

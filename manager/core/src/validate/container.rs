@@ -326,15 +326,22 @@ fn targets<'a>(
     Ok(())
 }
 
-fn not_found(kind: &str, missing: &[&str]) -> Result<(), Failure> {
-    match missing {
-        [] => Ok(()),
-        [one] => Err(Failure::invalid(format!("{kind} not found: {one}"))),
-        many => Err(Failure::invalid(format!(
-            "{kind}s not found: {}",
-            many.join(", ")
-        ))),
+/// Refuses references to objects that are gone. `exists` tells whether another object has a name now.
+fn not_found<'a>(
+    kind: &str,
+    missing: impl Iterator<Item = &'a str>,
+    exists: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let missing = Vec::from_iter(missing.collect::<BTreeSet<_>>());
+    let mut text = match missing[..] {
+        [] => return Ok(()),
+        [one] => format!("{kind} not found: {one}"),
+        _ => format!("{kind}s not found: {}", missing.join(", ")),
+    };
+    if let Some(name) = missing.iter().find(|name| exists(name)) {
+        text = format!("{text} (the {kind} that is now named {name} has another ID)");
     }
+    Err(Failure::invalid(text))
 }
 
 fn secrets(container: &ContainerSpec, store: &Store) -> Result<(), Failure> {
@@ -351,9 +358,8 @@ fn secrets(container: &ContainerSpec, store: &Store) -> Result<(), Failure> {
         .filter(|secret| store.secret(secret.id).is_none());
     not_found(
         "secret",
-        &missing
-            .map(|secret| secret.name.as_str())
-            .collect::<Vec<_>>(),
+        missing.map(|secret| secret.name.as_str()),
+        |name| store.secret_by_name(name).is_some(),
     )
 }
 
@@ -371,9 +377,8 @@ fn configs(container: &ContainerSpec, store: &Store) -> Result<(), Failure> {
         .filter(|config| store.config(config.id).is_none());
     not_found(
         "config",
-        &missing
-            .map(|config| config.name.as_str())
-            .collect::<Vec<_>>(),
+        missing.map(|config| config.name.as_str()),
+        |name| store.config_by_name(name).is_some(),
     )
 }
 
