@@ -26,6 +26,7 @@ use shoal_runtime::cgroup::Cgroup;
 pub mod api;
 pub(crate) mod archive;
 pub mod attach;
+pub(crate) mod cgroup_parent;
 mod change;
 mod commit;
 mod create;

@@ -304,7 +304,9 @@ impl Engine {
         self.inner.teardowns.all().await;
         self.inner.networks.purge().await?;
         // Remove the parent cgroup only if it is empty, because another engine may use it as well.
-        if let Ok(parent) = Cgroup::open(&self.inner.options.cgroup_parent) {
+        if let Ok(parent) = Cgroup::open(&crate::container::cgroup_parent::path(
+            &self.inner.options.cgroup_parent,
+        )) {
             parent.remove_if_empty();
         }
         Ok(())

@@ -195,6 +195,9 @@ fn memory_unified(folder: &Path, host: u64) -> MemoryStats {
     MemoryStats {
         usage: number(folder, "memory.current"),
         stats: table(&text(folder, "memory.stat")),
+        failcnt: table(&text(folder, "memory.events"))
+            .remove("oom")
+            .unwrap_or(0),
         limit: limit(number(folder, "memory.max"), host),
         ..MemoryStats::default()
     }

@@ -487,7 +487,7 @@ impl VolumeStore {
         let folder = inner.root.stat(OsStr::new(name));
         if !matches!(folder, Ok(None)) {
             if volume.source.is_some() {
-                mount::detach(&inner.data_path(name))
+                mount::detach_alone(&inner.data_path(name))
                     .map_err(|error| failed("unmount", name, &error))?;
             }
             inner
@@ -594,7 +594,7 @@ impl VolumeStore {
             .unwrap_or_else(PoisonError::into_inner);
         mounted_for.remove(container);
         if mounted_for.is_empty() {
-            mount::detach(&self.inner.data_path(name))
+            mount::detach_alone(&self.inner.data_path(name))
                 .map_err(|error| failed("unmount", name, &error))?;
         }
         Ok(())
@@ -615,7 +615,7 @@ impl VolumeStore {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             if mounted_for.is_empty()
-                && let Err(error) = mount::detach(&self.inner.data_path(&name))
+                && let Err(error) = mount::detach_alone(&self.inner.data_path(&name))
             {
                 tracing::warn!(volume = name, %error, "cannot unmount an unused volume");
             }

@@ -227,7 +227,7 @@ fn fits_nano_cpus(limit: i64) -> bool {
     if limit < 10_000_000 {
         return false;
     }
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let cores = shoal_engine_sys::process::processors();
     limit <= i64::try_from(cores).unwrap_or(1) * 1_000_000_000
 }
 

@@ -9,7 +9,7 @@ use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link;
 use shoal_proto::error::{ErrorKind, Failure};
 
-use super::addresses::{is_host, mac_of};
+use super::addresses::{is_host, mac_of, overlap};
 use super::core::Core;
 use super::definition::{
     Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, check_overlap,
@@ -147,6 +147,11 @@ impl Core {
         };
 
         check_default_bridge(&subnet, local)?;
+        if given.or(local.fixed_cidr).is_some()
+            && before.is_none_or(|before| before.subnet != subnet)
+        {
+            check_room(&lock(&self.state), &subnet)?;
+        }
         let mtu = match (local.mtu, before) {
             (Some(mtu), _) => mtu,
             (None, Some(before)) if !before.mtu_given => before.mtu,
@@ -562,12 +567,31 @@ impl Core {
     }
 }
 
+/// Fails if a new subnet of the default bridge overlaps that of another network.
+fn check_room(state: &State, subnet: &Ipv4Net) -> Result<()> {
+    let mut others = state
+        .bridges()
+        .filter(|(network, _)| !network.is_predefined());
+    match others.find(|(_, bridge)| overlap(&bridge.subnet, subnet)) {
+        Some((network, bridge)) => Err(Failure::invalid(format!(
+            "the subnet {subnet} of the default bridge overlaps {} of network {}: choose another one, or start \
+             with the former options and remove that network",
+            bridge.subnet, network.name
+        ))
+        .into()),
+        None => Ok(()),
+    }
+}
+
 fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result<()> {
     if let Some(fixed) = local
         .fixed_cidr
         .filter(|fixed| !subnet.contains(&fixed.trunc()) && !fixed.contains(subnet))
     {
-        return Err(Failure::invalid(format!("no matching subnet for range {fixed}")).into());
+        let text = format!(
+            "no matching subnet for range {fixed}: fixed-cidr must lie in {subnet}, which bip sets"
+        );
+        return Err(Failure::invalid(text).into());
     }
 
     match local

@@ -95,10 +95,10 @@ pub fn resolve_at(
 
 /// Returns the home directory of a user in a file of the host that is mounted at `/etc/passwd`. As in
 /// runc, such a file decides `HOME`, but not the ids. Returns `None` if the path is no readable file or
-/// names no home directory for the user.
-pub fn home_in(passwd: &Path, uid: u32) -> Option<String> {
-    let host = Directory::open(Path::new("/")).ok()?;
-    let text = read_text(host.open_file(passwd).ok()?).ok()?;
+/// names no home directory for the user. Links do not lead out of `folder`.
+pub fn home_in(folder: &Path, passwd: &Path, uid: u32) -> Option<String> {
+    let folder = Directory::open(folder).ok()?;
+    let text = read_text(folder.open_file(passwd).ok()?).ok()?;
     let entry = parse_passwd(&text)
         .into_iter()
         .find(|entry| entry.uid == uid)?;

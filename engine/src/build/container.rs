@@ -204,6 +204,7 @@ impl Shared {
         let removes_parents = self.removes_parents;
         let of_task = Arc::clone(inner);
         let described = tokio::task::spawn_blocking(move || {
+            launch::activate_parent(&of_task, &record);
             let disk = files.describe(&of_task, &mut record, removes_parents);
             let disk = disk.and_then(|mut disk| {
                 disk.devices = launch::vendor_devices(&of_task, &record)?;

@@ -220,9 +220,7 @@ fn check_writable(record: &Record, target: &Path) -> Result<(), Failure> {
     if record.state.phase.has_process() && tmpfs.any(|path| target.starts_with(path)) {
         return Ok(());
     }
-    let volumes = record
-        .mounts
-        .iter()
+    let volumes = super::mounts::uncovered(&record.mounts, &record.host_config)
         .filter(|mount| mount.kind != MountKind::Tmpfs);
 
     let holding = volumes.filter(|mount| target.starts_with(&mount.destination));

@@ -423,7 +423,8 @@ fn make_volumes(
         // A share that is away must not fail the creation if there is nothing to copy.
         let is_local = volume.options.is_none_or(|options| options.is_empty());
         let destination = Path::new(&mount.destination);
-        if !mount.no_copy && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
+        let copies = !mount.no_copy && !super::mounts::is_covered(mount, &record.host_config);
+        if copies && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
             fill_volume(inner, &id, mount)?;
         }
     }

@@ -144,10 +144,8 @@ fn failed(container: &Container) -> impl Fn(std::io::Error) -> Failure + '_ {
 
 /// Returns the mounts of a stopped container. It has no tmpfs yet.
 fn visible_mounts(container: &Container) -> Vec<MountRecord> {
-    container
-        .record()
-        .mounts
-        .iter()
+    let record = container.record();
+    super::mounts::uncovered(&record.mounts, &record.host_config)
         .filter(|mount| mount.kind != MountKind::Tmpfs)
         .cloned()
         .collect()

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::environment::Environment;
 use super::instance::Container;
 use super::record::{MountKind, MountRecord, Record};
-use super::{exec_user, files, log_source, network, signal, spec_input};
+use super::{cgroup_parent, exec_user, files, log_source, network, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
@@ -104,13 +104,19 @@ pub(crate) fn cgroup(inner: &Inner, container: &Container) -> String {
 }
 
 pub(crate) fn cgroup_of(inner: &Inner, record: &Record) -> String {
-    let asked = record.host_config.cgroup_parent.as_str();
-    let parent = if asked.is_empty() {
-        inner.options.cgroup_parent.as_str()
-    } else {
-        asked
-    };
-    format!("/{}/{}", parent.trim_matches('/'), record.id)
+    cgroup_parent::path_of(parent_cgroup(inner, record), &record.id)
+}
+
+/// Prepares the cgroup that is to contain that of a container. Blocks.
+pub(crate) fn activate_parent(inner: &Inner, record: &Record) {
+    cgroup_parent::activate(parent_cgroup(inner, record));
+}
+
+fn parent_cgroup<'a>(inner: &'a Inner, record: &'a Record) -> &'a str {
+    match record.host_config.cgroup_parent.as_str() {
+        "" => &inner.options.cgroup_parent,
+        asked => asked,
+    }
 }
 
 /// A mount whose source is resolved to a path on the host.
@@ -152,6 +158,7 @@ pub(crate) fn prepare_disk(
     )?;
 
     apparmor::load_for(&record.host_config)?;
+    activate_parent(inner, &record);
     let rootfs = inner.snapshots.describe(&record.id)?;
     let mut disk = Disk {
         user: user_of(inner, container, &record)?,
@@ -166,7 +173,7 @@ pub(crate) fn prepare_disk(
     };
     container.is_pristine.store(false, Ordering::SeqCst);
 
-    for mount in &record.mounts {
+    for mount in super::mounts::uncovered(&record.mounts, &record.host_config) {
         let source = match mount.kind {
             MountKind::Volume => {
                 volume_source(inner, &record.id, mount).map_err(LaunchError::of_mount)?
@@ -182,12 +189,6 @@ pub(crate) fn prepare_disk(
                 target
             }
         };
-        if mount.kind == MountKind::Bind
-            && mount.destination == "/etc/passwd"
-            && let Some(home) = user::home_in(&source, disk.user.uid)
-        {
-            disk.user.home = home;
-        }
         disk.mounts.push(ResolvedMount {
             source,
             record: mount.clone(),
@@ -225,7 +226,29 @@ pub(crate) fn prepare_disk(
         disk.files.push((source, file.target.clone()));
     }
 
+    if let Some(home) = mounted_home(&disk) {
+        disk.user.home = home;
+    }
     Ok(disk)
+}
+
+/// Returns the user's home directory in a `passwd` file that comes from a mount, a secret or a config.
+fn mounted_home(disk: &Disk) -> Option<String> {
+    let mounted = |target: &str| {
+        let mut mounts = disk
+            .mounts
+            .iter()
+            .filter(|mount| mount.record.subpath.is_empty());
+        let mount = mounts.find(|mount| mount.record.destination == target);
+        let file = disk.files.iter().find(|(_, path)| path == target);
+        mount
+            .map(|mount| &mount.source)
+            .or(file.map(|(source, _)| source))
+    };
+    match mounted("/etc/passwd") {
+        Some(file) => user::home_in(Path::new("/"), file, disk.user.uid),
+        None => user::home_in(mounted("/etc")?, Path::new("passwd"), disk.user.uid),
+    }
 }
 
 pub(crate) fn vendor_devices(inner: &Inner, record: &Record) -> Result<cdi::Edits, Failure> {
@@ -341,9 +364,7 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
 pub(crate) fn release_disk(inner: &Arc<Inner>, container: &Arc<Container>) {
     let volumes: Vec<_> = {
         let record = container.record();
-        record
-            .mounts
-            .iter()
+        super::mounts::uncovered(&record.mounts, &record.host_config)
             .filter(|mount| mount.kind == MountKind::Volume)
             .map(|mount| mount.volume.clone())
             .collect()

@@ -66,10 +66,11 @@ pub fn plan(
     }
 
     // For equal destinations, the order of precedence is: a tmpfs, the other mounts of the request, the last
-    // inherited mount, the image's volume. Compose passes on the volumes of a former container beside a tmpfs.
+    // inherited mount, the image's volume. Compose passes on the volumes of a former container beside a tmpfs. They
+    // stay in the list, so that the next container gets them.
     for mount in inherited.into_iter().chain(asked) {
         mounts.retain(|old| old.destination != mount.destination);
-        if !is_tmpfs(&mount.destination) {
+        if mount.kind == MountKind::Volume || !is_tmpfs(&mount.destination) {
             mounts.push(mount);
         }
     }
@@ -94,6 +95,19 @@ pub fn plan(
     });
 
     Ok(mounts)
+}
+
+/// Returns the mounts that no `--tmpfs` covers.
+pub(crate) fn uncovered<'a>(
+    mounts: &'a [MountRecord],
+    host: &'a HostConfig,
+) -> impl Iterator<Item = &'a MountRecord> {
+    mounts.iter().filter(|mount| !is_covered(mount, host))
+}
+
+pub(super) fn is_covered(mount: &MountRecord, host: &HostConfig) -> bool {
+    let mut tmpfs = host.tmpfs.iter().flatten();
+    tmpfs.any(|(path, _)| clean(path) == mount.destination)
 }
 
 /// Parses an entry of `--volumes-from`, `container[:mode]`. Returns the container's name or id, and
@@ -434,7 +448,9 @@ mod tests {
         let inherited = inherit(&[bind("one:/b"), bind("two:/c"), bind("three:/c")], false);
         let config = ContainerConfig::default();
         let mounts = super::plan(&config, &host, Path::new("/d"), false, inherited).unwrap();
-        let left = Vec::from_iter(mounts.iter().map(|mount| (&*mount.volume, mount.no_copy)));
+        assert_eq!(mounts[0].volume, "former");
+        let left =
+            Vec::from_iter(uncovered(&mounts, &host).map(|mount| (&*mount.volume, mount.no_copy)));
         assert_eq!(left, [("three", true)]);
     }
 }

@@ -394,9 +394,8 @@ async fn adopt_running(
 }
 
 fn claim_volumes(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let mounts = container.record().mounts.clone();
-    for mount in mounts
-        .iter()
+    let record = container.record().clone();
+    for mount in super::mounts::uncovered(&record.mounts, &record.host_config)
         .filter(|mount| mount.kind == MountKind::Volume)
     {
         if let Err(failure) = inner.volumes.mount(&mount.volume, &container.id) {

@@ -310,6 +310,8 @@ fn one_mount(mount: &ResolvedMount) -> Result<MountInput, Failure> {
             source: source.clone(),
             recursive: !record.non_recursive,
             propagation: match record.propagation.as_str() {
+                // As in dockerd, a volume shows what the host mounts in it later.
+                "" if record.kind == MountKind::Volume => Some(Propagation::RSlave),
                 "" => None,
                 name => Some(Propagation::parse(name).ok_or_else(|| {
                     Failure::invalid(format!("invalid propagation mode: {name}"))

@@ -71,7 +71,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         os_version: release("VERSION_ID"),
         os_type: "linux".to_owned(),
         architecture: uname.machine().to_string_lossy().into_owned(),
-        ncpu: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        ncpu: shoal_engine_sys::process::processors(),
         mem_total: host_memory(),
         docker_root_dir: options.data_root.to_string_lossy().into_owned(),
         name: host_name(),

@@ -276,6 +276,16 @@ pub fn detach(target: &Path) -> io::Result<()> {
     }
 }
 
+/// Unmounts `target` like [`detach`]. If it is a bind mount, the mounts below its source stay. The kernel would
+/// otherwise unmount them together with their copies.
+pub fn detach_alone(target: &Path) -> io::Result<()> {
+    if is_mountpoint(target).unwrap_or(false) {
+        let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+        mount_change(target, slave)?;
+    }
+    detach(target)
+}
+
 /// Returns whether `target` is a mount point. Compares its mount id with that of the parent
 /// directory, which also detects bind mounts of the same file system.
 pub fn is_mountpoint(target: &Path) -> io::Result<bool> {
@@ -298,6 +308,7 @@ pub fn is_mountpoint(target: &Path) -> io::Result<bool> {
 pub struct Options {
     flags: MountFlags,
     bind: bool,
+    propagation: MountPropagationFlags,
 }
 
 /// Splits a list of options in the format of `mount -o`. Returns the general mount options, and the
@@ -306,6 +317,7 @@ pub fn parse_options(text: &str) -> (Options, String) {
     let mut options = Options {
         flags: MountFlags::empty(),
         bind: false,
+        propagation: MountPropagationFlags::empty(),
     };
 
     let mut rest = Vec::new();
@@ -334,7 +346,10 @@ pub fn parse_options(text: &str) -> (Options, String) {
                 continue;
             }
             other => {
-                rest.push(other);
+                match propagation(other) {
+                    Some(kind) => options.propagation = kind,
+                    None => rest.push(other),
+                }
                 continue;
             }
         };
@@ -343,6 +358,20 @@ pub fn parse_options(text: &str) -> (Options, String) {
     }
 
     (options, rest.join(","))
+}
+
+fn propagation(word: &str) -> Option<MountPropagationFlags> {
+    let (kind, depth) = match word.strip_prefix('r') {
+        Some(kind) => (kind, MountPropagationFlags::REC),
+        None => (word, MountPropagationFlags::empty()),
+    };
+    let kind = match kind {
+        "private" => MountPropagationFlags::PRIVATE,
+        "slave" => MountPropagationFlags::DOWNSTREAM,
+        "shared" => MountPropagationFlags::SHARED,
+        _ => return None,
+    };
+    Some(kind | depth)
 }
 
 impl Options {
@@ -360,8 +389,27 @@ pub fn mount_with(
     options: &Options,
     data: &str,
 ) -> io::Result<()> {
+    attach_with(kind, source, target, options, data)?;
+    if !options.propagation.is_empty()
+        && let Err(error) = mount_change(target, options.propagation)
+    {
+        let _ = detach_alone(target);
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+fn attach_with(
+    kind: &str,
+    source: &str,
+    target: &Path,
+    options: &Options,
+    data: &str,
+) -> io::Result<()> {
     if options.bind {
-        let recursive = options.flags.contains(MountFlags::REC);
+        // As in dockerd, a word such as `rslave` makes the mount recursive, too.
+        let recursive = options.flags.contains(MountFlags::REC)
+            || options.propagation.contains(MountPropagationFlags::REC);
         if recursive {
             mount_bind_recursive(source, target)?;
         } else {
@@ -374,7 +422,7 @@ pub fn mount_with(
             // call.
             let again = rustix::mount::mount_remount(target, MountFlags::BIND | rest, c"");
             if let Err(error) = again {
-                let _ = unmount(target, UnmountFlags::DETACH);
+                let _ = detach_alone(target);
                 return Err(error.into());
             }
         }
@@ -433,5 +481,11 @@ mod tests {
         assert_eq!(options.flags, MountFlags::RDONLY | MountFlags::NOEXEC);
         assert!(!options.is_bind());
         assert!(parse_options("bind").0.is_bind());
+        let (options, data) = parse_options("rprivate,size=1m");
+        assert_eq!(
+            options.propagation,
+            MountPropagationFlags::PRIVATE | MountPropagationFlags::REC
+        );
+        assert_eq!(data, "size=1m");
     }
 }

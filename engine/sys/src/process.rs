@@ -15,6 +15,13 @@ use rustix::process::WaitOptions;
 /// Search path for programs if the environment has no `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// Returns the number of processors on which this process may run. Unlike in the standard library, a quota of its
+/// cgroup does not count: containers have other cgroups.
+pub fn processors() -> usize {
+    let allowed = rustix::thread::sched_getaffinity(None).map(|set| set.count() as usize);
+    allowed.unwrap_or_else(|_| std::thread::available_parallelism().map_or(1, usize::from))
+}
+
 /// Searches this process's `PATH` for a program of the host. Relative folders do not count.
 pub fn find_program(name: impl AsRef<Path>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());

@@ -1,6 +1,9 @@
 //! Tests of options that meet each other, where dockerd has a rule of its own.
 
+use std::path::Path;
+
 use futures::StreamExt;
+use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
 use serde_json::{from_value, json};
 use shoal_engine::container::StopOptions;
 use shoal_engine::events::Delivery;
@@ -33,6 +36,15 @@ pub(crate) async fn an_exec_has_the_ids_of_the_image_beside_a_mounted_passwd(hos
 
     let said = host.exec(&id, "id -u; id -g; echo $HOME").await;
     assert_eq!(said, "1000\n1000\n/mounted\n");
+
+    let etc = host.folder.path().join("etc");
+    std::fs::create_dir(&etc).unwrap();
+    std::fs::write(etc.join("passwd"), "root:x:0:0::/folder:/bin/sh\n").unwrap();
+    let folder = options(json!({ "Binds": [format!("{}:/etc", etc.display())] }));
+    assert_eq!(
+        host.run(&["sh", "-c", "echo $HOME"], folder).await.1,
+        "/folder\n"
+    );
     host
 }
 
@@ -187,5 +199,82 @@ pub(crate) async fn the_log_of_health_checks_outlasts_a_restart(host: Host) -> H
     stop(&host, &id).await;
     containers.start(&id).await.unwrap();
     assert!(is_logged().await);
+    host
+}
+
+pub(crate) async fn a_volume_shows_what_the_host_mounts_in_it_later(host: Host) -> Host {
+    let disks = host.folder.path().join("disks");
+    let mount = |folder: &Path| {
+        std::fs::create_dir(folder).unwrap();
+        mount::mount("tmpfs", folder, "tmpfs", MountFlags::empty(), None).unwrap();
+    };
+    mount(&disks);
+    mount::mount_change(&disks, MountPropagationFlags::SHARED).unwrap();
+    let driver = json!({"Options": {"type": "none", "o": "bind", "device": disks}});
+    let volume =
+        json!({"Type": "volume", "Target": "/volume", "VolumeOptions": {"DriverConfig": driver}});
+    let wanted = json!({"Mounts": [volume], "Binds": [format!("{}:/bind", disks.display())]});
+    let id = host.create("", &["sleep", "1000"], options(wanted)).await;
+    host.engine.containers().start(&id).await.unwrap();
+
+    mount(&disks.join("late"));
+    std::fs::write(disks.join("late/file"), "").unwrap();
+    let said = host.exec(&id, "find /volume /bind -type f").await;
+    assert_eq!(said, "/volume/late/file\n");
+    stop(&host, &id).await;
+    assert!(disks.join("late/file").exists());
+    mount::unmount(&disks, UnmountFlags::DETACH).unwrap();
+    host
+}
+
+pub(crate) async fn a_slice_as_parent_has_the_limits_of_its_unit(host: Host) -> Host {
+    let units = Path::new("/run/systemd/system");
+    if !units.exists() || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        eprintln!("SKIPPED: slices need systemd and cgroup v2; `tests/run vm` has both");
+        return host;
+    }
+    let systemctl = |words: &[&str]| {
+        let mut command = shoal_engine_sys::process::command(Path::new("/bin/systemctl"));
+        assert!(command.args(words).status().unwrap().success());
+    };
+    let slice = "shoaltest-limit.slice";
+    std::fs::write(units.join(slice), "[Slice]\nTasksMax=77\n").unwrap();
+    let wanted = json!({"CgroupParent": slice, "CpuQuota": 50_000});
+    let id = host.create("", &["sleep", "1000"], options(wanted)).await;
+    host.engine.containers().start(&id).await.unwrap();
+    systemctl(&["daemon-reload"]);
+
+    let folder = Path::new("/sys/fs/cgroup/shoaltest.slice").join(slice);
+    let read = |file: &str| std::fs::read_to_string(folder.join(file)).unwrap();
+    assert_eq!(read("pids.max"), "77\n");
+    assert_eq!(read(&format!("shoal/{id}/cpu.max")), "50000 100000\n");
+    stop(&host, &id).await;
+    systemctl(&["stop", "shoaltest.slice"]);
+    std::fs::remove_file(units.join(slice)).unwrap();
+    host
+}
+
+pub(crate) async fn a_tmpfs_covers_a_volume_but_no_file(host: Host) -> Host {
+    let file = host.folder.path().join("file");
+    std::fs::write(&file, "bound\n").unwrap();
+    let wanted = json!({
+        "Tmpfs": {"/data": ""},
+        "Mounts": [{"Type": "volume", "Target": "/data"}, {"Type": "tmpfs", "Target": "/tmp/run"}],
+        "Binds": [format!("{}:/run/file", file.display())],
+    });
+    let script = "cat /run/file; stat -f -c %T /data";
+    let id = host
+        .create("", &["sh", "-c", script], options(wanted))
+        .await;
+    // A link like `/var/run` of most images.
+    let upper = host.inspect(&id).await.graph_driver.data.unwrap()["UpperDir"].clone();
+    std::fs::create_dir_all(format!("{upper}/tmp")).unwrap();
+    std::os::unix::fs::symlink("/run", format!("{upper}/tmp/run")).unwrap();
+    host.engine.containers().start(&id).await.unwrap();
+    host.until_status(&id, "exited").await;
+
+    assert_eq!(host.output(&id).await, "bound\ntmpfs\n");
+    let mounts = host.inspect(&id).await.mounts;
+    assert!(mounts.iter().any(|mount| mount.destination == "/data"));
     host
 }

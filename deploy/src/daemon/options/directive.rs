@@ -243,7 +243,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("bip6", Text, IPV6, "IPv6 address of the default bridge"),
     directive("fixed-cidr", Text, Start,
         "Part of the default bridge's subnet from which containers get their addresses"),
-    directive("fixed-cidr-v6", Text, IPV6, "IPv6 subnet of the default bridge"),
+    directive("fixed-cidr-v6", Text, Idle("it needs ipv6, which is not supported yet"), "IPv6 subnet of the default bridge"),
     directive("default-gateway", Text, Start, "Gateway of containers on the default bridge"),
     directive("default-gateway-v6", Text, IPV6, "IPv6 gateway of containers on the default bridge"),
     directive("mtu", Number, Start,

@@ -520,7 +520,9 @@ fn containers(reader: &Reader<'_>) -> anyhow::Result<ContainerDefaults> {
 }
 
 fn dns(reader: &Reader<'_>) -> anyhow::Result<Vec<String>> {
-    let servers = reader.list("dns");
+    let lists = reader.list("dns");
+    let servers = lists.iter().flat_map(|list| list.split(','));
+    let servers: Vec<_> = servers.map(|server| server.trim().to_owned()).collect();
     match servers
         .iter()
         .find(|server| server.parse::<std::net::IpAddr>().is_err())

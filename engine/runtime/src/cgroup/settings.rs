@@ -267,6 +267,22 @@ fn v2_block_io(limits: &Limits) -> Vec<Setting> {
     settings
 }
 
+/// Returns the weights for disks with the scheduler BFQ, which does not read `io.weight`.
+fn bfq_weights(limits: &Limits) -> Vec<Setting> {
+    let mut settings = present(
+        "io",
+        [(
+            "io.bfq.weight",
+            nonzero(limits.blkio_weight).map(|weight| format!("default {weight}")),
+        )],
+    );
+    for device in &limits.blkio_weight_devices {
+        let value = format!("{}:{} {}", device.major, device.minor, device.weight);
+        settings.push(setting("io", "io.bfq.weight", value));
+    }
+    settings
+}
+
 /// Converts an I/O weight of cgroup v1 (10 to 1000) to a weight of cgroup v2 (1 to 10000).
 fn io_weight(weight: u16) -> u64 {
     1 + (u64::from(weight) - 10) * 9999 / 990
@@ -285,7 +301,24 @@ pub fn update(cgroup: &str, limits: &Limits) -> Result<(), UpdateError> {
 pub(super) fn apply(cgroup: &Cgroup, limits: &Limits) -> Result<(), UpdateError> {
     let mut settings = match cgroup.layout() {
         Layout::V1(_) => v1(limits),
-        Layout::V2(_) => v2(limits)?,
+        Layout::V2(_) => {
+            let mut settings = v2(limits)?;
+            // These fail if the kernel lacks BFQ, or if the device has another scheduler. Otherwise the same
+            // weight in `io.weight` is optional.
+            for of_bfq in bfq_weights(limits)
+                .iter()
+                .filter(|one| write(cgroup, one).is_ok())
+            {
+                let device = of_bfq.value.split(' ').next();
+                let is_same = |one: &mut Setting| {
+                    one.file == "io.weight" && one.value.split(' ').next() == device
+                };
+                for other in settings.extract_if(.., is_same) {
+                    write(cgroup, &other).ok();
+                }
+            }
+            settings
+        }
     };
     // If the kernel does not count swap, there is no swap limit to remove. Skip the setting then,
     // because its file does not exist.

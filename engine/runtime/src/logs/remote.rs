@@ -27,8 +27,13 @@ use crate::shim::warn;
 const QUEUE_BYTES: usize = 64 * 1024;
 /// Time limit for the first connection to a log service.
 const CONNECT_TIMEOUT_SECONDS: i64 = 10;
-/// Time limit for sending the remaining messages after the container has exited.
-const FINISH_TIMEOUT_SECONDS: i64 = 2;
+/// Time for which a service may take none of the remaining messages after the container has exited. The daemon
+/// waits ten seconds for the end of a container that it has killed.
+const FINISH_TIMEOUT_SECONDS: i64 = 8;
+/// The same time for a service that has taken nothing since its connection broke.
+const AWAY_TIMEOUT_SECONDS: i64 = 2;
+/// A message takes at most so many times the memory that it counts for in non-blocking mode.
+const MOST_OVERHEAD: usize = 16;
 const RETRY: Duration = Duration::from_secs(1);
 /// Time limit for a later TCP connection. The kernel's own attempts would soon be a minute apart.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +89,8 @@ pub(crate) struct Remote {
     buffer: Buffer,
     encoder: Box<dyn Encoder>,
     socket: Option<Socket>,
-    queue: VecDeque<Vec<u8>>,
+    /// Encoded messages, each with the bytes that it counts for.
+    queue: VecDeque<(Vec<u8>, usize)>,
     queued_bytes: usize,
     /// Number of bytes of the queue's first message that were sent.
     sent: usize,
@@ -167,12 +173,21 @@ impl Remote {
             return Ok(());
         }
         let message = self.encoder.encode(entry, now);
-        let fits = self.queue.is_empty() || self.queued_bytes + message.len() <= self.limit();
+        let size = match self.buffer {
+            Buffer::Blocking => message.len(),
+            // As in dockerd, `max-buffer-size` is about the text of the lines.
+            Buffer::Dropping { .. } => entry
+                .message
+                .bytes
+                .len()
+                .max(message.len().div_ceil(MOST_OVERHEAD)),
+        };
+        let fits = self.queue.is_empty() || self.queued_bytes + size <= self.limit();
         // In blocking mode, the message is queued even if the queue is full. The caller checks
         // `is_full` between pieces of output, and one piece can contain many messages.
         if fits || self.may_block() {
-            self.queued_bytes += message.len();
-            self.queue.push_back(message);
+            self.queued_bytes += size;
+            self.queue.push_back((message, size));
         } else {
             self.losses.add(now);
         }
@@ -235,7 +250,7 @@ impl Remote {
         if let Err(error) = self.reconnect(now) {
             return self.lost(error, now);
         }
-        while let (Some(socket), Some(message)) = (&self.socket, self.queue.front()) {
+        while let (Some(socket), Some((message, _))) = (&self.socket, self.queue.front()) {
             let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
             match rustix::net::send(&socket.fd, &message[self.sent..], flags) {
                 Ok(count) if socket.is_stream && self.sent + count < message.len() => {
@@ -266,7 +281,7 @@ impl Remote {
     fn sent_first(&mut self) {
         (self.has_worked, self.is_away, self.retry_at) = (true, false, None);
         self.sent = 0;
-        self.queued_bytes -= self.queue.pop_front().map_or(0, |message| message.len());
+        self.queued_bytes -= self.queue.pop_front().map_or(0, |(_, size)| size);
         if self.queue.is_empty() {
             // Free the queue's memory while there is nothing to send.
             self.queue = VecDeque::new();
@@ -301,7 +316,15 @@ impl Remote {
             self.send(at)?;
         }
         while let Some(fd) = self.wanting_write() {
-            wait_writable(fd, FINISH_TIMEOUT_SECONDS)?;
+            let is_there = self.has_worked && !self.is_away;
+            wait_writable(
+                fd,
+                if is_there {
+                    FINISH_TIMEOUT_SECONDS
+                } else {
+                    AWAY_TIMEOUT_SECONDS
+                },
+            )?;
             // `send` uses the time only to plan a reconnection after an error. The container has
             // already exited and an error ends this function, so nothing reconnects and zero is
             // sufficient.
@@ -450,6 +473,7 @@ mod tests {
             dropping.push(&entry(&line), Timestamp(1)).unwrap();
         }
         assert!(!dropping.is_full() && dropping.queued_bytes <= 4096);
+        assert!(dropping.queue.iter().all(|(_, size)| *size == line.len()));
         let reader = std::thread::spawn(move || {
             let mut all = Vec::new();
             service.read_to_end(&mut all).unwrap();

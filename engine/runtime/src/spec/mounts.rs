@@ -55,7 +55,13 @@ pub(super) fn plan(input: &SpecInput) -> Result<Vec<Mount>, SpecError> {
         }
     }
     let mut asked: Vec<&MountInput> = input.mounts.iter().collect();
-    asked.sort_by_key(|mount| mount.destination.components().count());
+    // A tmpfs at `/var/run`, which is a link to `/run`, must not hide a file at `/run/NAME`.
+    asked.sort_by_key(|mount| {
+        (
+            mount.destination.components().count(),
+            matches!(mount.kind, MountKind::Bind { .. }),
+        )
+    });
     for mount in asked {
         mounts.push(custom(mount)?);
     }

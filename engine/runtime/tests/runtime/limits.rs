@@ -199,7 +199,10 @@ fn a_limit_is_applied_or_an_error(backend: Backend) {
                 Layout::V2(_) => ("io", "io.weight", "default 4950"),
             };
             let file = cgroup_directory(&running.cgroup, controller).join(file);
-            assert_eq!(std::fs::read_to_string(file).unwrap().trim(), weight);
+            assert_eq!(std::fs::read_to_string(&file).unwrap().trim(), weight);
+            if let Ok(of_bfq) = std::fs::read_to_string(file.with_file_name("io.bfq.weight")) {
+                assert_eq!(of_bfq.trim(), "default 500");
+            }
         }
         (Err(_), _) => super::sandbox::assert_gone(&input.cgroup),
     }

@@ -94,9 +94,7 @@ fn cpu(nano: i64, period: i64, quota: i64) -> Result<(), Failure> {
     if nano > 0 && quota > 0 {
         return invalid("Conflicting options: Nano CPUs and CPU Quota cannot both be set");
     }
-    let cpus =
-        i64::try_from(std::thread::available_parallelism().map_or(1, std::num::NonZero::get))
-            .unwrap_or(1);
+    let cpus = i64::try_from(shoal_engine_sys::process::processors()).unwrap_or(1);
     if nano < 0 || nano > cpus * 1_000_000_000 {
         return invalid(format!(
             "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"

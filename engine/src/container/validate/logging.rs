@@ -209,8 +209,8 @@ fn address(text: &str) -> Result<Address, Failure> {
         Some(("unix" | "unixgram", path)) if path.starts_with('/') => {
             Ok(Address::Unix(PathBuf::from(path)))
         }
-        Some(("udp", host)) if !host.is_empty() => Ok(Address::Udp(host.to_owned())),
-        Some(("tcp", host)) if !host.is_empty() => Ok(Address::Tcp(host.to_owned())),
+        Some(("udp", rest)) if !rest.is_empty() => Ok(Address::Udp(host_and_port(rest))),
+        Some(("tcp", rest)) if !rest.is_empty() => Ok(Address::Tcp(host_and_port(rest))),
         Some(("tcp+tls", _)) => {
             invalid("syslog over TLS is not supported: run a relay on this host")
         }
@@ -218,6 +218,17 @@ fn address(text: &str) -> Result<Address, Failure> {
             "syslog-address should be in form proto://address, got {text}"
         )),
     }
+}
+
+/// Reads an address without its scheme. As in dockerd, a path is ignored, and a missing host is this one.
+fn host_and_port(rest: &str) -> String {
+    let address = rest.split('/').next().unwrap_or_default();
+    let host = if address.starts_with(':') {
+        "127.0.0.1"
+    } else {
+        ""
+    };
+    format!("{host}{address}")
 }
 
 /// Returns the size limit, the maximum number and the compression setting of log files. `prefix` is
@@ -250,7 +261,8 @@ fn files(
         },
     };
 
-    let compress = switch(given, &format!("{prefix}compress"))?.unwrap_or(!json);
+    let compress = switch(given, &format!("{prefix}compress"))?
+        .unwrap_or(!json && (prefix.is_empty() || number > 1));
     if json && compress && (number < 2 || size.is_none()) {
         return invalid(
             "compress cannot be true when max-file is less than 2 or max-size is not set",
@@ -394,6 +406,9 @@ mod tests {
                 facility: 17
             }
         );
+
+        assert_eq!(host_and_port(":514/"), "127.0.0.1:514");
+        assert!(read("syslog", &[("cache-max-file", "1")]).is_ok());
 
         let mode = [("mode", "non-blocking"), ("max-buffer-size", "2m")];
         assert_eq!(

@@ -103,7 +103,12 @@ fn the_daemon_listens_on_the_address_of_its_own_bridge() -> anyhow::Result<()> {
     for url in ["172.30.5.1:9323/metrics", "172.30.5.1:2375/_ping"] {
         host.run(&["busybox", "wget", "-qO-", url])?.ok()?;
     }
+    daemon.line("network create --subnet 172.30.8.0/24 taken")?;
     daemon.stop()?;
+
+    let words = host.words(&host.dockerd()?, "a", &["--bip", "172.30.8.1/22"]);
+    let said = host.run(&words)?.refused()?;
+    ensure!(said.contains("172.30.8.0/24 of network taken"), "{said}");
 
     let flags = ["--metrics-addr", "172.30.6.1:9323"];
     let said = host
