@@ -32,6 +32,8 @@ struct Progress {
     has_ended_early: bool,
     /// Number of interruptions since the last line.
     failures: u32,
+    /// Number of those that came after the task's end. A node that returns reports that end at once.
+    failures_after_end: u32,
     /// Time of the next request for the log. `None` while the log is being read, and after it was
     /// read completely.
     again_at: Option<Instant>,
@@ -72,7 +74,9 @@ impl Reading {
                 is_late: self.has_begun,
                 ..Progress::default()
             });
-            if *has_ended && progress.failures >= MOST_FAILURES {
+            if !*has_ended {
+                progress.failures_after_end = 0;
+            } else if progress.failures_after_end >= MOST_FAILURES {
                 progress.again_at = None;
             }
             if !is_new && progress.again_at.is_none_or(|at| at > now) {
@@ -83,10 +87,8 @@ impl Reading {
             let start = match progress.last_line {
                 Some(last) => (last, -1),
                 None if progress.is_late => (wanted.since, -1),
-                // A task that is stopping may have old lines, which the client did not want.
-                None if progress.has_ended_early && wanted.tail == 0 => {
-                    (wanted.since.max(self.began), -1)
-                }
+                // The client did not want the old lines, but all that came since its request.
+                None if !is_new && wanted.tail == 0 => (wanted.since.max(self.began), -1),
                 None if progress.has_ended_early => (wanted.since, -1),
                 None => (wanted.since, wanted.tail),
             };
@@ -109,7 +111,7 @@ impl Reading {
             progress.repeated -= 1;
             return false;
         }
-        progress.failures = 0;
+        (progress.failures, progress.failures_after_end) = (0, 0);
         match progress.last_line {
             Some(last) if time == last => progress.at_last_time += 1,
             // The clock of the node was set back.
@@ -135,6 +137,7 @@ impl Reading {
     pub(super) fn cut_off(&mut self, task: TaskId, now: Instant) -> bool {
         let progress = self.tasks.entry(task).or_default();
         progress.failures += 1;
+        progress.failures_after_end += 1;
         progress.again_at = Some(now + ASK_AGAIN);
         progress.failures == TOLD_FAILURE
     }
@@ -236,6 +239,21 @@ mod tests {
         assert_eq!(asked, BTreeMap::from([((0, 0), vec![task])]));
         reading.ask_again(task, start);
         let asked = reading.due(&[(task, false)], &wanted, start + ASK_AGAIN);
+        assert_eq!(asked, BTreeMap::from([((9, -1), vec![task])]));
+    }
+
+    #[test]
+    fn the_lines_of_an_outage_are_read_although_the_task_ends_with_it() {
+        let task = TaskId::from_bits(1);
+        let wanted = LogSubscription::default();
+        let mut reading = Reading::new(9);
+        let mut now = Instant::now();
+        for _ in 0..20 {
+            reading.due(&[(task, false)], &wanted, now);
+            reading.cut_off(task, now);
+            now += ASK_AGAIN;
+        }
+        let asked = reading.due(&[(task, true)], &wanted, now);
         assert_eq!(asked, BTreeMap::from([((9, -1), vec![task])]));
     }
 
