@@ -292,7 +292,7 @@ impl Engine {
     }
 
     /// Stops all containers, and removes everything that the engine created in the kernel:
-    /// namespaces, network interfaces, firewall rules and cgroups. The data on disk remains. The
+    /// namespaces, network interfaces, firewall rules, cgroups and secrets. The data on disk remains. The
     /// next engine uses it to create the namespaces, interfaces, rules and cgroups again.
     ///
     /// # Errors
@@ -302,6 +302,9 @@ impl Engine {
         self.inner.ending.cancel();
         stop::stop_all(&self.inner, at_most, true).await;
         self.inner.teardowns.all().await;
+        for container in self.inner.containers.all() {
+            crate::container::files::remove(&self.inner.files_folder(&container.id));
+        }
         self.inner.networks.purge().await?;
         // Remove the parent cgroup only if it is empty, because another engine may use it as well.
         if let Ok(parent) = Cgroup::open(&crate::container::cgroup_parent::path(

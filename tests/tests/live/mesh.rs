@@ -173,16 +173,28 @@ fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_teardown_frees_the_ports_of_services() -> anyhow::Result<()> {
+fn a_teardown_removes_the_ports_and_secrets_of_services() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
     let lab = Lab::up("mesh-down", 1, 0)?;
     lab.load_image(&["m1"])?;
-    lab.service("m1", "web", "--init -p 8080:80", &["sh", "-c", PAGE])?;
+    lab.ok("m1", "secret create key /etc/passwd")?;
+    lab.service(
+        "m1",
+        "web",
+        "--init -p 8080:80 --secret key",
+        &["sh", "-c", PAGE],
+    )?;
     until(20, "the task serves", || {
         fetch(&lab, "m1", "http://[::1]:8080/").map(drop)
     })?;
+    let container = lab.ok("m1", "ps -q --no-trunc")?;
+    let has_secrets = || {
+        std::fs::read_to_string("/proc/mounts")
+            .map(|all| all.contains(&format!("files/{container}")))
+    };
+    ensure!(has_secrets()?);
 
     let command = std::fs::read_to_string(format!("/proc/{}/cmdline", lab.daemon("m1")?))?;
     lab.shoal(&["kill", "m1", "-9"])?.ok()?;
@@ -190,6 +202,7 @@ fn a_teardown_frees_the_ports_of_services() -> anyhow::Result<()> {
     lab.on("m1", &teardown)?.ok()?;
     let sockets = shell(&lab, "m1", "ss -ltn")?;
     ensure!(!sockets.contains(":8080"), "{sockets}");
+    ensure!(!has_secrets()?);
     lab.down()
 }
 
