@@ -92,6 +92,14 @@ mod tests {
     }
 
     #[test]
+    fn empty_values_of_the_api_act_as_their_types_in_go() {
+        let data = json!({"Labels": null, "Mode": {"Global": {}}});
+        assert_eq!(render(r#"[{{index .Labels "a"}}]"#, &data), "[]");
+        let mode = "{{if .Mode.Global}}{{json .Mode.Global}} {{.Mode.Global}}{{end}}";
+        assert_eq!(render(mode, &data), "{} map[]");
+    }
+
+    #[test]
     fn what_people_write_for_docker() {
         let data = json!({
             "Id": "abc", "Name": "/web", "State": {"Running": true, "Pid": 42, "Health": null},

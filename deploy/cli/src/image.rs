@@ -222,7 +222,8 @@ pub(crate) fn split_name(name: &str) -> (&str, &str) {
 impl TagArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let (repository, tag) = split_name(&self.target);
-        if repository.len() < self.target.len() && tag.is_empty() {
+        let has_two_tags = !split_name(repository).1.is_empty();
+        if has_two_tags || repository.len() < self.target.len() && tag.is_empty() {
             return Err(fail(1, "invalid reference format"));
         }
         context

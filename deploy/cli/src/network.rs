@@ -307,7 +307,7 @@ impl Subnet {
   shoal network connect --alias db backend postgres1")]
 struct ConnectArgs {
     /// Add network-scoped alias for the container
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     alias: Vec<String>,
     /// Driver options for the network
     #[arg(long, value_name = "KEY=VALUE")]

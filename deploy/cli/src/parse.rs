@@ -5,6 +5,7 @@ pub(crate) mod csv;
 pub(crate) mod duration;
 pub(crate) mod limit;
 pub(crate) mod mount;
+pub(crate) mod optional;
 pub(crate) mod pair;
 pub(crate) mod port;
 pub(crate) mod size;

@@ -266,6 +266,11 @@ impl State<'_> {
             }
         }
 
+        // The mode of a global service is an empty struct, which is true in Go. A hidden entry makes it so.
+        let is_mode = names.last().is_some_and(|name| name == "Global");
+        if is_mode && value.as_object().is_some_and(serde_json::Map::is_empty) {
+            return Ok(serde_json::json!({ super::LABELS: {} }));
+        }
         Ok(value.clone())
     }
 }
@@ -294,6 +299,7 @@ pub(super) fn show(value: &Value) -> String {
         Value::Object(map) => format!(
             "map[{}]",
             map.iter()
+                .filter(|(key, _)| *key != super::LABELS)
                 .map(|(key, value)| format!("{key}:{}", show(value)))
                 .collect::<Vec<_>>()
                 .join(" ")

@@ -193,6 +193,8 @@ fn index(arguments: &[Value]) -> Result<Value, String> {
                     .and_then(|place| items.get(place))
                     .ok_or_else(|| format!("error calling index: index out of range: {number}"))?
             }
+            // The API has `null` for an empty map, or leaves it out.
+            (Value::Null, Value::String(_)) => return Ok(Value::from("")),
             (Value::Null, _) => return Err("error calling index: index of untyped nil".to_owned()),
             (value, key) => {
                 return Err(format!(

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::devices;
 use super::options::ContainerOptions;
 use crate::look::{Look as _, set, set_list, set_some};
+use crate::parse::optional::given;
 use crate::parse::{csv, limit, pair, port, size, volume};
 use crate::service::spec::healthcheck;
 
@@ -184,7 +185,10 @@ impl ContainerOptions {
     /// Refuses the options that need `--network`.
     fn check_default_network(&self) -> anyhow::Result<()> {
         let options = &self.network;
-        if options.ip.is_some() || options.ip6.is_some() || !options.network_alias.is_empty() {
+        if given(options.ip.as_ref()).is_some()
+            || given(options.ip6.as_ref()).is_some()
+            || !options.network_alias.is_empty()
+        {
             bail!("--ip, --ip6 and --network-alias need --network with a user-defined network");
         }
         if !options.link_local_ip.is_empty() {
@@ -224,12 +228,12 @@ impl ContainerOptions {
                 set_some(
                     &mut endpoint,
                     "IPAMConfig.IPv4Address",
-                    options.ip.map(|ip| ip.to_string()),
+                    given(options.ip.as_ref()).map(ToString::to_string),
                 );
                 set_some(
                     &mut endpoint,
                     "IPAMConfig.IPv6Address",
-                    options.ip6.map(|ip| ip.to_string()),
+                    given(options.ip6.as_ref()).map(ToString::to_string),
                 );
                 set_list(
                     &mut endpoint,
@@ -409,9 +413,7 @@ impl ContainerOptions {
         set_some(
             body,
             "HostConfig.ContainerIDFile",
-            self.cidfile
-                .as_ref()
-                .map(|file| file.to_string_lossy().into_owned()),
+            given(self.cidfile.as_ref()).map(|file| file.to_string_lossy().into_owned()),
         );
         if self.log_driver.is_some() || !self.log_opt.is_empty() {
             set(

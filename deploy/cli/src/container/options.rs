@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::image::pull::PullFlags;
+use crate::parse::optional::OrEmpty;
 use crate::parse::{limit, mount, pair, size};
 use crate::refused::RunFlags;
 use crate::service::flags::HealthFlags;
@@ -123,7 +124,7 @@ pub(crate) struct ContainerOptions {
     pub(crate) storage_opt: Vec<String>,
     /// Write the container ID to the file
     #[arg(long, value_name = "FILE")]
-    pub(crate) cidfile: Option<PathBuf>,
+    pub(crate) cidfile: Option<OrEmpty<PathBuf>>,
     /// Set platform if server is multi-platform capable
     #[arg(long)]
     pub(crate) platform: Option<String>,
@@ -140,10 +141,10 @@ pub(crate) struct NetworkOptions {
     pub(crate) network_alias: Vec<String>,
     /// IPv4 address (e.g., 172.30.100.104)
     #[arg(long, value_name = "IP")]
-    pub(crate) ip: Option<std::net::Ipv4Addr>,
+    pub(crate) ip: Option<OrEmpty<std::net::Ipv4Addr>>,
     /// IPv6 address (e.g., 2001:db8::33)
     #[arg(long, value_name = "IP")]
-    pub(crate) ip6: Option<std::net::Ipv6Addr>,
+    pub(crate) ip6: Option<OrEmpty<std::net::Ipv6Addr>>,
     /// Container link-local addresses
     #[arg(long, value_name = "IP")]
     pub(crate) link_local_ip: Vec<String>,

@@ -15,6 +15,7 @@ use crate::client::{escape, status_of};
 use crate::context::Context;
 use crate::exit::{fail, is_silent, silent};
 use crate::look::{Look as _, set};
+use crate::parse::optional::given;
 use crate::{output, service, terminal};
 
 /// Create and run a new container from an image
@@ -128,7 +129,7 @@ async fn create(
         set(&mut body, "HostConfig.ConsoleSize", vec![rows, columns]);
     }
 
-    if let Some(path) = &options.cidfile {
+    if let Some(path) = given(options.cidfile.as_ref()) {
         // Find out now whether the file can be written. It must not stay if the user interrupts the pull.
         drop(create_id_file(path)?);
         std::fs::remove_file(path)?;
@@ -165,7 +166,7 @@ async fn create(
     };
     service::warn(&created);
     let id = created.text("Id").to_owned();
-    if let Some(path) = &options.cidfile
+    if let Some(path) = given(options.cidfile.as_ref())
         && let Err(error) = write_id_file(path, &id)
     {
         // Nobody would know the container, so it must not stay.

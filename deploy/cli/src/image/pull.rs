@@ -87,6 +87,7 @@ async fn pull(
 enum When {
     Always,
     #[default]
+    #[value(alias = "")]
     Missing,
     Never,
 }

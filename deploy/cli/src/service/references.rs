@@ -174,12 +174,7 @@ pub(super) async fn networks(context: &Context, flags: &[String]) -> anyhow::Res
     for flag in flags {
         let mut attachment = network(flag).map_err(anyhow::Error::msg)?;
         let name = attachment.text("Target").to_owned();
-        let found = context
-            .client
-            .get(format!("/networks/{}", crate::client::escape(&name)))
-            .query("scope", "swarm")
-            .json()
-            .await?;
+        let found = cluster_network(context, &name).await?;
         set(&mut attachment, "Target", found.text("Id"));
         if attachments
             .iter()
@@ -191,6 +186,17 @@ pub(super) async fn networks(context: &Context, flags: &[String]) -> anyhow::Res
     }
 
     Ok(attachments)
+}
+
+/// Looks up a network of the cluster. `host` and `bridge` have other ids there than on the node.
+async fn cluster_network(context: &Context, name: &str) -> anyhow::Result<Value> {
+    let path = format!("/networks/{}", crate::client::escape(name));
+    context
+        .client
+        .get(path)
+        .query("scope", "swarm")
+        .json()
+        .await
 }
 
 /// Returns the given names together with the ids of these networks, because a spec may refer to a
@@ -206,7 +212,7 @@ pub(super) async fn ids_of_networks(
     let attached = [spec.items("TaskTemplate.Networks"), spec.items("Networks")].concat();
     let mut ids = names.to_vec();
     for name in names {
-        match context.object("networks", name).await {
+        match cluster_network(context, name).await {
             Ok(found) => ids.push(found.text("Id").to_owned()),
             Err(_) if attached.iter().any(|one| one.text("Target") == name) => {}
             Err(error) => return Err(error),

@@ -301,10 +301,15 @@ impl UpdateArgs {
             &self.container_label_add,
             &self.container_label_rm,
         );
+        // As with docker, a value after the name is ignored.
+        let names = self
+            .sysctl_rm
+            .iter()
+            .filter_map(|text| text.split('=').next());
         edit(
             &format!("{CONTAINER}.Sysctls"),
             &self.sysctl_add,
-            &self.sysctl_rm,
+            &names.map(str::to_owned).collect::<Vec<_>>(),
         );
     }
 
