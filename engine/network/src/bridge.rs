@@ -119,18 +119,7 @@ impl Core {
         };
 
         let before = network.bridge.as_ref().filter(|bridge| bridge.link == link);
-        let subnet = match (given, local.fixed_cidr, before) {
-            (Some(given), ..) => given.trunc(),
-            (None, Some(fixed), _) => fixed.trunc(),
-            (None, None, Some(before)) if self.keeps_subnet(before)? => before.subnet,
-            // Without a free subnet, for example while a VPN routes all private ranges, the bridge keeps
-            // its own.
-            (None, None, Some(before)) => {
-                self.unrouted_subnet(Some(&link)).unwrap_or(before.subnet)
-            }
-            (None, None, None) => self.free_subnet(Some(&link))?,
-        };
-
+        let subnet = self.default_subnet(&link, given.or(local.fixed_cidr), before)?;
         let requested = RequestedBridge {
             gateway: given
                 .map(|given| given.addr())
@@ -147,11 +136,6 @@ impl Core {
         };
 
         check_default_bridge(&subnet, local)?;
-        if given.or(local.fixed_cidr).is_some()
-            && before.is_none_or(|before| before.subnet != subnet)
-        {
-            check_room(&lock(&self.state), &subnet)?;
-        }
         let mtu = match (local.mtu, before) {
             (Some(mtu), _) => mtu,
             (None, Some(before)) if !before.mtu_given => before.mtu,
@@ -187,6 +171,23 @@ impl Core {
             Ok(())
         } else {
             self.insert_network(network)
+        }
+    }
+
+    /// Returns the subnet for the default bridge `link`. `asked` is the one of the options.
+    fn default_subnet(
+        &self,
+        link: &str,
+        asked: Option<Ipv4Net>,
+        before: Option<&Bridge>,
+    ) -> Result<Ipv4Net> {
+        match (asked.map(|asked| asked.trunc()), before) {
+            (Some(asked), Some(before)) if asked == before.subnet => Ok(asked),
+            (Some(asked), _) => check_room(&lock(&self.state), &asked).map(|()| asked),
+            (None, Some(before)) if self.keeps_subnet(before)? => Ok(before.subnet),
+            // Without a free subnet, for example while a VPN routes all private ranges, the bridge keeps its own.
+            (None, Some(before)) => Ok(self.unrouted_subnet(Some(link)).unwrap_or(before.subnet)),
+            (None, None) => self.free_subnet(Some(link)),
         }
     }
 
