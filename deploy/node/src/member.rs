@@ -343,6 +343,12 @@ impl Member {
             None => Departure::Unnoticed,
         };
         if let Some(manager) = manager.as_ref().filter(|_| !force) {
+            if self.agent.session().borrow().error == ca_client::CaError::NodeRemoved.to_string() {
+                return Err(Failure::unavailable(
+                    "this manager was removed from the cluster, which no longer needs it. Use `--force` to delete \
+                     its copy of the cluster's state",
+                ));
+            }
             let members = manager.members().await;
             let reachable = members.iter().filter(|member| member.reachable).count();
             let warning = leave_warning(reachable, members.len());

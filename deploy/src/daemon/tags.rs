@@ -39,7 +39,8 @@ impl LocalTags for EngineTags {
     fn describe<'a>(&'a self, tag: &'a str) -> BoxFuture<'a, Result<TaggedImage, Failure>> {
         async move {
             let found = self.0.registry().describe_own(tag).await?;
-            let platform = found.platforms.into_iter().next().unwrap_or_default();
+            let mut platforms = found.platforms.into_iter();
+            let platform = platforms.next().unwrap_or_default();
             Ok(TaggedImage {
                 digest: found.descriptor.digest.to_string(),
                 media_type: found.descriptor.media_type,
@@ -47,6 +48,7 @@ impl LocalTags for EngineTags {
                 os: platform.os,
                 architecture: platform.architecture,
                 variant: platform.variant,
+                other_platforms: platforms.map(|other| other.to_string()).collect(),
             })
         }
         .boxed()

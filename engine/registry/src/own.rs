@@ -2,7 +2,7 @@
 //! in the same way, so an image usually has the same digest everywhere. It has another one where a layer
 //! came from a registry, because then the registry's form counts.
 
-use shoal_image::oci::Descriptor;
+use shoal_image::oci::{Descriptor, Node};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_proto::error::Failure;
@@ -32,15 +32,32 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
     let pin = tokio::task::spawn_blocking(move || images.pin_digest(&reference, digest));
     pin.await.map_err(|error| Failure::internal(&error))??;
     let size = manifest.bytes.len() as u64;
+    let mut platforms = vec![Platform {
+        os: image.os,
+        architecture: image.architecture,
+        variant: image.variant,
+        ..Platform::default()
+    }];
+    if let Ok(Node::Index(children)) = Node::parse(&manifest.bytes, &manifest.media_type) {
+        let is_here = |child: &Descriptor| {
+            contents
+                .documents
+                .iter()
+                .any(|one| one.digest == child.digest)
+        };
+        let images = children
+            .into_iter()
+            .filter(|child| !child.is_attestation() && is_here(child));
+        for platform in images.filter_map(|child| child.platform) {
+            if !platforms.iter().any(|known| known.equals(&platform)) {
+                platforms.push(platform);
+            }
+        }
+    }
     Ok(Distribution {
         manifest: manifest.bytes.clone(),
         descriptor: Descriptor::new(&manifest.media_type, manifest.digest, size),
-        platforms: vec![Platform {
-            os: image.os,
-            architecture: image.architecture,
-            variant: image.variant,
-            ..Platform::default()
-        }],
+        platforms,
     })
 }
 

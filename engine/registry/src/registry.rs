@@ -327,7 +327,7 @@ impl Registry {
         crate::describe::distribution(Arc::clone(&self.0), name, credentials, false).await
     }
 
-    /// Returns the digest and the platform that an image of this node has for the other nodes of the
+    /// Returns the digest and the platforms that an image of this node has for the other nodes of the
     /// cluster. Packs the image's layers first if necessary.
     ///
     /// # Errors

@@ -242,7 +242,12 @@ async fn find_in_cluster(
         variant: image.variant,
         ..Platform::default()
     };
-    let found = answer(&image.media_type, &image.digest, image.size, &[platform]);
+    let others = image
+        .other_platforms
+        .iter()
+        .map(|text| Platform::parse(text));
+    let platforms = Vec::from_iter(std::iter::once(platform).chain(others));
+    let found = answer(&image.media_type, &image.digest, image.size, &platforms);
     Ok(Some(found))
 }
 

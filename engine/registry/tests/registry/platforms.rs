@@ -59,6 +59,16 @@ async fn with_two(server: &Server) -> (Node, String) {
     (node, name)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_gets_the_platforms_that_the_node_has() {
+    let server = Server::start().await;
+    publish(&server);
+    let (node, name) = with_two(&server).await;
+    let found = node.registry.describe_own(&name).await.unwrap();
+    let names = Vec::from_iter(found.platforms.iter().map(ToString::to_string));
+    assert_eq!(names, ["linux/amd64", "linux/arm64"]);
+}
+
 async fn collect(mut archive: ByteStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     while let Some(part) = archive.next().await {
