@@ -210,7 +210,10 @@ fn packages() -> Vec<Package> {
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("JSON of cargo metadata");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let dependency = |value: &Value| Dependency {
-        name: text(&value["name"]),
+        // The code knows a renamed dependency by its new name.
+        name: value["rename"]
+            .as_str()
+            .map_or_else(|| text(&value["name"]), str::to_owned),
         kind: value["kind"].as_str().unwrap_or("normal").to_owned(),
         is_in_workspace: value["path"].is_string(),
     };
