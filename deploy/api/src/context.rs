@@ -9,6 +9,7 @@ use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
 use crate::kept::KeptDigests;
+use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
 
 /// A function that describes the daemon's internal state: what its threads and containers are
@@ -57,6 +58,7 @@ pub(crate) struct Context {
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,
     pub entropy: Entropy,
+    pub outputs: Outputs,
     pub kept_digests: KeptDigests,
     pub named_tasks: NamedTasks,
     /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`

@@ -24,6 +24,7 @@ mod error;
 mod gate;
 mod hijack;
 mod kept;
+mod outputs;
 mod query;
 mod request;
 mod response;
@@ -85,6 +86,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         facts,
         dump,
         entropy,
+        outputs: outputs::Outputs::default(),
         kept_digests: kept::KeptDigests::default(),
         named_tasks: swarm::logs::NamedTasks::default(),
         membership_changed: tokio::sync::Notify::new(),

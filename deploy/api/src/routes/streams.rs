@@ -92,6 +92,7 @@ pub(super) async fn logs(context: Arc<Context>, request: Request) -> Answer {
     let containers = context.engine.containers();
     let tty = containers.inspect(request.id(), false).await?.config.tty;
     let lines = containers.logs(request.id(), options).await?;
+    let lines = context.outputs.track(request.id(), lines);
     // As in dockerd, each part of a long line begins with the time. Collectors rely on this.
     let body = lines.map(move |line| match line {
         Ok(line) => Ok(stdcopy::frame_if(
@@ -142,11 +143,12 @@ pub(super) async fn attach_websocket(context: Arc<Context>, mut request: Request
 
 pub(super) async fn attach(context: Arc<Context>, mut request: Request) -> Answer {
     let options = attach_options(&request.query);
-    let streams = context
+    let mut streams = context
         .engine
         .containers()
         .attach(request.id(), options)
         .await?;
+    streams.output = context.outputs.track(request.id(), streams.output);
     Ok(hijack::respond(
         request.version,
         request.upgrade.take(),

@@ -10,6 +10,7 @@ use shoal_engine::events::Delivery;
 use shoal_engine::model::image::ImageListOptions;
 use shoal_node::control::{LocalNodeState, LocalNodeStatus, STRAY_TASKS};
 use shoal_proto::error::Failure;
+use shoal_proto::time::Timestamp;
 
 use super::build_cache;
 use super::images::count_users;
@@ -17,6 +18,7 @@ use super::streams::json_line;
 use crate::context::{Context, DaemonFacts};
 use crate::error::ApiError;
 use crate::gate;
+use crate::outputs;
 use crate::request::Request;
 use crate::response::{self, Response, json as json_response};
 use crate::swarm;
@@ -207,7 +209,7 @@ fn warnings(of_engine: Option<&Value>, context: &Context) -> Value {
 pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
     // Unlike for logs, 0 is a time here: it asks for all remembered events.
     let since = match request.query.text("since") {
-        "0" => Some(shoal_proto::time::Timestamp(1)),
+        "0" => Some(Timestamp(1)),
         "-1" => None,
         _ => request.query.instant("since")?,
     };
@@ -221,10 +223,27 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
             "`since` time ({since}) cannot be after `until` time ({until})"
         )));
     }
-    let events = context
-        .engine
-        .events()
-        .subscribe(since, until, request.query.filters()?)?;
+    let filters = request.query.filters()?;
+    let is_compose = outputs::is_compose(&filters);
+    let events = context.engine.events().subscribe(since, until, filters)?;
+    let events = events.then(move |delivery| {
+        let context = Arc::clone(&context);
+        async move {
+            if let Delivery::Event(event) = &delivery
+                && is_compose
+                && event.action == "die"
+            {
+                let age = context
+                    .engine
+                    .options()
+                    .clock
+                    .now()
+                    .since(Timestamp(event.time_nano));
+                context.outputs.until_read(&event.actor.id, age).await;
+            }
+            delivery
+        }
+    });
     let lines = events.filter_map(|delivery| async move {
         match delivery {
             Delivery::Event(event) => Some(json_line(&event)),

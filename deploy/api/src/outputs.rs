@@ -1,0 +1,119 @@
+//! The streams of containers' output that clients are reading.
+//!
+//! ## Design notes
+//! `docker compose up` stops reading a container's output at the event `die`, and relies on dockerd sending that event
+//! late. Its events therefore wait for the end of the streams. Other clients get their events at once.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use shoal_engine::model::Filters;
+use tokio_util::sync::CancellationToken;
+
+/// Longest wait for clients that read slowly.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Time for a client to read what is left in its socket.
+const GRACE: Duration = Duration::from_millis(150);
+
+/// The container as the client has named it, and a number of the stream. Compose uses the full id.
+type Key = (String, u64);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outputs(Arc<Mutex<BTreeMap<Key, CancellationToken>>>);
+
+/// An entry of [`Outputs`], which ends when this value is dropped.
+struct Open(Outputs, Key);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if let Some(ended) = self.0.all().remove(&self.1) {
+            ended.cancel();
+        }
+    }
+}
+
+impl Outputs {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, CancellationToken>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts `output` as a stream of `container` until it ends or is dropped.
+    pub(crate) fn track<T: Send + 'static>(
+        &self,
+        container: &str,
+        output: impl Stream<Item = T> + Send + 'static,
+    ) -> BoxStream<'static, T> {
+        let mut all = self.all();
+        let last = all.range(keys_of(container)).next_back();
+        let key = (
+            container.to_owned(),
+            last.map_or(0, |((_, number), _)| number + 1),
+        );
+        all.insert(key.clone(), CancellationToken::new());
+        let open = Open(self.clone(), key);
+        let end = stream::once(async move { drop(open) }).filter_map(|()| async { None });
+        output.chain(end).boxed()
+    }
+
+    /// Waits until clients have had the time to read the output of a container that has exited `age` ago.
+    pub(crate) async fn until_read(&self, container: &str, age: Duration) {
+        let open = Vec::from_iter(
+            self.all()
+                .range(keys_of(container))
+                .map(|(_, ended)| ended.clone()),
+        );
+        let ends = futures::future::join_all(open.iter().map(CancellationToken::cancelled));
+        let _too_slow = tokio::time::timeout(PATIENCE.saturating_sub(age), ends).await;
+        // The waits for containers that exit together must not add up.
+        let is_past = open.is_empty() || age >= PATIENCE;
+        tokio::time::sleep(if is_past {
+            GRACE.saturating_sub(age)
+        } else {
+            GRACE
+        })
+        .await;
+    }
+}
+
+fn keys_of(container: &str) -> std::ops::RangeInclusive<Key> {
+    (container.to_owned(), 0)..=(container.to_owned(), u64::MAX)
+}
+
+/// Returns whether the filters of events are those of Compose.
+pub(crate) fn is_compose(filters: &Filters) -> bool {
+    filters
+        .get("label")
+        .any(|label| label.starts_with("com.docker.compose.project="))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_exit_waits_for_the_streams_of_its_container_but_not_for_ever() {
+        let outputs = Outputs::default();
+        let mut own = outputs.track("a", stream::iter([1]));
+        let stuck = outputs.track("b", stream::pending::<u8>());
+        let mut waiting = Box::pin(outputs.until_read("a", Duration::ZERO));
+        assert!(
+            tokio::time::timeout(PATIENCE / 2, &mut waiting)
+                .await
+                .is_err()
+        );
+
+        assert_eq!((own.next().await, own.next().await), (Some(1), None));
+        assert!((&mut waiting).now_or_never().is_none());
+        tokio::time::timeout(GRACE * 2, waiting)
+            .await
+            .expect("the end");
+
+        outputs.until_read("b", Duration::ZERO).await;
+        drop(stuck);
+        assert!(outputs.all().is_empty());
+    }
+}
