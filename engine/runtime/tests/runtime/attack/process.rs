@@ -96,16 +96,18 @@ fn an_exec_cannot_be_used_to_overwrite_the_shim(backend: Backend) {
             .filter(|name| name.as_encoded_bytes().starts_with(word.as_bytes()))
             .count()
     };
+    // A program can't start while the script has it open for writing.
+    let try_to_run = |args: &[&str]| {
+        let shim = container.prepare(args, |_, _, _| {}).unwrap();
+        if sandbox.wait_for(shim.start()).is_ok() {
+            sandbox.wait_for(shim.wait()).unwrap();
+        }
+    };
     let mut execs = 0;
     while count("held.") < 3 {
         assert!(execs < 2000, "the script opened no program");
         execs += 1;
-        let shim = container
-            .prepare(&["/bin/self", "--list"], |_, _, _| {})
-            .unwrap();
-        if sandbox.wait_for(shim.start()).is_ok() {
-            sandbox.wait_for(shim.wait()).unwrap();
-        }
+        try_to_run(&["/bin/self", "--list"]);
     }
     eventually("the script has tried to write to every program", || {
         count("over.") == count("held.")
@@ -115,7 +117,7 @@ fn an_exec_cannot_be_used_to_overwrite_the_shim(backend: Backend) {
     eventually(
         "the script has changed the program of the container",
         || {
-            container.exec(&["/bin/victim", "sleep", "0.3"], |_, _, _| {});
+            try_to_run(&["/bin/victim", "sleep", "0.3"]);
             tmp.join("wrote").exists() && fs::read(&victim).unwrap() != intact
         },
     );
