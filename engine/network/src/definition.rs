@@ -104,6 +104,13 @@ pub(super) struct Bridge {
     pub has_no_address: bool,
 }
 
+impl Bridge {
+    /// Returns the host address of published ports that name none. `None` means all addresses.
+    pub(super) fn port_address(&self) -> Option<std::net::IpAddr> {
+        (!self.binding.is_unspecified()).then(|| self.binding.into())
+    }
+}
+
 impl LocalNetwork {
     /// Returns whether the daemon itself creates the network. Such networks cannot be removed.
     pub(super) fn is_predefined(&self) -> bool {

@@ -124,14 +124,16 @@ impl PortTable {
     }
 
     /// Reserves a host port for each request. If one port cannot be reserved, releases the other
-    /// ports and returns an error with dockerd's message.
+    /// ports and returns an error with dockerd's message. Requests without an address get `default`, or
+    /// all addresses.
     pub(super) fn reserve(
         &mut self,
         requests: &[PortPublish],
+        default: Option<IpAddr>,
     ) -> Result<Vec<PublishedPort>, Failure> {
         let mut taken = Vec::with_capacity(requests.len());
         for request in requests {
-            match self.reserve_request(request) {
+            match self.reserve_request(request, default) {
                 Ok(ports) => taken.extend(ports),
                 Err(failure) => {
                     self.release(&taken);
@@ -164,6 +166,7 @@ impl PortTable {
                     host_port: port,
                     container_port: request.container_port,
                     protocol: request.protocol,
+                    follows_network: request.host_ip.is_none(),
                 }),
                 Err(ReserveError::Bind(error)) if !taken.is_empty() && has_no_version(&error) => {}
                 Err(why) => {
@@ -176,13 +179,13 @@ impl PortTable {
         Ok(taken)
     }
 
-    fn reserve_request(&mut self, request: &PortPublish) -> Result<Vec<PublishedPort>, Failure> {
+    fn reserve_request(&mut self, request: &PortPublish, default: Option<IpAddr>) -> Result<Vec<PublishedPort>, Failure> {
         const ALL: [IpAddr; 2] = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         ];
 
-        let one = request.host_ip.map(|addr| [addr]);
+        let one = request.host_ip.or(default).map(|addr| [addr]);
         let addrs = one.as_ref().map_or(&ALL[..], |one| &one[..]);
         if request.host_port == 0 {
             return self.choose(request, addrs);
@@ -366,25 +369,25 @@ mod tests {
         let one = free_port();
         let two = free_port();
         let first = table
-            .reserve(&[PortPublish::new(one, 80, Protocol::Tcp)])
+            .reserve(&[PortPublish::new(one, 80, Protocol::Tcp)], None)
             .unwrap();
         let requests = [
             PortPublish::new(two, 81, Protocol::Tcp),
             PortPublish::new(one, 80, Protocol::Tcp),
         ];
 
-        let failure = table.reserve(&requests).unwrap_err();
+        let failure = table.reserve(&requests, None).unwrap_err();
         assert_eq!(
             failure.message,
             format!("Bind for 0.0.0.0:{one} failed: port is already allocated")
         );
 
         table
-            .reserve(&[PortPublish::new(two, 81, Protocol::Tcp)])
+            .reserve(&[PortPublish::new(two, 81, Protocol::Tcp)], None)
             .unwrap();
         table.release(&first);
         table
-            .reserve(&[PortPublish::new(one, 80, Protocol::Tcp)])
+            .reserve(&[PortPublish::new(one, 80, Protocol::Tcp)], None)
             .unwrap();
     }
 
@@ -397,17 +400,17 @@ mod tests {
             ..PortPublish::new(port, 80, Protocol::Tcp)
         };
 
-        table.reserve(&[at([127, 0, 0, 1])]).unwrap();
-        table.reserve(&[at([127, 0, 0, 2])]).unwrap();
-        assert!(table.reserve(&[at([127, 0, 0, 1])]).is_err());
+        table.reserve(&[at([127, 0, 0, 1])], None).unwrap();
+        table.reserve(&[at([127, 0, 0, 2])], None).unwrap();
+        assert!(table.reserve(&[at([127, 0, 0, 1])], None).is_err());
         assert!(
             table
-                .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)])
+                .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)], None)
                 .is_err()
         );
 
         table
-            .reserve(&[PortPublish::new(port, 80, Protocol::Udp)])
+            .reserve(&[PortPublish::new(port, 80, Protocol::Udp)], None)
             .unwrap();
     }
 
@@ -425,7 +428,7 @@ mod tests {
         };
 
         let both = table
-            .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)])
+            .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)], None)
             .unwrap();
         assert_eq!(shown(&both), ["0.0.0.0", "::"]);
         let local = PortPublish {
@@ -433,18 +436,18 @@ mod tests {
             ..PortPublish::new(port, 80, Protocol::Tcp)
         };
 
-        let failure = table.reserve(std::slice::from_ref(&local)).unwrap_err();
+        let failure = table.reserve(std::slice::from_ref(&local), None).unwrap_err();
         assert_eq!(
             failure.message,
             format!("Bind for [::1]:{port} failed: port is already allocated")
         );
 
         table.release(&both);
-        let one = table.reserve(&[local]).unwrap();
+        let one = table.reserve(&[local], None).unwrap();
         assert_eq!(shown(&one), ["::1"]);
         // The selected port is the same for both IP versions.
         let chosen = table
-            .reserve(&[PortPublish::new(0, 80, Protocol::Udp)])
+            .reserve(&[PortPublish::new(0, 80, Protocol::Udp)], None)
             .unwrap();
         assert!(
             chosen.len() == 2 && chosen[0].host_port == chosen[1].host_port,
@@ -455,7 +458,7 @@ mod tests {
         assert_eq!(
             shown(
                 &table
-                    .reserve(&[PortPublish::new(port, 80, Protocol::Sctp)])
+                    .reserve(&[PortPublish::new(port, 80, Protocol::Sctp)], None)
                     .unwrap()
             ),
             ["0.0.0.0"]
@@ -468,7 +471,7 @@ mod tests {
 
         assert!(
             table
-                .reserve(&[sctp])
+                .reserve(&[sctp], None)
                 .unwrap_err()
                 .message
                 .contains("SCTP ports are published on IPv4 only")
@@ -481,9 +484,9 @@ mod tests {
         let port = free_port();
         let request = [PortPublish::new(port, 80, Protocol::Tcp)];
         assert!(table.record_mesh(Protocol::Tcp, port));
-        assert!(table.reserve(&request).is_err());
+        assert!(table.reserve(&request, None).is_err());
         table.release_mesh(Protocol::Tcp, port);
-        table.reserve(&request).unwrap();
+        table.reserve(&request, None).unwrap();
         assert!(!table.record_mesh(Protocol::Tcp, port));
     }
 
@@ -492,7 +495,7 @@ mod tests {
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let failure = PortTable::default()
-            .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)])
+            .reserve(&[PortPublish::new(port, 80, Protocol::Tcp)], None)
             .unwrap_err();
         assert_eq!(
             failure.message,
@@ -506,7 +509,7 @@ mod tests {
         let chosen: Vec<_> = (0..3)
             .map(|_| {
                 table
-                    .reserve(&[PortPublish::new(0, 80, Protocol::Tcp)])
+                    .reserve(&[PortPublish::new(0, 80, Protocol::Tcp)], None)
                     .unwrap()[0]
                     .host_port
             })
@@ -524,7 +527,7 @@ mod tests {
             ..PortPublish::new(0, 80, Protocol::Tcp)
         };
 
-        let port = table.reserve(&[range]).unwrap()[0].host_port;
+        let port = table.reserve(&[range], None).unwrap()[0].host_port;
         assert!(!chosen.contains(&port) && port > first);
     }
 }

@@ -28,7 +28,7 @@ use super::overlay::device::vanished;
 use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
 use super::types::{
-    EndpointInfo, EndpointOptions, PortPublish, Sandbox, SandboxOptions, SandboxUser,
+    EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser,
 };
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
@@ -429,10 +429,10 @@ impl Core {
         }
 
         let removed = [&info].into_iter().chain(&idle);
-        let ports: Vec<_> = removed.flat_map(|info| &info.ports).collect();
+        let ports: Vec<_> = removed.flat_map(|info| info.ports.clone()).collect();
         let lacks_way = {
             let mut state = lock(&self.state);
-            state.keep_waiting(id, ports.iter().copied().map(PortPublish::from).collect());
+            state.ask_again(id, &ports);
             state.lacks_way_out(id)
         };
 
@@ -441,7 +441,7 @@ impl Core {
             self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default())?;
         }
 
-        if lacks_way || !ports.is_empty() {
+        if lacks_way || !ports.is_empty() || lock(&self.state).has_misplaced_ports(id) {
             self.finish_attach(id)?;
         }
 

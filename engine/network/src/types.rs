@@ -152,7 +152,7 @@ pub struct EndpointOptions {
 /// Request to publish a port of a container on the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortPublish {
-    /// Host address to publish on. `None` means all addresses.
+    /// Host address to publish on. `None` means the default address of the container's networks.
     pub host_ip: Option<IpAddr>,
     /// First host port. 0 selects a free port.
     pub host_port: u16,
@@ -181,7 +181,7 @@ impl From<&PublishedPort> for PortPublish {
     /// Asks for the same host port again.
     fn from(port: &PublishedPort) -> Self {
         Self {
-            host_ip: Some(port.host_ip),
+            host_ip: Some(port.host_ip).filter(|_| !port.follows_network),
             ..Self::new(port.host_port, port.container_port, port.protocol)
         }
     }
@@ -195,6 +195,9 @@ pub struct PublishedPort {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
+    /// Whether the request named no address. The address then changes with the container's networks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_network: bool,
 }
 
 /// Connection between a container and a network.

@@ -354,6 +354,7 @@ mod tests {
             host_port: 8080,
             container_port: 80,
             protocol: Protocol::Tcp,
+            follows_network: true,
         };
         let published = [at("0.0.0.0"), at("::")];
         let map = published_map(&config, &published);

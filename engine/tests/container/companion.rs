@@ -303,6 +303,20 @@ pub(crate) async fn several_networks_keep_the_default_address_of_ports(host: Hos
         let address = format!("127.0.0.1:{port}");
         host.until(&address, async || page(&address).contains("from the image"))
             .await;
+
+        // The address follows the networks of a running container.
+        let other = format!("127.0.0.2:{port}");
+        networks.disconnect(private, &id, false).await.unwrap();
+        host.until(&other, async || page(&other).contains("from the image"))
+            .await;
+        networks.connect(private, &id, None).await.unwrap();
+        networks.disconnect("lan", &id, false).await.unwrap();
+        let ports = host.inspect(&id).await.network_settings.ports;
+        let addresses = ports["80/tcp"].iter().flatten().map(|one| &*one.host_ip);
+        assert_eq!(Vec::from_iter(addresses), ["127.0.0.1"], "{order:?}");
+        assert!(std::net::TcpStream::connect(&other).is_err(), "{order:?}");
+        host.until(&address, async || page(&address).contains("from the image"))
+            .await;
     }
     host
 }

@@ -508,6 +508,7 @@ mod tests {
             host_port,
             container_port: 80,
             protocol,
+            follows_network: false,
         };
 
         let published = vec![

@@ -11,7 +11,7 @@ use crate::addresses::{format_mac, pick_address};
 use crate::definition::{Bridge, LocalNetwork};
 use crate::error::Result;
 use crate::state::{Endpoint, SandboxRecord, State, Target};
-use crate::types::{EndpointInfo, EndpointOptions, PortPublish, SandboxOptions};
+use crate::types::{EndpointInfo, EndpointOptions, SandboxOptions};
 
 /// Records that a container uses the network `host` or `none`.
 pub(super) fn add_plain_endpoint(
@@ -183,7 +183,7 @@ pub(super) fn add_endpoint(
     let ports = if network.internal {
         Vec::new()
     } else {
-        state.ports.reserve(&bound(&options.ports, bridge))?
+        state.ports.reserve(&options.ports, bridge.port_address())?
     };
     let endpoint = Endpoint {
         target: Target::Local(network.id.clone()),
@@ -209,16 +209,6 @@ pub(super) fn add_endpoint(
         state.keep_waiting(id, options.ports.clone());
     }
     Ok(endpoint)
-}
-
-/// Adds the network's default host address to requests that name none.
-pub(super) fn bound(requests: &[PortPublish], bridge: &Bridge) -> Vec<PortPublish> {
-    let default = Some(bridge.binding.into()).filter(|_| !bridge.binding.is_unspecified());
-    let bind = |request: &PortPublish| PortPublish {
-        host_ip: request.host_ip.or(default),
-        ..request.clone()
-    };
-    requests.iter().map(bind).collect()
 }
 
 pub(super) fn store_endpoint(state: &mut State, id: &str, endpoint: Endpoint) {

@@ -1,14 +1,15 @@
 //! Keeps the published ports of a container on the endpoint that its default route uses, as dockerd does.
 //! Replies to connections from outside then leave through the link on which the connections arrived.
 
+use std::net::IpAddr;
+
 use shoal_engine_sys::netlink::link;
 use shoal_proto::error::Failure;
 
-use super::endpoint::bound;
 use crate::core::Core;
 use crate::definition::Bridge;
 use crate::error::Result;
-use crate::state::{Endpoint, State, Target, lock};
+use crate::state::{Endpoint, SandboxRecord, State, Target, lock};
 use crate::types::{PortPublish, PublishedPort};
 
 /// Ports that another endpoint of a container publishes now.
@@ -20,21 +21,24 @@ pub(super) struct MovedPorts {
 }
 
 impl Core {
-    /// Publishes ports of a container that has all its networks. Requests without an address get the default
-    /// address of the network with the default route, or else that of the first network.
-    pub(crate) fn publish(&self, id: &str, mut ports: Vec<PortPublish>) -> Result<()> {
-        {
-            let mut state = lock(&self.state);
-            let record = state.records.get(id);
-            let chosen = record.map(|record| [state.gateway(record), record.endpoints.first()]);
-            for endpoint in chosen.into_iter().flatten().flatten() {
-                if let Some(bridge) = state.bridge_of(endpoint) {
-                    ports = bound(&ports, bridge);
-                }
-            }
-            state.keep_waiting(id, ports);
-        }
+    /// Publishes ports of a container that has all its networks.
+    pub(crate) fn publish(&self, id: &str, ports: Vec<PortPublish>) -> Result<()> {
+        lock(&self.state).keep_waiting(id, ports);
         self.finish_attach(id)
+    }
+
+    /// Closes the ports whose address no longer is the default of the container's networks. They wait to be
+    /// published again.
+    fn withdraw_outdated_ports(&self, id: &str) -> Result<()> {
+        let outdated = lock(&self.state).take_outdated_ports(id);
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        let closed = self.sync_sandbox(id);
+        lock(&self.state).ports.release(&outdated);
+        self.sync_host_rules()?;
+        self.forget_connections(&outdated, &[]);
+        closed
     }
 
     /// Publishes the ports of a container on the endpoint of its default route. Returns `None` if they
@@ -43,6 +47,7 @@ impl Core {
         if !lock(&self.state).has_misplaced_ports(id) {
             return Ok(None);
         }
+        self.withdraw_outdated_ports(id)?;
         let moved = self.in_host_namespace(|| lock(&self.state).place_ports(id))??;
         Ok(moved)
     }
@@ -66,6 +71,35 @@ impl State {
         }
     }
 
+    /// Adds ports that were published to those that wait for a default route.
+    pub(super) fn ask_again(&mut self, id: &str, ports: &[PublishedPort]) {
+        if let Some(record) = self.records.get_mut(id) {
+            let mut requests = Vec::from_iter(ports.iter().map(PortPublish::from));
+            // One request has opened a port for both IP versions.
+            requests.dedup();
+            record.waiting_ports.extend(requests);
+        }
+    }
+
+    /// Returns the address of ports that name none: the default address of the network with the default route,
+    /// or else that of the first network. `None` means all addresses.
+    fn port_address(&self, record: &SandboxRecord) -> Option<IpAddr> {
+        let mut chosen = self.gateway(record).into_iter().chain(record.endpoints.first());
+        chosen.find_map(|endpoint| self.bridge_of(endpoint)?.port_address())
+    }
+
+    /// Removes the ports with an outdated address from the endpoints of a container, and asks for them again.
+    fn take_outdated_ports(&mut self, id: &str) -> Vec<PublishedPort> {
+        let address = self.records.get(id).and_then(|record| self.port_address(record));
+        let endpoints = self.records.get_mut(id).into_iter().flat_map(|record| &mut record.endpoints);
+        let mut outdated = Vec::new();
+        for endpoint in endpoints {
+            outdated.extend(endpoint.info.ports.extract_if(.., |port| is_outdated(port, address)));
+        }
+        self.ask_again(id, &outdated);
+        outdated
+    }
+
     fn bridge_of(&self, endpoint: &Endpoint) -> Option<&Bridge> {
         match &endpoint.target {
             Target::Local(network) => self.networks.get(network)?.bridge.as_ref(),
@@ -73,17 +107,21 @@ impl State {
         }
     }
 
-    fn has_misplaced_ports(&self, id: &str) -> bool {
+    /// Returns whether ports of a container wait, or have the wrong endpoint or address.
+    pub(super) fn has_misplaced_ports(&self, id: &str) -> bool {
         let Some(record) = self.records.get(id) else {
             return false;
         };
         let Some(gateway) = self.gateway(record) else {
             return false;
         };
-        let is_elsewhere = |endpoint: &Endpoint| {
-            endpoint.info.endpoint_id != gateway.info.endpoint_id && !endpoint.info.ports.is_empty()
+        let address = self.port_address(record);
+        let is_misplaced = |endpoint: &Endpoint| {
+            let is_elsewhere = endpoint.info.endpoint_id != gateway.info.endpoint_id;
+            let mut ports = endpoint.info.ports.iter();
+            ports.any(|port| is_elsewhere || is_outdated(port, address))
         };
-        !record.waiting_ports.is_empty() || record.endpoints.iter().any(is_elsewhere)
+        !record.waiting_ports.is_empty() || record.endpoints.iter().any(is_misplaced)
     }
 
     /// Moves all ports of a container to the endpoint of its default route, and reserves those that
@@ -94,16 +132,12 @@ impl State {
             return Ok(None);
         };
         let endpoint_id = chosen.info.endpoint_id.clone();
-        let bridge = self.bridge_of(chosen).cloned();
+        let address = self.records.get(id).and_then(|record| self.port_address(record));
 
         let Some(record) = self.records.get_mut(id) else {
             return Ok(None);
         };
-        let requests = match &bridge {
-            Some(bridge) => bound(&record.waiting_ports, bridge),
-            None => record.waiting_ports.clone(),
-        };
-        let reserved = self.ports.reserve(&requests)?;
+        let reserved = self.ports.reserve(&record.waiting_ports, address)?;
         record.waiting_ports.clear();
 
         let published = record.endpoints.iter_mut();
@@ -119,4 +153,10 @@ impl State {
             MovedPorts { link, ports }
         }))
     }
+}
+
+/// Returns whether a port that names no address has another one than `default`.
+fn is_outdated(port: &PublishedPort, default: Option<IpAddr>) -> bool {
+    let address = Some(port.host_ip).filter(|address| !address.is_unspecified());
+    port.follows_network && address != default
 }
