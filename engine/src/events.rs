@@ -6,6 +6,8 @@
 //! - A subscription reads the history and joins the live events under one lock. With `since`, it
 //!   therefore neither misses nor repeats an event.
 
+mod observers;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,6 +19,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 use tokio::sync::broadcast;
 
+pub use self::observers::Observer;
+use self::observers::Observers;
 use shoal_model::{Actor, Event, Filters};
 
 /// Number of past events that are kept for `since`. dockerd keeps 256.
@@ -48,6 +52,7 @@ struct Inner {
     live: broadcast::Sender<Arc<Event>>,
     listeners: AtomicUsize,
     published: AtomicU64,
+    observers: Observers,
 }
 
 struct ListenerCount(Arc<Inner>);
@@ -68,6 +73,7 @@ impl Events {
             live,
             listeners: AtomicUsize::new(0),
             published: AtomicU64::new(0),
+            observers: Observers::default(),
         };
         Self {
             inner: Arc::new(inner),
@@ -123,7 +129,21 @@ impl Events {
         }
         history.push_back(Arc::clone(&event));
         self.inner.published.fetch_add(1, Ordering::Relaxed);
+        if action == "die" {
+            self.inner.observers.expect(&event);
+        }
         let _nobody_listens = self.inner.live.send(event);
+    }
+
+    /// Lets containers wait after their exit for a subscriber with these filters. Subscribe first, so that it gets
+    /// every event that a container waits for.
+    pub fn observe(&self, filters: Filters) -> Arc<Observer> {
+        self.inner.observers.add(filters)
+    }
+
+    /// Waits until the observers have seen the exits of a container, or for a few seconds.
+    pub(crate) async fn until_observed(&self, container: &str) {
+        self.inner.observers.until_seen(container).await;
     }
 
     /// Returns all events that match the filters: past events from `since` on, followed by live

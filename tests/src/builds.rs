@@ -58,7 +58,10 @@ impl BuildClient {
              exec {}/docker-buildx \"$@\"\n",
             programs.display()
         );
-        std::fs::write(&buildx, script)?;
+        // Another test may be running the script.
+        if std::fs::read_to_string(&buildx).ok().as_ref() != Some(&script) {
+            std::fs::write(&buildx, script)?;
+        }
         std::fs::set_permissions(&buildx, Permissions::from_mode(0o755))?;
         let host = host.to_owned();
         Ok(Some(Self { folder, host }))

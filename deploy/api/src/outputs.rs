@@ -2,20 +2,27 @@
 //!
 //! ## Design notes
 //! `docker compose up` stops reading a container's output at the event `die`, and relies on dockerd sending that event
-//! late. Its events therefore wait for the end of the streams. Other clients get their events at once.
+//! late. Its events therefore wait for the end of the streams, and the container waits for it in turn, see
+//! [`Observer`](shoal_engine::events::Observer). Other clients get their events at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use shoal_engine::events::{Delivery, EventStream};
 use shoal_engine::model::Filters;
+use shoal_proto::time::Timestamp;
 use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
 
 /// Longest wait for clients that read slowly.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Time for a client to read what is left in its socket.
 const GRACE: Duration = Duration::from_millis(150);
+/// Time for Compose to inspect a container after the event `die`.
+const INSPECTION: Duration = Duration::from_millis(200);
 
 /// The container as the client has named it, and a number of the stream. Compose uses the full id.
 type Key = (String, u64);
@@ -58,7 +65,7 @@ impl Outputs {
     }
 
     /// Waits until clients have had the time to read the output of a container that has exited `age` ago.
-    pub(crate) async fn until_read(&self, container: &str, age: Duration) {
+    async fn until_read(&self, container: &str, age: Duration) {
         let open = Vec::from_iter(
             self.all()
                 .range(keys_of(container))
@@ -86,6 +93,32 @@ pub(crate) fn is_compose(filters: &Filters) -> bool {
     filters
         .get("label")
         .any(|label| label.starts_with("com.docker.compose.project="))
+}
+
+/// Delays the exits among the events of Compose, which has subscribed with `filters`.
+pub(crate) fn paced(context: Arc<Context>, filters: Filters, events: EventStream) -> EventStream {
+    let observer = context.engine.events().observe(filters);
+    let pace = move |delivery| {
+        let (context, observer) = (Arc::clone(&context), Arc::clone(&observer));
+        async move {
+            match &delivery {
+                Delivery::Event(exit) if exit.action == "die" => {
+                    let now = context.engine.options().clock.now();
+                    let age = now.since(Timestamp(exit.time_nano));
+                    context.outputs.until_read(&exit.actor.id, age).await;
+                    let exit = exit.clone();
+                    tokio::spawn(async move {
+                        tokio::time::sleep(INSPECTION).await;
+                        observer.has_seen(&exit);
+                    });
+                }
+                Delivery::Event(_) => {}
+                Delivery::Lost(_) => observer.has_lost_events(),
+            }
+            delivery
+        }
+    };
+    events.then(pace).boxed()
 }
 
 #[cfg(test)]

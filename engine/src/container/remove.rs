@@ -103,6 +103,7 @@ pub(crate) fn finish<'a>(
         "a removal needs the operation lock"
     );
     Box::pin(async move {
+        inner.events.until_observed(&container.id).await;
         transition::apply(inner, container, Input::RemovalBegun)
             .await
             .map_err(|refused| refusal(container, refused.phase))?;

@@ -14,6 +14,7 @@ mod build_sources;
 mod cache;
 mod cache_mounts;
 mod chaos;
+mod compose;
 mod conform;
 mod daemon;
 mod debug;

@@ -224,26 +224,13 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
         )));
     }
     let filters = request.query.filters()?;
-    let is_compose = outputs::is_compose(&filters);
-    let events = context.engine.events().subscribe(since, until, filters)?;
-    let events = events.then(move |delivery| {
-        let context = Arc::clone(&context);
-        async move {
-            if let Delivery::Event(event) = &delivery
-                && is_compose
-                && event.action == "die"
-            {
-                let age = context
-                    .engine
-                    .options()
-                    .clock
-                    .now()
-                    .since(Timestamp(event.time_nano));
-                context.outputs.until_read(&event.actor.id, age).await;
-            }
-            delivery
-        }
-    });
+    let mut events = context
+        .engine
+        .events()
+        .subscribe(since, until, filters.clone())?;
+    if outputs::is_compose(&filters) {
+        events = outputs::paced(context, filters, events);
+    }
     let lines = events.filter_map(|delivery| async move {
         match delivery {
             Delivery::Event(event) => Some(json_line(&event)),
