@@ -108,20 +108,20 @@ pub(crate) async fn find(
     }
     // An image that was built or loaded here may be in no registry.
     let is_silent = last.as_ref().is_some_and(RegistryError::is_silence);
-    if is_silent && images.is_own(&known) && !is_damaged(images, &known) {
+    if is_silent && images.is_own(&known) && is_usable(images, &known, platform) {
         return Ok(Found::Own);
     }
     Err(operation.explain(refusal(reference, last)))
 }
 
-/// Returns whether an image has lost layers.
-fn is_damaged(images: &ImageStore, reference: &Reference) -> bool {
-    let image = images.resolve(&reference.to_string());
+/// Returns whether this node has an image for the platform, with all its layers.
+fn is_usable(images: &ImageStore, reference: &Reference, platform: &Platform) -> bool {
+    let image = images.resolve_for(&reference.to_string(), platform);
     image.is_ok_and(|image| {
         image
             .layers
             .iter()
-            .any(|layer| !images.layers().is_intact(layer))
+            .all(|layer| images.layers().is_intact(layer))
     })
 }
 

@@ -251,6 +251,15 @@ async fn an_image_of_this_node_needs_no_registry() {
             "Status: Image is up to date for 127.0.0.1:1/own:1"
         ]
     );
+
+    let request = PullRequest {
+        name: "127.0.0.1:1/own:1".to_owned(),
+        platform: Some(Platform::parse("linux/s390x")),
+        ..PullRequest::default()
+    };
+    messages(node.registry.pull(request).await)
+        .await
+        .unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]
