@@ -151,6 +151,9 @@ fn validate(settings: &Settings) -> anyhow::Result<()> {
     Engine::check(&settings.engine).context("cannot open the engine")?;
     sockets::check(settings)?;
     check_registry(settings)?;
+    if let Some(backups) = &settings.backups {
+        backups::passphrase(&backups.passphrase_file)?;
+    }
     println!("configuration OK");
     Ok(())
 }

@@ -119,17 +119,17 @@ async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> any
     .await?
 }
 
+/// Reads the passphrase of the backups.
+pub(super) fn passphrase(file: &Path) -> anyhow::Result<Passphrase> {
+    let unusable = || format!("cannot use the passphrase file {}", file.display());
+    let content = std::fs::read(file).with_context(unusable)?;
+    let line = shoal_proto::text::passphrase(&content).map_err(anyhow::Error::msg);
+    Ok(Passphrase::new(line.with_context(unusable)?))
+}
+
 /// Writes a backup under a temporary name, syncs and renames it.
 fn write(backup: &Backup, passphrase_file: &Path, file: &Path) -> anyhow::Result<()> {
-    let unusable = || {
-        format!(
-            "cannot use the passphrase file {}",
-            passphrase_file.display()
-        )
-    };
-    let content = std::fs::read(passphrase_file).with_context(unusable)?;
-    let line = shoal_proto::text::passphrase(&content).map_err(anyhow::Error::msg);
-    let passphrase = Passphrase::new(line.with_context(unusable)?);
+    let passphrase = passphrase(passphrase_file)?;
     let partial = file.with_extension("partial");
     let written = (|| {
         let mut sink = std::fs::OpenOptions::new()

@@ -584,7 +584,11 @@ fn check_room(state: &State, subnet: &Ipv4Net) -> Result<()> {
     }
 }
 
-fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result<()> {
+/// Checks that `fixed-cidr` and `default-gateway` suit the subnet of the default bridge.
+///
+/// # Errors
+/// One of them lies outside of the subnet.
+pub fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result<(), Failure> {
     if let Some(fixed) = local
         .fixed_cidr
         .filter(|fixed| !subnet.contains(&fixed.trunc()) && !fixed.contains(subnet))
@@ -592,16 +596,16 @@ fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result
         let text = format!(
             "no matching subnet for range {fixed}: fixed-cidr must lie in {subnet}, which bip sets"
         );
-        return Err(Failure::invalid(text).into());
+        return Err(Failure::invalid(text));
     }
 
     match local
         .default_gateway
         .filter(|gateway| !is_host(subnet, *gateway))
     {
-        Some(gateway) => {
-            Err(Failure::invalid(format!("no matching subnet for gateway {gateway}")).into())
-        }
+        Some(gateway) => Err(Failure::invalid(format!(
+            "no matching subnet for gateway {gateway}"
+        ))),
         None => Ok(()),
     }
 }

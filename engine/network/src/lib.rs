@@ -56,6 +56,7 @@ pub mod types;
 
 pub use addresses::parse_mac;
 pub use addresses::routed_networks;
+pub use bridge::check_default_bridge;
 pub use controller::NetworkController;
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,

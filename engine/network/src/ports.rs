@@ -179,7 +179,11 @@ impl PortTable {
         Ok(taken)
     }
 
-    fn reserve_request(&mut self, request: &PortPublish, default: Option<IpAddr>) -> Result<Vec<PublishedPort>, Failure> {
+    fn reserve_request(
+        &mut self,
+        request: &PortPublish,
+        default: Option<IpAddr>,
+    ) -> Result<Vec<PublishedPort>, Failure> {
         const ALL: [IpAddr; 2] = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -436,7 +440,9 @@ mod tests {
             ..PortPublish::new(port, 80, Protocol::Tcp)
         };
 
-        let failure = table.reserve(std::slice::from_ref(&local), None).unwrap_err();
+        let failure = table
+            .reserve(std::slice::from_ref(&local), None)
+            .unwrap_err();
         assert_eq!(
             failure.message,
             format!("Bind for [::1]:{port} failed: port is already allocated")

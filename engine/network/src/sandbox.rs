@@ -27,9 +27,7 @@ use super::error::{Collected, NetworkError, Result};
 use super::overlay::device::vanished;
 use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
-use super::types::{
-    EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser,
-};
+use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
 pub(super) const OVERLAY_PREFIX: &str = "overlay-";

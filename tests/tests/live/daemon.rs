@@ -70,12 +70,21 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
         ),
         ("--log-opt", "foo=bar", "unknown log opt 'foo'"),
         ("--group", "nosuch-group", "group nosuch-group not found"),
+        (
+            "--bip=172.30.1.1/24",
+            "--fixed-cidr=172.30.2.0/24",
+            "fixed-cidr must lie in 172.30.1.0/24",
+        ),
+        (
+            "--backup-to=/b",
+            "--backup-passphrase-file=/absent",
+            "passphrase file /absent",
+        ),
     ] {
         let said = refused(&["--validate", "--config-file", &empty, name, value])?;
         ensure!(said.contains(expected), "{name}: {said}");
     }
     ensure!(run(&dockerd, &["--nonsense"])?.code == 125);
-    // `--validate` does not check the log driver, because only the engine can do that.
     let data = host.path("data");
     let exec = host.path("exec");
     let pid = host.path("pid");

@@ -84,17 +84,32 @@ impl State {
     /// Returns the address of ports that name none: the default address of the network with the default route,
     /// or else that of the first network. `None` means all addresses.
     fn port_address(&self, record: &SandboxRecord) -> Option<IpAddr> {
-        let mut chosen = self.gateway(record).into_iter().chain(record.endpoints.first());
+        let mut chosen = self
+            .gateway(record)
+            .into_iter()
+            .chain(record.endpoints.first());
         chosen.find_map(|endpoint| self.bridge_of(endpoint)?.port_address())
     }
 
     /// Removes the ports with an outdated address from the endpoints of a container, and asks for them again.
     fn take_outdated_ports(&mut self, id: &str) -> Vec<PublishedPort> {
-        let address = self.records.get(id).and_then(|record| self.port_address(record));
-        let endpoints = self.records.get_mut(id).into_iter().flat_map(|record| &mut record.endpoints);
+        let address = self
+            .records
+            .get(id)
+            .and_then(|record| self.port_address(record));
+        let endpoints = self
+            .records
+            .get_mut(id)
+            .into_iter()
+            .flat_map(|record| &mut record.endpoints);
         let mut outdated = Vec::new();
         for endpoint in endpoints {
-            outdated.extend(endpoint.info.ports.extract_if(.., |port| is_outdated(port, address)));
+            outdated.extend(
+                endpoint
+                    .info
+                    .ports
+                    .extract_if(.., |port| is_outdated(port, address)),
+            );
         }
         self.ask_again(id, &outdated);
         outdated
@@ -132,7 +147,10 @@ impl State {
             return Ok(None);
         };
         let endpoint_id = chosen.info.endpoint_id.clone();
-        let address = self.records.get(id).and_then(|record| self.port_address(record));
+        let address = self
+            .records
+            .get(id)
+            .and_then(|record| self.port_address(record));
 
         let Some(record) = self.records.get_mut(id) else {
             return Ok(None);
