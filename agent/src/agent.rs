@@ -62,6 +62,8 @@ pub struct SessionInfo {
     pub level: u32,
     /// Reason why there is no session; empty while the agent has one.
     pub error: String,
+    /// Whether a manager has said that this node was removed from the cluster.
+    pub is_removed: bool,
 }
 
 impl SessionInfo {
@@ -82,6 +84,7 @@ impl SessionInfo {
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
             level: state.level,
             error: String::new(),
+            is_removed: false,
         }
     }
 }
@@ -215,6 +218,7 @@ impl<E: Executor> Agent<E> {
             self.info.send_modify(|info| {
                 info.connected = false;
                 info.error.clone_from(&reason);
+                info.is_removed = is_removed;
             });
             if had_session {
                 backoff.reset();

@@ -41,6 +41,16 @@ impl Request {
             .unwrap_or("")
     }
 
+    /// Returns whether the `docker` program has sent the request.
+    pub(crate) fn is_of_docker_cli(&self) -> bool {
+        self.header("user-agent").starts_with("Docker-Client/")
+    }
+
+    /// Returns whether the `docker` program or the `shoal` program has sent the request.
+    pub(crate) fn is_of_cli(&self) -> bool {
+        self.is_of_docker_cli() || self.header("user-agent") == "shoal"
+    }
+
     /// Reads a JSON body. The names of its members may be in any case, because Go's clients,
     /// Docker's reference and docker-py spell some names differently.
     pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {

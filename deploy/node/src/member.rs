@@ -343,7 +343,7 @@ impl Member {
             None => Departure::Unnoticed,
         };
         if let Some(manager) = manager.as_ref().filter(|_| !force) {
-            if self.agent.session().borrow().error == ca_client::CaError::NodeRemoved.to_string() {
+            if self.agent.session().borrow().is_removed {
                 return Err(Failure::unavailable(
                     "this manager was removed from the cluster, which no longer needs it. Use `--force` to delete \
                      its copy of the cluster's state",

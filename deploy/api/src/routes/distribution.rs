@@ -39,8 +39,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     }
 
     // The command lines ask for a service. Other programs want to know whether an image has been pushed.
-    let client = request.header("user-agent");
-    if client != "shoal" && !client.starts_with("Docker-Client/") {
+    if !request.is_of_cli() {
         return json(&described(
             &ask(&context, name, credentials(&request)).await?,
         ));

@@ -101,10 +101,9 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let service = find::service(&cluster, request.id())?;
     let mut shown = shown(&cluster, service);
-    let is_docker = request.header("user-agent").starts_with("Docker-Client/");
     if request.query.flag("insertDefaults") {
         convert::insert_defaults(&mut shown.spec);
-    } else if is_docker {
+    } else if request.is_of_docker_cli() {
         tell_failure(service, &mut shown);
     }
     json(&shown)
