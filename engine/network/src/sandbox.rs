@@ -187,12 +187,14 @@ impl Core {
 
     /// Updates published ports, DNS, rules and the record of a sandbox after its networks changed.
     fn finish_attach(&self, id: &str) -> Result<()> {
-        let moved = self.place_ports(id)?;
+        // Ports may have been closed even if they cannot be opened again.
+        let moved = self.place_ports(id);
         self.sync_sandbox(id)?;
-        if let Some(moved) = moved {
-            self.announce_ports(&moved)?;
+        if let Ok(Some(moved)) = &moved {
+            self.announce_ports(moved)?;
         }
-        self.save_sandbox(id)
+        self.save_sandbox(id)?;
+        moved.map(drop)
     }
 
     /// Connects a sandbox to a local network. The caller must call [`Self::finish_attach`]
@@ -439,8 +441,16 @@ impl Core {
             self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default())?;
         }
 
-        if lacks_way || !ports.is_empty() || lock(&self.state).has_misplaced_ports(id) {
-            self.finish_attach(id)?;
+        // The container has left the network in any case. Ports that are refused wait for the next change.
+        if (lacks_way || !ports.is_empty() || lock(&self.state).has_misplaced_ports(id))
+            && let Err(error) = self.finish_attach(id)
+        {
+            let error = Failure::from(error).message;
+            tracing::warn!(
+                container = id,
+                error,
+                "cannot update a container that has left a network"
+            );
         }
 
         Ok(info)

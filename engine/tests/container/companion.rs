@@ -306,6 +306,11 @@ pub(crate) async fn several_networks_keep_the_default_address_of_ports(host: Hos
 
         // The address follows the networks of a running container.
         let other = format!("127.0.0.2:{port}");
+        let rival = std::net::TcpListener::bind(&other).unwrap();
+        networks.disconnect(private, &id, false).await.unwrap();
+        assert!(host.inspect(&id).await.network_settings.ports.is_empty());
+        drop(rival);
+        networks.connect(private, &id, None).await.unwrap();
         networks.disconnect(private, &id, false).await.unwrap();
         host.until(&other, async || page(&other).contains("from the image"))
             .await;
