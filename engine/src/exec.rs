@@ -18,7 +18,7 @@ use crate::container::{AttachStreams, detach, launch, remove, signal, streams};
 use crate::engine::Inner;
 use shoal_model::{ExecCreate, ExecInspect, ExecProcessConfig, ExecStart};
 use shoal_runtime::shim::client::{AttachEvent, AttachOptions, Shim, ShimError};
-use shoal_runtime::shim::config::WindowSize;
+use shoal_runtime::shim::config::{ShimState, WindowSize};
 
 /// Number of finished execs that are kept per container.
 const REMEMBERED: usize = 256;
@@ -250,7 +250,9 @@ async fn launch_exec(
         &[("execID", &exec.id)],
     );
     shim.start().await?;
-    let pid = shim.status().await.map_or(0, |status| status.pid);
+    // The shim of a short program may have ended already.
+    let state = ShimState::read(shim.dir()).ok().flatten();
+    let pid = state.map_or(0, |state| state.init_pid);
     {
         let mut state = exec.state();
         state.running = true;
@@ -298,7 +300,6 @@ async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
     {
         let mut state = exec.state();
         state.running = false;
-        state.pid = 0;
         state.exit_code = Some(code);
         state.ended_at = Some(inner.now());
         state.shim = None;

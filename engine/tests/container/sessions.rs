@@ -176,7 +176,9 @@ pub(crate) async fn exec_attached_and_detached(host: Host) -> Host {
         "hello /tmp 1000 /home/ann\ntyped\n"
     );
 
-    let code = containers.exec_inspect(&exec_id).await.unwrap().exit_code;
+    let after = containers.exec_inspect(&exec_id).await.unwrap();
+    assert_ne!(after.pid, 0, "clients tell by it that the exec has run");
+    let code = after.exit_code;
     assert_eq!(
         code,
         Some(9),
