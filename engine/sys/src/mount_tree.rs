@@ -131,6 +131,17 @@ fn attach(root: &Directory, part: &Part, owner: Option<(u32, u32)>) -> io::Resul
         }
         found => found?,
     };
+    if crate::fs::metadata(&target)?.is_dir() != is_directory {
+        let (now, before) = match is_directory {
+            true => ("folder", "file"),
+            false => ("file", "folder"),
+        };
+        let place = part.destination.display();
+        let text = format!(
+            "the source of the mount at {place} is a {now}, but its mount point is a {before}"
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+    }
 
     let empty = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(move_mount(&part.mount, "", &target, "", empty)?)
