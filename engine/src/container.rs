@@ -274,6 +274,14 @@ impl Containers {
         Ok(wait::begin(&self.inner.containers.find(id)?, condition))
     }
 
+    /// As [`Self::begin_wait`], for the `docker` program, which does not always stay for the answer.
+    pub fn begin_cli_wait(&self, id: &str, condition: WaitCondition) -> Result<Waiting, Failure> {
+        Ok(wait::begin_for_cli(
+            &self.inner.containers.find(id)?,
+            condition,
+        ))
+    }
+
     /// Deletes the secrets and configs of a container that has no process. It cannot start again then.
     pub async fn discard_secrets(&self, id: &str) -> Result<(), Failure> {
         let container = self.inner.containers.find(id)?;

@@ -15,6 +15,23 @@ use shoal_model::{WaitError, WaitResponse};
 /// its first poll.
 pub(crate) fn begin(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
     container.is_awaited.store(true, Ordering::Relaxed);
+    follow(container, condition)
+}
+
+/// As [`begin`], for the `docker` program. With `run -d --rm`, it asks for the removal and leaves without the answer,
+/// so the container still has to stay for later clients.
+pub(crate) fn begin_for_cli(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
+    let is_attached = {
+        let config = &container.record().config;
+        config.attach_stdin || config.attach_stdout || config.attach_stderr
+    };
+    match condition {
+        WaitCondition::Removed if !is_attached => follow(container, condition),
+        _ => begin(container, condition),
+    }
+}
+
+fn follow(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
     let mut progress = container.progress();
     let (ends, was_dead) = {
         let now = progress.borrow_and_update();

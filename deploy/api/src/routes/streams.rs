@@ -26,10 +26,11 @@ pub(super) async fn wait(context: Arc<Context>, request: Request) -> Answer {
         true => WaitCondition::parse(request.query.text("condition"))?,
         false => WaitCondition::NotRunning,
     };
-    let waiting = context
-        .engine
-        .containers()
-        .begin_wait(request.id(), condition)?;
+    let containers = context.engine.containers();
+    let waiting = match request.is_of_docker_cli() {
+        true => containers.begin_cli_wait(request.id(), condition),
+        false => containers.begin_wait(request.id(), condition),
+    }?;
     if !request.version.at_least(30) {
         return json(&waiting.await);
     }
