@@ -141,6 +141,11 @@ impl Events {
         self.inner.observers.add(filters)
     }
 
+    /// Waits until there is an observer for containers with these labels.
+    pub async fn until_observer(&self, labels: &BTreeMap<String, String>) {
+        self.inner.observers.until_present(labels).await;
+    }
+
     /// Waits until the observers have seen the exits of a container, or for a few seconds.
     pub(crate) async fn until_observed(&self, container: &str) {
         self.inner.observers.until_seen(container).await;

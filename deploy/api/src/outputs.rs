@@ -1,4 +1,4 @@
-//! The streams of containers' output that clients are reading.
+//! Paces the events of Compose by the streams of containers' output that clients are reading.
 //!
 //! ## Design notes
 //! `docker compose up` stops reading a container's output at the event `die`, and relies on dockerd sending that event
@@ -23,6 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_millis(150);
 /// Time for Compose to inspect a container after the event `die`.
 const INSPECTION: Duration = Duration::from_millis(200);
+/// Longest wait for Compose to subscribe to events, which can take a new SSH connection.
+const SUBSCRIPTION: Duration = Duration::from_secs(2);
 
 /// The container as the client has named it, and a number of the stream. Compose uses the full id.
 type Key = (String, u64);
@@ -93,6 +95,32 @@ pub(crate) fn is_compose(filters: &Filters) -> bool {
     filters
         .get("label")
         .any(|label| label.starts_with("com.docker.compose.project="))
+}
+
+/// Delays the start of a container to which `compose up` is attached until it has subscribed to events. It does both
+/// at once, and would wait for ever for an exit that it has missed.
+pub(crate) async fn await_subscription(context: &Context, container: &str) {
+    if context
+        .outputs
+        .all()
+        .range(keys_of(container))
+        .next()
+        .is_none()
+    {
+        return;
+    }
+    let Ok(found) = context.engine.containers().inspect(container, false).await else {
+        return;
+    };
+    let labels = found.config.labels;
+    // `compose run` needs no events.
+    if labels
+        .get("com.docker.compose.oneoff")
+        .is_some_and(|is_run| is_run == "False")
+    {
+        let subscribed = context.engine.events().until_observer(&labels);
+        let _too_slow = tokio::time::timeout(SUBSCRIPTION, subscribed).await;
+    }
 }
 
 /// Delays the exits among the events of Compose, which has subscribed with `filters`.

@@ -51,6 +51,11 @@ impl Request {
         self.is_of_docker_cli() || self.header("user-agent") == "shoal"
     }
 
+    /// Returns whether Compose has sent the request.
+    pub(crate) fn is_of_compose(&self) -> bool {
+        self.header("user-agent").starts_with("compose/")
+    }
+
     /// Reads a JSON body. The names of its members may be in any case, because Go's clients,
     /// Docker's reference and docker-py spell some names differently.
     pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {

@@ -5,18 +5,19 @@
 //! is gone. With dockerd, the next step after an exit is slow enough. Here the removal of a container and its restart by
 //! policy wait for the observers.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use shoal_model::{Event, Filters};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-/// Longest wait for the observers of an exit.
+/// Time after an exit for which its container waits at most.
 const PATIENCE: Duration = Duration::from_secs(6);
 
-/// Ids of containers, each with the time of a `die` event.
-type Exits = BTreeSet<(String, i64)>;
+/// The end of the wait, by the id of a container and the time of its `die` event.
+type Exits = BTreeMap<(String, i64), Instant>;
 
 /// A subscriber for which containers wait after their exit, until it is dropped.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ impl Observer {
     /// Lets the container of a `die` event go on.
     pub fn has_seen(&self, exit: &Event) {
         self.unseen
-            .send_if_modified(|unseen| unseen.remove(&key(exit)));
+            .send_if_modified(|unseen| unseen.remove(&key(exit)).is_some());
     }
 
     /// Lets all containers go on, because their events were lost.
@@ -43,49 +44,54 @@ fn key(exit: &Event) -> (String, i64) {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Observers(Mutex<Vec<Weak<Observer>>>);
+pub(super) struct Observers(watch::Sender<Vec<Weak<Observer>>>);
 
 impl Observers {
-    fn list(&self) -> MutexGuard<'_, Vec<Weak<Observer>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn all(&self) -> Vec<Arc<Observer>> {
-        self.list().iter().filter_map(Weak::upgrade).collect()
+        self.0.borrow().iter().filter_map(Weak::upgrade).collect()
     }
 
     pub(super) fn add(&self, filters: Filters) -> Arc<Observer> {
         let unseen = watch::Sender::default();
         let observer = Arc::new(Observer { filters, unseen });
-        let mut list = self.list();
-        list.retain(|other| other.strong_count() > 0);
-        list.push(Arc::downgrade(&observer));
+        self.0.send_modify(|list| {
+            list.retain(|other| other.strong_count() > 0);
+            list.push(Arc::downgrade(&observer));
+        });
         observer
+    }
+
+    pub(super) async fn until_present(&self, labels: &BTreeMap<String, String>) {
+        let cares = |one: Arc<Observer>| one.filters.matches_labels("label", labels);
+        let mut list = self.0.subscribe();
+        let present = list.wait_for(|list| list.iter().filter_map(Weak::upgrade).any(cares));
+        let _never_closed = present.await.is_ok();
     }
 
     /// Notes which observers will receive a `die` event.
     pub(super) fn expect(&self, exit: &Event) {
+        let now = Instant::now();
         for observer in self.all() {
             if super::passes(exit, &observer.filters) {
-                observer
-                    .unseen
-                    .send_if_modified(|unseen| unseen.insert(key(exit)));
+                observer.unseen.send_modify(|unseen| {
+                    unseen.retain(|_, end| *end > now);
+                    unseen.insert(key(exit), now + PATIENCE);
+                });
             }
         }
     }
 
     pub(super) async fn until_seen(&self, id: &str) {
         let own = (id.to_owned(), i64::MIN)..=(id.to_owned(), i64::MAX);
+        let end_of = |unseen: &Exits| unseen.range(own.clone()).map(|(_, end)| *end).max();
         let waits = Vec::from_iter(self.all().iter().map(|one| one.unseen.subscribe()));
-        let all = async {
-            for mut unseen in waits {
-                let _has_left = unseen
-                    .wait_for(|unseen| unseen.range(own.clone()).next().is_none())
-                    .await
-                    .is_err();
-            }
-        };
-        let _too_slow = tokio::time::timeout(PATIENCE, all).await;
+        for mut unseen in waits {
+            let Some(end) = end_of(&unseen.borrow()) else {
+                continue;
+            };
+            let seen = unseen.wait_for(|unseen| end_of(unseen).is_none());
+            let _is_too_slow = tokio::time::timeout_at(end, seen).await.is_err();
+        }
     }
 }
 
@@ -114,7 +120,9 @@ mod tests {
         observers.expect(&exit("b"));
         assert!(waits("a") && !waits("b"));
         observers.until_seen("a").await;
+        assert!(!waits("a"));
 
+        observers.expect(&exit("a"));
         first.has_seen(&exit("a"));
         let mut waiting = Box::pin(observers.until_seen("a"));
         assert!((&mut waiting).now_or_never().is_none());
@@ -124,5 +132,16 @@ mod tests {
         observers.expect(&exit("a"));
         first.has_lost_events();
         assert!(!waits("a"));
+    }
+
+    #[test]
+    fn only_an_observer_of_the_same_labels_is_present() {
+        let observers = Observers::default();
+        let labels = [("project".to_owned(), "a".to_owned())].into();
+        let mut present = Box::pin(observers.until_present(&labels));
+        let _other = observers.add(Filters::default().with("label", "project=b"));
+        assert!((&mut present).now_or_never().is_none());
+        let _own = observers.add(Filters::default().with("label", "project=a"));
+        assert!(present.now_or_never().is_some());
     }
 }

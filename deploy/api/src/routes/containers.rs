@@ -146,6 +146,9 @@ pub(super) async fn start(context: Arc<Context>, request: Request) -> Answer {
              removed in v1.24",
         ));
     }
+    if request.is_of_compose() {
+        crate::outputs::await_subscription(&context, request.id()).await;
+    }
     if !checkpoints::start_from(&context, &request).await? {
         context.engine.containers().start(request.id()).await?;
     }
