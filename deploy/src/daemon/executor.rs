@@ -21,12 +21,13 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
-use shoal_proto::spec::{Platform, PortConfig, Protocol, PublishMode, ResourceAmount};
+use shoal_proto::spec::{Platform, PortConfig, PublishMode, ResourceAmount};
 use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 
 use super::container_spec::{NetworkNames, create_request};
+use super::host_ports;
 use super::open_requests;
 use super::places::{Held, HeldPlaces};
 use super::predecessors;
@@ -382,34 +383,7 @@ impl TaskController {
             .containers()
             .inspect(&self.id, false)
             .await?;
-        self.ports.clear();
-        for port in self
-            .task
-            .ports
-            .iter()
-            .filter(|port| port.mode == PublishMode::Host)
-        {
-            let key = format!("{}/{}", port.target, Protocol::as_str(port.protocol));
-            let bindings = inspected
-                .network_settings
-                .ports
-                .get(&key)
-                .cloned()
-                .flatten()
-                .unwrap_or_default();
-            // A container that has only internal networks publishes nothing.
-            if bindings.is_empty() && !inspected.network_settings.networks.contains_key("host") {
-                continue;
-            }
-            let published = bindings
-                .iter()
-                .find_map(|binding| binding.host_port.parse().ok())
-                .unwrap_or(port.published);
-            self.ports.push(PortConfig {
-                published,
-                ..port.clone()
-            });
-        }
+        self.ports = host_ports::published(&self.task.ports, &inspected.network_settings);
         Ok(())
     }
 
