@@ -77,7 +77,14 @@ pub(crate) async fn open(
     };
 
     let wanted = options.clone();
-    let cursor = blocking(move || LogCursor::open(&path, format, &wanted)).await?;
+    let file = path.clone();
+    let cursor = blocking(move || LogCursor::open(&file, format, &wanted)).await?;
+    // A deleted log would look like an empty one.
+    if container.phase() == Phase::Removing && !path.exists() {
+        return Err(Failure::conflict(
+            "can not get logs from container which is dead or marked for removal",
+        ));
+    }
     let reader = Reader {
         owes_end_mark: options.follow && options.marks_end,
         cursor: Some(cursor),
