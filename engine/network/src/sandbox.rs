@@ -187,14 +187,14 @@ impl Core {
 
     /// Updates published ports, DNS, rules and the record of a sandbox after its networks changed.
     fn finish_attach(&self, id: &str) -> Result<()> {
-        // Ports may have been closed even if they cannot be opened again.
         let moved = self.place_ports(id);
-        self.sync_sandbox(id)?;
-        if let Ok(Some(moved)) = &moved {
-            self.announce_ports(moved)?;
+        let mut applied = self.sync_sandbox(id);
+        if let (Ok(()), Ok(Some(moved))) = (&applied, &moved) {
+            applied = self.announce_ports(moved);
         }
-        self.save_sandbox(id)?;
-        moved.map(drop)
+        // Ports may have been closed even if a step has failed.
+        let saved = self.save_sandbox(id);
+        moved.and(applied).and(saved)
     }
 
     /// Connects a sandbox to a local network. The caller must call [`Self::finish_attach`]
@@ -430,21 +430,10 @@ impl Core {
 
         let removed = [&info].into_iter().chain(&idle);
         let ports: Vec<_> = removed.flat_map(|info| info.ports.clone()).collect();
-        let lacks_way = {
-            let mut state = lock(&self.state);
-            state.ask_again(id, &ports);
-            state.lacks_way_out(id)
-        };
-
-        if lacks_way {
-            self.ensure_gateway_network()?;
-            self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default())?;
-        }
+        lock(&self.state).ask_again(id, &ports);
 
         // The container has left the network in any case. Ports that are refused wait for the next change.
-        if (lacks_way || !ports.is_empty() || lock(&self.state).has_misplaced_ports(id))
-            && let Err(error) = self.finish_attach(id)
-        {
+        if let Err(error) = self.finish_detach(id, !ports.is_empty()) {
             let error = Failure::from(error).message;
             tracing::warn!(
                 container = id,
@@ -454,6 +443,23 @@ impl Core {
         }
 
         Ok(info)
+    }
+
+    /// Gives a sandbox that has left a network another way out, and publishes its ports there.
+    fn finish_detach(&self, id: &str, had_ports: bool) -> Result<()> {
+        let (lacks_way, has_misplaced_ports) = {
+            let state = lock(&self.state);
+            (state.lacks_way_out(id), state.has_misplaced_ports(id))
+        };
+        let mut errors = Collected::default();
+        if lacks_way {
+            let attach = |_id| self.attach_local(id, GATEWAY_NETWORK, &EndpointOptions::default());
+            errors.note(self.ensure_gateway_network().and_then(attach).map(drop));
+        }
+        if lacks_way || had_ports || has_misplaced_ports {
+            errors.note(self.finish_attach(id));
+        }
+        errors.finish()
     }
 
     /// Removes an endpoint. If a step fails, the remaining steps are still carried out. All errors
