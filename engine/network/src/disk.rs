@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use shoal_proto::codec;
+use shoal_proto::error::{ErrorKind, Failure};
 
 use super::definition::LocalNetwork;
 use super::error::{NetworkError, Result};
@@ -98,7 +99,15 @@ impl Disk {
         )))?;
 
         let paths = entries.flatten().map(|entry| entry.path());
-        paths.filter(|path| is_json(path)).map(read_json).collect()
+        let read = |path| {
+            read_json(path).map_err(|error| {
+                let cause = Failure::from(error).message;
+                let text =
+                    format!("{cause}: restore the file, or delete it and create the network again");
+                Failure::new(ErrorKind::Internal, text).into()
+            })
+        };
+        paths.filter(|path| is_json(path)).map(read).collect()
     }
 
     /// Writes all networks to the file that earlier versions read, so that an older daemon can be the next
