@@ -231,6 +231,7 @@ impl Reader {
 
     async fn send_tail(&mut self) -> Result<(), ClientLeft> {
         let lines = self.tail.take().map(Tail::into_lines);
+        self.reading.has_sent_tail |= lines.is_some();
         for line in lines.into_iter().flatten() {
             self.send(line).await?;
         }

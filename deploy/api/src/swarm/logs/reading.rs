@@ -49,6 +49,8 @@ pub(super) struct Reading {
     has_begun: bool,
     /// Time of the client's request, in nanoseconds.
     pub(super) began: i64,
+    /// Whether the client has got the old lines that its `tail` allows.
+    pub(super) has_sent_tail: bool,
 }
 
 impl Reading {
@@ -90,6 +92,7 @@ impl Reading {
                 // The client did not want the old lines, but all that came since its request.
                 None if !is_new && wanted.tail == 0 => (wanted.since.max(self.began), -1),
                 None if progress.has_ended_early => (wanted.since, -1),
+                None if self.has_sent_tail => (wanted.since.max(self.began), -1),
                 None => (wanted.since, wanted.tail),
             };
             due.entry(start).or_default().push(*id);
@@ -254,6 +257,22 @@ mod tests {
             now += ASK_AGAIN;
         }
         let asked = reading.due(&[(task, true)], &wanted, now);
+        assert_eq!(asked, BTreeMap::from([((9, -1), vec![task])]));
+    }
+
+    #[test]
+    fn the_tail_does_not_limit_the_lines_of_an_outage() {
+        let task = TaskId::from_bits(1);
+        let wanted = LogSubscription {
+            tail: 2,
+            ..LogSubscription::default()
+        };
+        let mut reading = Reading::new(9);
+        let now = Instant::now();
+        reading.due(&[(task, false)], &wanted, now);
+        reading.has_sent_tail = true;
+        reading.cut_off(task, now);
+        let asked = reading.due(&[(task, false)], &wanted, now + ASK_AGAIN);
         assert_eq!(asked, BTreeMap::from([((9, -1), vec![task])]));
     }
 
