@@ -154,7 +154,7 @@ mod tests {
         );
         assert_eq!(
             render(Some("table {{.Name}}\\t{{.Label \"a.b\"}}"), false),
-            "NAME      a.b\nweb       c\n"
+            "NAME      b\nweb       c\n"
         );
         assert_eq!(render(None, true), "0123456789ab\n");
         assert_eq!(

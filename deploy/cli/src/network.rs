@@ -502,15 +502,15 @@ struct RmArgs {
 impl RmArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let force = self.force;
-        lifecycle::each(&self.networks, |name| async move {
+        lifecycle::each_found(&self.networks, |name| async move {
             match context
                 .client
                 .delete(format!("/networks/{}", escape(&name)))
                 .done()
                 .await
             {
-                Err(error) if force && super::client::is_not_found(&error) => Ok(()),
-                result => result,
+                Err(error) if force && super::client::is_not_found(&error) => Ok(false),
+                result => result.map(|()| true),
             }
         })
         .await

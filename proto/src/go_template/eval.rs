@@ -186,7 +186,11 @@ impl State<'_> {
                     .transpose()?
                     .unwrap_or_default();
                 let label = match labels.get(super::LABELS) {
-                    Some(Value::Null) => return Ok(key),
+                    // The head of a table has the last part of the label's name.
+                    Some(Value::Null) => {
+                        let last = key.as_str().and_then(|key| key.rsplit('.').next());
+                        return Ok(last.unwrap_or_default().replace(['-', '_'], " ").into());
+                    }
                     Some(map) => map.get(key.as_str().unwrap_or_default()),
                     None => labels
                         .get("Labels")

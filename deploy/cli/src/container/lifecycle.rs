@@ -22,7 +22,7 @@ pub(crate) async fn each<F: Future<Output = anyhow::Result<()>>>(
 }
 
 /// Like [`each`], but prints only the names for which the action returns true.
-async fn each_found<F: Future<Output = anyhow::Result<bool>>>(
+pub(crate) async fn each_found<F: Future<Output = anyhow::Result<bool>>>(
     names: &[String],
     action: impl Fn(String) -> F,
 ) -> anyhow::Result<()> {
