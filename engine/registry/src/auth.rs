@@ -288,7 +288,7 @@ async fn request_token(
         .timeout(TIMEOUT)
         .send()
         .await
-        .map_err(|error| RegistryError::unanswered(&endpoint.host(), &host, error))?;
+        .map_err(|error| RegistryError::unanswered(endpoint, &host, error))?;
     if response.status() != StatusCode::OK {
         return Err(read_error(response).await);
     }

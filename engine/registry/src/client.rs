@@ -242,8 +242,8 @@ impl Repository {
                     .await
                     .map_err(|_| RegistryError::Silent(host.clone()))?
             };
-            let response = answer
-                .map_err(|error| RegistryError::unanswered(&self.endpoint.host(), &host, error))?;
+            let response =
+                answer.map_err(|error| RegistryError::unanswered(&self.endpoint, &host, error))?;
             let status = response.status();
             let keeps_method = matches!(
                 status,

@@ -1,10 +1,11 @@
 //! The servers that have the images of a registry: its mirrors, and the registry itself.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use http::HeaderMap;
+use hyper_util::client::proxy::matcher::Matcher;
 use ipnet::IpNet;
-
 use reqwest::{NoProxy, Proxy, Url};
 use shoal_proto::error::Failure;
 
@@ -43,12 +44,23 @@ pub(crate) struct Endpoint {
     /// Headers that all requests to this server have.
     pub(crate) headers: HeaderMap,
     pub(crate) http: reqwest::Client,
+    /// The proxies of `http`, for messages.
+    pub(crate) proxies: Option<Arc<Matcher>>,
 }
 
 impl Endpoint {
     /// Returns the name of the server, with the port if it has one.
     pub(crate) fn host(&self) -> String {
         host_of(&self.base)
+    }
+
+    /// Returns the proxy through which a URL is requested, without its password.
+    pub(crate) fn proxy_for(&self, url: &Url) -> Option<String> {
+        let proxy = self
+            .proxies
+            .as_ref()?
+            .intercept(&url.as_str().parse().ok()?)?;
+        proxy.uri().authority().map(ToString::to_string)
     }
 
     /// Corrects the URL of a registry behind a TLS proxy, which names itself without TLS.
@@ -138,6 +150,10 @@ fn endpoint(
         insecure,
         reqwest::redirect::Policy::none(),
     )?;
+    let proxies = Matcher::builder()
+        .http(options.http_proxy.clone())
+        .https(options.https_proxy.clone())
+        .no(without_proxy(&options.no_proxy));
     Ok(Endpoint {
         base,
         insecure,
@@ -145,6 +161,7 @@ fn endpoint(
         parameter: None,
         headers: HeaderMap::new(),
         http,
+        proxies: Some(Arc::new(proxies.build())),
     })
 }
 

@@ -9,6 +9,8 @@ use shoal_kit::call_format::FormatError;
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 
+use crate::endpoint::Endpoint;
+
 /// Maximum size in bytes of an error document.
 const LONGEST_ERROR: usize = 64 << 10;
 
@@ -65,11 +67,7 @@ impl RegistryError {
         let is_new = error.is_connect() || error.is_builder();
         let host = host.to_owned();
         // The URL may contain a signature.
-        let mut cause = chain(&error.without_url());
-        // The HTTP library has no public type for errors of a proxy.
-        if let Some((_, reason)) = cause.split_once("tunnel error: ") {
-            cause = format!("the daemon's HTTPS proxy is away or refuses the connection: {reason}");
-        }
+        let cause = chain(&error.without_url());
         if is_new {
             Self::Unreachable { host, cause }
         } else {
@@ -77,16 +75,24 @@ impl RegistryError {
         }
     }
 
-    /// Returns the error of a request to the server `host` that has got no answer. `registry` is the registry
-    /// whose certificates count; the server may be its token service.
-    pub(crate) fn unanswered(registry: &str, host: &str, error: reqwest::Error) -> Self {
-        match tls_error(&error).and_then(|error| explain(registry, host, error)) {
-            Some(reason) => Self::Untrusted {
-                host: host.to_owned(),
-                reason,
-            },
-            None => Self::unreachable(host, error),
+    /// Returns the error of a request to the server `host` that has got no answer. The server may be the token
+    /// service of `registry`.
+    pub(crate) fn unanswered(registry: &Endpoint, host: &str, error: reqwest::Error) -> Self {
+        let refusal = tls_error(&error).and_then(|error| explain(&registry.host(), host, error));
+        if let Some(reason) = refusal {
+            let host = host.to_owned();
+            return Self::Untrusted { host, reason };
         }
+        let url = error.url().filter(|_| error.is_connect());
+        let Some(proxy) = url.and_then(|url| registry.proxy_for(url)) else {
+            return Self::unreachable(host, error);
+        };
+        let cause = format!(
+            "no connection through the daemon's proxy {proxy} (add the registry to no-proxy if it needs none): {}",
+            chain(&error.without_url())
+        );
+        let host = host.to_owned();
+        Self::Unreachable { host, cause }
     }
 
     pub(crate) fn status(&self) -> Option<StatusCode> {

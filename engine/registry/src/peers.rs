@@ -74,6 +74,7 @@ impl Peer {
             parameter: Some((IMAGE, image.to_owned())),
             headers,
             http,
+            proxies: None,
         })
     }
 }

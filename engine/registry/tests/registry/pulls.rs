@@ -4,9 +4,9 @@ use serde_json::json;
 use shoal_image::Digest;
 use shoal_image::oci::INDEX;
 use shoal_image::platform::Platform;
-use shoal_registry::PullRequest;
+use shoal_registry::{PullRequest, RegistryOptions};
 
-use super::node::{Node, layer, lines, messages, noise, packed, tar};
+use super::node::{Node, layer, lines, messages, noise, options, packed, tar};
 use super::server::{Reply, Server, TestLayer};
 
 fn digest_of(descriptor: &serde_json::Value) -> String {
@@ -288,4 +288,23 @@ async fn missing_images_are_named_as_dockerd_names_them() {
         "{error}"
     );
     node.assert_empty().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_is_away_is_named_without_its_password() {
+    let proxy = "http://ann:secret@127.0.0.1:1";
+    let node = Node::with(RegistryOptions {
+        http_proxy: proxy.to_owned(),
+        https_proxy: proxy.to_owned(),
+        insecure_hosts: vec!["172.30.0.1:5000".to_owned()],
+        ..options()
+    });
+    let (plain, secure) = tokio::join!(
+        node.pull("172.30.0.1:5000/app"),
+        node.pull("172.30.0.1/app")
+    );
+    for error in [plain.unwrap_err(), secure.unwrap_err()] {
+        assert!(error.contains("the daemon's proxy 127.0.0.1:1 "), "{error}");
+        assert!(!error.contains("secret"), "{error}");
+    }
 }
