@@ -94,7 +94,8 @@ async fn write(
     let (images, trees) = prepare(services, &result.targets, options.limits_times).await?;
     // An index for the default provenance alone would put the image at risk: `garbage-collect --delete-untagged` of
     // registry 2 deletes the manifests of an index.
-    let with_inline = push.is_wanted && (images.len() > 1 || options.annotates_index());
+    let pushes_several = push.is_wanted && images.len() > 1;
+    let with_inline = pushes_several || push.is_wanted && options.annotates_index();
     let mut images = options.describe(images, &result.targets, with_inline)?;
     for warning in &images.warnings {
         steps.warn(warning);
@@ -125,7 +126,11 @@ async fn write(
     let content = content.map(Arc::new);
     drop(trees);
     steps.part(format!("writing image {}", added.id)).end();
-    let response = response(&added, &options.given_names)?;
+    let mut response = response(&added, &options.given_names)?;
+    if pushes_several {
+        // `--iidfile` then has the digest of the index, which scripts sign and deploy.
+        response.remove("containerimage.config.digest");
+    }
     let target = added.manifest.as_ref().map(|manifest| manifest.digest);
     for name in &options.names {
         if !push.is_by_digest {
