@@ -71,7 +71,10 @@ impl<'a> Selection<'a> {
             .get("status")
             .find(|status| !STATES.contains(status))
         {
-            return Err(Failure::invalid(format!("invalid filter 'status={wrong}'")));
+            let states = STATES.join(", ");
+            return Err(Failure::invalid(format!(
+                "invalid filter 'status={wrong}': must be one of {states}"
+            )));
         }
         for (name, allowed) in [
             ("health", &["none", "starting", "healthy", "unhealthy"][..]),
