@@ -2,8 +2,8 @@
 //!
 //! ## Design notes
 //! Compose decides by that inspection whether the container restarts, and some of its versions crash if the container
-//! is gone. With dockerd, the next step after an exit is slow enough. Here the removal of a container and its restart by
-//! policy wait for the observers.
+//! is gone. With dockerd, the next step after an exit is slow enough. Here the removal of a container and its restart
+//! by policy wait for the observers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
