@@ -35,6 +35,8 @@ pub enum FirewalldError {
     Missing,
     #[error("cannot run {program}: {reason}")]
     NotStarted { program: String, reason: String },
+    #[error("cannot write a temporary file with the {kind} for firewalld: {reason}")]
+    NotWritten { kind: &'static str, reason: String },
     #[error("firewall-cmd {arguments} failed: {output}")]
     Refused { arguments: String, output: String },
 }
@@ -156,33 +158,42 @@ impl Firewalld {
         self.run(&arguments).map(drop)
     }
 
-    /// Creates the zone and the policy in the permanent configuration unless they exist.
+    /// Creates the zone and the policy unless the running firewalld has them.
     fn ensure_zone(&self) -> Result<()> {
-        let has = |listed: &str, name| listed.split_whitespace().any(|known| known == name);
-        let mut is_changed = false;
-        if !has(&self.run(&["--permanent", "--get-zones"])?, ZONE) {
-            let zone = format!("--zone={ZONE}");
-            self.run(&["--permanent", &format!("--new-zone={ZONE}")])?;
-            self.run(&["--permanent", &zone, "--set-target=ACCEPT"])?;
-            is_changed = true;
+        let lacks_zone = !has(&self.run(&["--get-zones"])?, ZONE);
+        if lacks_zone && !has(&self.run(&["--permanent", "--get-zones"])?, ZONE) {
+            self.create("zone", ZONE, "")?;
         }
 
         // firewalld has policies since version 0.9.
-        let policies = self.run(&["--permanent", "--get-policies"]);
-        if policies.is_ok_and(|listed| !has(&listed, POLICY)) {
-            let policy = format!("--policy={POLICY}");
-            self.run(&["--permanent", &format!("--new-policy={POLICY}")])?;
-            self.run(&["--permanent", &policy, "--set-target=ACCEPT"])?;
-            self.run(&["--permanent", &policy, "--add-ingress-zone=ANY"])?;
-            self.run(&["--permanent", &policy, &format!("--add-egress-zone={ZONE}")])?;
-            is_changed = true;
+        let policies = self.run(&["--get-policies"]);
+        let lacks_policy = policies.is_ok_and(|listed| !has(&listed, POLICY));
+        if lacks_policy && !has(&self.run(&["--permanent", "--get-policies"])?, POLICY) {
+            let zones = format!(r#"<ingress-zone name="ANY"/><egress-zone name="{ZONE}"/>"#);
+            self.create("policy", POLICY, &zones)?;
         }
 
-        if is_changed {
+        if lacks_zone || lacks_policy {
             self.run(&["--reload"])?;
         }
 
         Ok(())
+    }
+
+    /// Adds a zone or a policy that accepts all packets to the permanent configuration. One call does it, so
+    /// that a failure leaves nothing half made.
+    fn create(&self, kind: &'static str, name: &str, content: &str) -> Result<()> {
+        let failed = |error: io::Error| FirewalldError::NotWritten {
+            kind,
+            reason: error.to_string(),
+        };
+        let folder = tempfile::tempdir().map_err(failed)?;
+        // The name of the file is that of the new object.
+        let path = folder.path().join(format!("{name}.xml"));
+        let text = format!(r#"<{kind} target="ACCEPT">{content}</{kind}>"#);
+        std::fs::write(&path, text).map_err(failed)?;
+        let option = format!("--new-{kind}-from-file={}", path.display());
+        self.run(&["--permanent", &option]).map(drop)
     }
 
     /// Runs `firewall-cmd` and returns its output.
@@ -217,6 +228,10 @@ impl Firewalld {
     }
 }
 
+fn has(listed: &str, name: &str) -> bool {
+    listed.split_whitespace().any(|known| known == name)
+}
+
 /// Waits for the end of a program and returns its output, which fits into a pipe. Kills the program after
 /// [`TIME_LIMIT`]: firewalld may hang, and changes of networks wait for this call.
 fn output_within_limit(mut child: Child) -> io::Result<Output> {
@@ -247,13 +262,17 @@ mod tests {
 cd "$(dirname "$0")" || exit 1
 echo "$*" >> calls
 [ -e broken ] && { echo "FirewallD is not running" >&2; exit 252; }
+[ "$*" = "$(cat refused 2>/dev/null)" ] && exit 1
+kept=.running
 for argument; do
     value=${argument#*=}
     case $argument in
-        --get-zones) cat zones;;
-        --get-policies) cat policies;;
-        --new-zone=*) echo "$value" >> zones;;
-        --new-policy=*) echo "$value" >> policies;;
+        --permanent) kept=;;
+        --reload) cp zones zones.running; cp policies policies.running;;
+        --get-zones) cat "zones$kept" 2>/dev/null;;
+        --get-policies) cat "policies$kept" 2>/dev/null;;
+        --new-zone-from-file=*) basename "$value" .xml >> zones; cat "$value" >> made;;
+        --new-policy-from-file=*) basename "$value" .xml >> policies; cat "$value" >> made;;
         --list-interfaces) cat links;;
         --change-interface=*) echo "$value" >> links;;
         --remove-interface=*) grep -vx "$value" links > rest; mv rest links;;
@@ -306,14 +325,14 @@ exit 0
         let changed = firewalld.sync(&links(&["br-1", "br-2"]), table(1));
         assert_eq!(changed.unwrap(), Some(2));
         assert_eq!(zone(), "br-else\nbr-1\nbr-2\n");
-        let made = calls(path);
-        for call in [
-            "--permanent --zone=docker --set-target=ACCEPT",
-            "--permanent --policy=docker-forwarding --add-egress-zone=docker",
-            "--reload",
-        ] {
-            assert!(made.contains(call), "no {call:?} in {made}");
-        }
+        assert!(calls(path).contains("--reload"));
+        assert_eq!(
+            std::fs::read_to_string(path.join("made")).unwrap(),
+            concat!(
+                r#"<zone target="ACCEPT"></zone>"#,
+                r#"<policy target="ACCEPT"><ingress-zone name="ANY"/><egress-zone name="docker"/></policy>"#
+            )
+        );
 
         // Nothing changes, so no program starts.
         let changed = firewalld.sync(&links(&["br-1", "br-2"]), table(1));
@@ -330,6 +349,22 @@ exit 0
         assert_eq!(changed.unwrap(), Some(1));
         assert_eq!(zone(), "br-3\n");
         assert!(!calls(path).contains("--reload"), "the zone exists already");
+    }
+
+    #[test]
+    fn the_next_attempt_completes_a_zone_after_a_failure() {
+        for refused in ["--permanent --get-policies", "--reload"] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path();
+            let mut firewalld = install(path);
+            std::fs::write(path.join("refused"), refused).unwrap();
+            firewalld.sync(&links(&["br-1"]), table(1)).unwrap_err();
+            std::fs::remove_file(path.join("refused")).unwrap();
+            firewalld.sync(&links(&["br-1"]), table(2)).unwrap();
+            let read = |name| std::fs::read_to_string(path.join(name)).unwrap();
+            assert_eq!(read("zones.running"), "public\ndocker\n");
+            assert_eq!(read("policies.running"), "docker-forwarding\n");
+        }
     }
 
     #[test]
@@ -351,7 +386,7 @@ exit 0
         let error = attempt().unwrap_err().to_string();
         assert_eq!(
             error,
-            "firewall-cmd --permanent --get-zones failed: FirewallD is not running"
+            "firewall-cmd --get-zones failed: FirewallD is not running"
         );
 
         std::fs::remove_file(broken).unwrap();
