@@ -100,11 +100,14 @@ impl Disk {
 
         let paths = entries.flatten().map(|entry| entry.path());
         let read = |path| {
-            read_json(path).map_err(|error| {
-                let cause = Failure::from(error).message;
-                let text =
-                    format!("{cause}: restore the file, or delete it and create the network again");
-                Failure::new(ErrorKind::Internal, text).into()
+            read_json(path).map_err(|error| match &error {
+                // Only errors of the parser have no number.
+                NetworkError::Io { source, .. } if source.raw_os_error().is_none() => {
+                    let cause = Failure::from(error).message;
+                    let remedy = "restore the file, or delete it and create the network again";
+                    Failure::new(ErrorKind::Internal, format!("{cause}: {remedy}")).into()
+                }
+                _ => error,
             })
         };
         paths.filter(|path| is_json(path)).map(read).collect()
@@ -274,6 +277,27 @@ fn write_file(path: &Path, bytes: &[u8], durable: bool) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_damaged_network_is_worth_deleting() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = Disk::open(root.path(), &root.path().join("exec")).unwrap();
+        let path = disk.networks.join("ab.json");
+        let told = || Failure::from(disk.read_networks().unwrap_err()).message;
+        fs::write(&path, "{").unwrap();
+        assert!(
+            told().contains("ab.json") && told().contains("delete it"),
+            "{}",
+            told()
+        );
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert!(
+            told().contains("ab.json") && !told().contains("delete it"),
+            "{}",
+            told()
+        );
+    }
 
     #[test]
     fn half_written_files_go_with_the_next_start() {
