@@ -290,7 +290,7 @@ async fn request_token(
         .await
         .map_err(|error| RegistryError::unanswered(endpoint, &host, error))?;
     if response.status() != StatusCode::OK {
-        return Err(read_error(response).await);
+        return Err(read_error(endpoint, response).await);
     }
     let bytes = crate::client::read_whole(response, LONGEST_ANSWER).await?;
     shoal_model::go_json::from_slice(&bytes).map_err(|_| RegistryError::BadToken)

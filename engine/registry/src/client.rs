@@ -193,7 +193,7 @@ impl Repository {
             if may_be_hidden && is_own && header.is_none() && self.learn_challenge().await {
                 continue;
             }
-            return Err(read_error(response).await);
+            return Err(read_error(&self.endpoint, response).await);
         }
     }
 

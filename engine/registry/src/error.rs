@@ -197,13 +197,16 @@ struct Entry {
 }
 
 /// Reads the error of a registry that has refused a request.
-pub(crate) async fn read_error(response: reqwest::Response) -> RegistryError {
+pub(crate) async fn read_error(registry: &Endpoint, response: reqwest::Response) -> RegistryError {
     let status = response.status();
+    // With TLS, a proxy cannot answer in the place of the registry.
+    let url = Some(response.url()).filter(|url| url.scheme() == "http");
+    let proxy = url.and_then(|url| registry.proxy_for(url));
     let retry_after = retry_after(response.headers());
     let bytes = crate::client::read_whole(response, LONGEST_ERROR).await;
     RegistryError::Refused {
         status,
-        message: message(status, &bytes.unwrap_or_default()),
+        message: message(status, &bytes.unwrap_or_default(), proxy.as_deref()),
         retry_after,
     }
 }
@@ -227,7 +230,7 @@ fn retry_after(headers: &http::HeaderMap) -> Option<Duration> {
 
 /// Returns the messages of an error document in the form that Docker shows, such as `manifest
 /// unknown: manifest unknown`.
-fn message(status: StatusCode, bytes: &[u8]) -> String {
+fn message(status: StatusCode, bytes: &[u8], proxy: Option<&str>) -> String {
     let document: Document = serde_json::from_slice(bytes).unwrap_or_default();
     let entries = document.errors.iter().map(|entry| {
         let code = entry.code.to_lowercase().replace('_', " ");
@@ -250,7 +253,8 @@ fn message(status: StatusCode, bytes: &[u8]) -> String {
         "too many requests: the registry limits the number of pulls; log in, or try again later"
             .to_owned()
     } else if text.is_empty() {
-        format!("the registry has answered with the status {status}")
+        let proxy = proxy.map_or_else(String::new, |name| format!(" or the daemon's proxy {name}"));
+        format!("the registry{proxy} has answered with the status {status}")
     } else {
         text
     }
@@ -304,7 +308,11 @@ mod tests {
                 "the registry has answered with the status 404 Not Found",
             ),
         ] {
-            assert_eq!(message(status, body.as_bytes()), expected, "{body}");
+            assert_eq!(message(status, body.as_bytes(), None), expected, "{body}");
         }
+        assert_eq!(
+            message(StatusCode::FORBIDDEN, b"<html>", Some("proxy.test:3128")),
+            "the registry or the daemon's proxy proxy.test:3128 has answered with the status 403 Forbidden"
+        );
     }
 }
