@@ -205,7 +205,7 @@ impl Teller {
                 return vec![json!({ "errorDetail": detail, "error": message })];
             }
         };
-        let Some(id) = response.get("containerimage.config.digest") else {
+        let Some(id) = response.get(shoal_buildkit::IMAGE_ID) else {
             return Vec::new();
         };
         if self.wants_trace {

@@ -125,7 +125,7 @@ impl Question {
 
 /// Returns the ID of the built image. Empty if the build made none.
 pub(super) fn image_id(response: &BTreeMap<String, String>) -> &str {
-    let names = ["containerimage.config.digest", "containerimage.digest"];
+    let names = [shoal_buildkit::IMAGE_ID, shoal_buildkit::IMAGE_DIGEST];
     let mut ids = names.iter().filter_map(|name| response.get(*name));
     ids.next().map_or("", String::as_str)
 }

@@ -129,7 +129,7 @@ async fn write(
     let mut response = response(&added, &options.given_names)?;
     if pushes_several {
         // `--iidfile` then has the digest of the index, which scripts sign and deploy.
-        response.remove("containerimage.config.digest");
+        response.remove(shoal_buildkit::IMAGE_ID);
     }
     let target = added.manifest.as_ref().map(|manifest| manifest.digest);
     for name in &options.names {
@@ -158,11 +158,8 @@ pub(super) fn response(
     let target = image.manifest.as_ref().map(|manifest| manifest.digest);
     let digest = target.unwrap_or(image.id).to_string();
     let mut response = BTreeMap::from([
-        (
-            "containerimage.config.digest".to_owned(),
-            image.id.to_string(),
-        ),
-        ("containerimage.digest".to_owned(), digest),
+        (shoal_buildkit::IMAGE_ID.to_owned(), image.id.to_string()),
+        (shoal_buildkit::IMAGE_DIGEST.to_owned(), digest),
     ]);
     if let Some(manifest) = &image.manifest {
         let text = serde_json::to_vec(manifest).map_err(|error| Failure::internal(&error))?;

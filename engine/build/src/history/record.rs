@@ -160,7 +160,7 @@ fn image(
     files: &Files,
     response: &BTreeMap<String, String>,
 ) -> Result<Option<Descriptor>, Failure> {
-    let digest = response.get("containerimage.config.digest");
+    let digest = response.get(shoal_buildkit::IMAGE_ID);
     let digest: Option<Digest> = digest.and_then(|digest| digest.parse().ok());
     let content = services.images.content();
     let Some(digest) = digest.filter(|digest| content.size(digest).is_some()) else {

@@ -22,7 +22,7 @@ impl Link {
     /// Passes the state of the other build's step on to `own`. Returns `None` if the other build has ended
     /// without the result.
     pub(super) async fn follow(&self, own: &Node) -> Option<Result<Found, BuildError>> {
-        self.steps.start(&self.node);
+        self.steps.start(std::slice::from_ref(&self.node));
         let followed = async {
             let probe = self.node.probe().await;
             own.publish(probe.or_else(|error| self.node.last_probe().ok_or(error))?);

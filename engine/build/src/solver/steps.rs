@@ -153,9 +153,7 @@ impl Steps {
     /// Returns the files of an output. `steps` are all steps that it needs.
     pub(crate) async fn tree(&self, steps: &[Digest], output: Output) -> Result<Tree, BuildError> {
         let nodes = self.shared.select(steps.iter())?;
-        for node in &nodes {
-            self.start(node);
-        }
+        self.start(&nodes);
         let last = self.shared.select([&output.vertex])?.remove(0);
         let found = tokio::select! {
             biased;
@@ -200,14 +198,17 @@ impl Steps {
         known.collect()
     }
 
-    pub(super) fn start(&self, node: &Arc<Node>) {
-        if !node.begin() {
-            return;
+    /// Starts the steps that have not started yet. Clients know all of them before the first one begins.
+    pub(super) fn start(&self, nodes: &[Arc<Node>]) {
+        let new: Vec<_> = nodes.iter().filter(|node| node.begin()).collect();
+        for node in &new {
+            node.report.announce();
         }
-        node.report.announce();
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(Arc::clone(&self.shared).perform(Arc::clone(node)));
+        for node in new {
+            tasks.spawn(Arc::clone(&self.shared).perform(Arc::clone(node)));
+        }
     }
 }
 

@@ -30,3 +30,8 @@ pub use messages::moby::sshforward::v1 as ssh;
 pub use messages::moby::upload::v1 as upload;
 pub use messages::pb;
 pub use messages::stack;
+
+/// Key of the ID of a built image in the answer of an exporter.
+pub const IMAGE_ID: &str = "containerimage.config.digest";
+/// Key of the digest of the image's manifest or index in the answer of an exporter.
+pub const IMAGE_DIGEST: &str = "containerimage.digest";

@@ -208,7 +208,14 @@ async fn locate(
     if let Some(image) = known.get(job, &reference, &platform) {
         return Ok(image);
     }
-    let image = look_for(services, job, request.mode, reference.clone(), &platform).await?;
+    let found = look_for(services, job, request.mode, reference.clone(), &platform).await;
+    let image = found.map_err(|mut error| {
+        let (name, message) = (reference.familiar(), &mut error.failure.message);
+        if !error.is_cancelled && !message.contains(&name) {
+            *message = format!("{name}: {message}");
+        }
+        error
+    })?;
     known.add(job, reference, platform, image.clone());
     Ok(image)
 }
