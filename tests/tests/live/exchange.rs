@@ -149,6 +149,25 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
         old = new;
     }
 
+    // A digest that no node has gives way to the tag, although the service has changed after the build.
+    build("m3", 7)?;
+    let lost = format!("{built}@sha256:{}", "0".repeat(64));
+    lab.ok(
+        "m2",
+        &format!("service update -d --replicas 1 --image {lost} only"),
+    )?;
+    until(30, "a task is rejected", || {
+        let tasks = lab.ok("m2", "service ps only")?;
+        ensure!(tasks.contains("No such image"), "{tasks}");
+        Ok(())
+    })?;
+    let new = release()?;
+    ensure!(
+        new != old && new.trim() != lost,
+        "{new} is not the last build"
+    );
+    lab.ok("m2", "service rm only")?;
+
     // A tag that was given again counts as new.
     import("m3", 3)?;
     lab.ok("m1", &format!("tag {tag} {tag}"))?;

@@ -12,7 +12,9 @@ use shoal_manager::{ManagerHandle, TagSearch};
 use shoal_manager_core::store::Store;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::Service;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
+use shoal_proto::wire::TaggedImage;
 
 use super::images::credentials;
 use crate::context::Context;
@@ -189,32 +191,32 @@ async fn find_in_cluster(
     }
 
     let outage = refusal.filter(|why| is_no_answer(why));
-    let doubt = refusal.and_then(|why| doubt(tag, has_own_image(&search), why));
+    let mut doubt = refusal.and_then(|why| doubt(tag, has_own_image(&search), why));
     let store = manager.local();
     let deployed = store
         .services()
         .filter_map(|one| Deployed::of(&store, one, tag));
     let deployed = deployed.max_by_key(|deployed| deployed.since);
-    if outage.is_some()
+    if let (Some(why), Some(deployed)) = (outage, &deployed)
         && search.is_complete
-        && let Some(deployed) = &deployed
     {
         // The silent registry matters only if the image that runs may have come from it.
         let exact = format!("{name}@{}", deployed.digest);
-        search.is_complete &= has_own_image(&manager.find_tag(&exact).await);
+        let is_own = has_own_image(&manager.find_tag(&exact).await);
+        // An image that no node can get is not worth keeping.
+        search.is_complete = is_own || deployed.is_lost;
+        if !is_own && deployed.is_lost {
+            doubt = Some(may_be_newer(tag, why));
+        }
     }
     if let Some(deployed) = deployed
         && is_outdated(&search, manager.now().since(deployed.since))
     {
-        let reason = outage.map_or_else(String::new, |why| format!(" ({why})"));
-        let warning = format!(
-            "keeping the image that runs as {}: no registry and no reachable manager has a newer one{reason}",
-            tag.familiar()
-        );
         let tagged = match search.latest {
             Some((node, _)) => manager.describe_tag(node, &name).await.ok(),
             None => None,
         };
+        let warning = keeping(tag, outage, tagged.is_some());
         // Nothing is kept from the user if the tag means this very image.
         let is_kept = tagged.is_none_or(|image| image.digest != deployed.digest);
         let warning = match doubt {
@@ -235,6 +237,10 @@ async fn find_in_cluster(
     if let Some(warning) = doubt {
         context.kept_digests.note(tag, &image.digest, warning);
     }
+    Ok(Some(answer_of_manager(image)))
+}
+
+fn answer_of_manager(image: TaggedImage) -> Value {
     let platform = Platform {
         os: image.os,
         architecture: image.architecture,
@@ -246,8 +252,21 @@ async fn find_in_cluster(
         .iter()
         .map(|text| Platform::parse(text));
     let platforms = Vec::from_iter(std::iter::once(platform).chain(others));
-    let found = answer(&image.media_type, &image.digest, image.size, &platforms);
-    Ok(Some(found))
+    answer(&image.media_type, &image.digest, image.size, &platforms)
+}
+
+/// Returns the warning that a service keeps its digest. `has_other` tells whether a manager has the tag.
+fn keeping(tag: &Reference, outage: Option<&Failure>, has_other: bool) -> String {
+    let reason = outage.map_or_else(String::new, |why| format!(" ({why})"));
+    let remedy = match has_other {
+        true => "; to use the other image that a manager has under this name, tag it again",
+        false => "",
+    };
+    format!(
+        "keeping the image that runs as {}: no registry and no reachable manager is known to have a newer \
+         one{reason}{remedy}",
+        tag.familiar()
+    )
 }
 
 /// Returns whether a manager has built or loaded the image that was found, and no registry is known to have it.
@@ -262,12 +281,14 @@ fn doubt(tag: &Reference, is_own: bool, refusal: &Failure) -> Option<String> {
         true => !is_own || tag.domain() != "docker.io",
         false => !is_own && is_no_answer(refusal),
     };
-    (is_doubtful && !is_plain(tag)).then(|| {
-        format!(
-            "using the image that the cluster has as {}: the registry may have a newer one ({refusal})",
-            tag.familiar()
-        )
-    })
+    (is_doubtful && !is_plain(tag)).then(|| may_be_newer(tag, refusal))
+}
+
+fn may_be_newer(tag: &Reference, refusal: &Failure) -> String {
+    format!(
+        "using the image that the cluster has as {}: the registry may have a newer one ({refusal})",
+        tag.familiar()
+    )
 }
 
 /// Returns whether the managers' knowledge of a tag may be older than a rollout of the tag that began
@@ -288,6 +309,8 @@ struct Deployed {
     platforms: Vec<Platform>,
     /// The earliest time at which the service is known to have had this image.
     since: Timestamp,
+    /// Whether no task has the image, and the last node that tried could not get it.
+    is_lost: bool,
 }
 
 impl Deployed {
@@ -304,11 +327,19 @@ impl Deployed {
         });
         let tasks = store.tasks_of_service(service.id);
         let same = tasks.filter(|one| one.spec.container.image == task.container.image);
-        let created = same.map(|one| one.meta.created_at);
+        let same: Vec<_> = same.collect();
+        let created = same.iter().map(|one| one.meta.created_at);
+        let in_use = TaskState::Ready..=TaskState::Running;
+        let is_in_use = same.iter().any(|one| in_use.contains(&one.status.state));
+        let tried = same
+            .iter()
+            .filter(|one| one.status.lacks_image() || one.running_since != Timestamp::ZERO);
+        let last = tried.max_by_key(|one| one.meta.created_at);
         Some(Self {
             digest: digest.to_owned(),
             platforms: platforms.collect(),
             since: created.fold(service.meta.updated_at, Timestamp::min),
+            is_lost: !is_in_use && last.is_some_and(|one| one.status.lacks_image()),
         })
     }
 }

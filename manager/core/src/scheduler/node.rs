@@ -32,7 +32,7 @@ pub(super) struct Needs {
     pub(super) platforms: Vec<Platform>,
     pub(super) host_ports: Vec<(Protocol, u16)>,
     pub(super) max_replicas: u64,
-    /// Name of the image without a digest.
+    /// Name of the image, with the beginning of its digest.
     pub(super) image: String,
     /// Whether nodes of the first level would refuse the task.
     pub(super) is_newer: bool,
@@ -50,7 +50,7 @@ impl Needs {
             platforms: placement.platforms.clone(),
             host_ports: crate::store::host_ports(&task.ports).collect(),
             max_replicas: placement.max_replicas,
-            image: without_digest(&task.spec.container.image).to_owned(),
+            image: with_short_digest(&task.spec.container.image).to_owned(),
             is_newer: false,
         }
     }
@@ -357,9 +357,11 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
     }
 }
 
-/// Removes the digest from the name of an image, unless the name has nothing else.
-fn without_digest(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(name, _)| name)
+/// Cuts the digest in the name of an image after 12 digits. A node may have the tag, and still lack the digest.
+fn with_short_digest(image: &str) -> &str {
+    const START: &str = "@sha256:";
+    let end = image.find(START).map(|start| start + START.len() + 12);
+    end.and_then(|end| image.get(..end)).unwrap_or(image)
 }
 
 /// Spreads the bits of an id over 32 bits (finaliser of splitmix64).
