@@ -17,7 +17,7 @@ use crate::answer::{self, Answer, Outline, Question};
 use crate::ast::{Dockerfile, Instruction, Kind, Pair};
 use crate::lint::{self, Settings};
 use crate::llb::Graph;
-use crate::{Error, Host, Outcome, Request, Target, expand, parse};
+use crate::{Error, Host, Outcome, Request, Target, Warning, expand, parse};
 use context::Context;
 use environment::Environment;
 use options::Options;
@@ -125,8 +125,45 @@ impl Source<'_> {
             let scanner = converter.scanner().await?;
             converter.finish(target, scanner)
         });
-        try_join_all(builds).await.map(Outcome::Build)
+        let targets = try_join_all(builds).await?;
+        if self.options.is_classic {
+            self.warn_of_unused_arguments();
+        }
+        Ok(Outcome::Build(targets))
     }
+
+    /// Names the build arguments that the file does not declare, in the words of the classic builder.
+    fn warn_of_unused_arguments(&self) {
+        let declared = self.file.instructions.iter().flat_map(|it| match &it.kind {
+            Kind::Arg(pairs) => pairs.as_slice(),
+            _ => &[],
+        });
+        let declared: BTreeSet<_> = declared.map(|pair| pair.name.as_str()).collect();
+        let given = self.options.arguments.keys().map(String::as_str);
+        let unused: Vec<_> = given
+            .filter(|name| !declared.contains(name) && !works_undeclared(name))
+            .collect();
+        if !unused.is_empty() {
+            self.host.warn(Warning {
+                rule: "UnusedBuildArgs".to_owned(),
+                detail: format!(
+                    "One or more build-args [{}] were not consumed",
+                    unused.join(" ")
+                ),
+                ..Warning::default()
+            });
+        }
+    }
+}
+
+/// Returns whether a build argument has an effect without an `ARG`.
+fn works_undeclared(name: &str) -> bool {
+    let proxy = name.to_ascii_lowercase();
+    let is_proxy = matches!(
+        proxy.strip_suffix("_proxy"),
+        Some("http" | "https" | "ftp" | "no" | "all")
+    );
+    is_proxy || name.starts_with("BUILDKIT_") || name == "SOURCE_DATE_EPOCH"
 }
 
 /// What the conversions for all platforms share.

@@ -123,7 +123,7 @@ pub struct ScannedFiles {
 }
 
 /// Finding of a build check.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Warning {
     /// Name of the check, such as `FromAsCasing`.
     pub rule: String,

@@ -48,3 +48,24 @@ fn the_classic_builder_lets_a_variable_win_over_a_proxy_argument() {
         assert!(graph.contains(part), "{part} is not in {graph}");
     }
 }
+
+#[test]
+fn only_the_classic_builder_names_unused_arguments() {
+    let options = [
+        ("shoal.classic", "1"),
+        ("build-arg:HTTP_PROXY", "proxy"),
+        ("build-arg:USED", "1"),
+        ("build-arg:TYPO", "1"),
+    ];
+    let warnings = |options| {
+        let host = host();
+        run(request("FROM base\nARG USED\n", options), &host).unwrap();
+        let warnings = host.warnings.into_inner().unwrap();
+        Vec::from_iter(warnings.into_iter().map(|warning| warning.detail))
+    };
+    assert_eq!(
+        warnings(&options),
+        ["One or more build-args [TYPO] were not consumed"]
+    );
+    assert!(warnings(&options[1..]).is_empty());
+}
