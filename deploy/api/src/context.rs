@@ -8,9 +8,9 @@ use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
-use crate::kept::KeptDigests;
 use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
+use crate::tags::Answers;
 
 /// A function that describes the daemon's internal state: what its threads and containers are
 /// doing.
@@ -59,7 +59,7 @@ pub(crate) struct Context {
     pub dump: Dump,
     pub entropy: Entropy,
     pub outputs: Outputs,
-    pub kept_digests: KeptDigests,
+    pub tag_answers: Answers,
     pub named_tasks: NamedTasks,
     /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
     /// may then have changed.

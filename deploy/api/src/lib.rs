@@ -23,7 +23,6 @@ mod context;
 mod error;
 mod gate;
 mod hijack;
-mod kept;
 mod outputs;
 mod query;
 mod request;
@@ -33,6 +32,7 @@ mod routes;
 mod server;
 mod stdcopy;
 mod swarm;
+mod tags;
 mod version;
 mod websocket;
 
@@ -87,7 +87,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         dump,
         entropy,
         outputs: outputs::Outputs::default(),
-        kept_digests: kept::KeptDigests::default(),
+        tag_answers: tags::Answers::default(),
         named_tasks: swarm::logs::NamedTasks::default(),
         membership_changed: tokio::sync::Notify::new(),
     });

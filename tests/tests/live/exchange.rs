@@ -148,25 +148,8 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
         ensure!(new != old, "the build of {host} does not replace {old}");
         old = new;
     }
-
-    // A digest that no node has gives way to the tag, although the service has changed after the build.
-    build("m3", 7)?;
-    let lost = format!("{built}@sha256:{}", "0".repeat(64));
-    lab.ok(
-        "m2",
-        &format!("service update -d --replicas 1 --image {lost} only"),
-    )?;
-    until(30, "a task is rejected", || {
-        let tasks = lab.ok("m2", "service ps only")?;
-        ensure!(tasks.contains("No such image"), "{tasks}");
-        Ok(())
-    })?;
-    let new = release()?;
-    ensure!(
-        new != old && new.trim() != lost,
-        "{new} is not the last build"
-    );
     lab.ok("m2", "service rm only")?;
+    each_service_keeps_its_own_digest(&lab)?;
 
     // A tag that was given again counts as new.
     import("m3", 3)?;
@@ -196,6 +179,64 @@ fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
     let (status, found) = lab.request("GET", "m2", &format!("/distribution/{tag}/json"), "")?;
     ensure!(status >= 400, "{found}");
     lab.down()
+}
+
+/// Checks what a tag means for two services with different images, while its registry is silent.
+fn each_service_keeps_its_own_digest(lab: &Lab) -> anyhow::Result<()> {
+    let tag = "127.0.0.1:9/shared:latest";
+    let build = |length| {
+        let command = lab.docker_command("m1", &["import", "-", tag]);
+        run_with_input(command, &image::large(length)?)?.ok()
+    };
+    let update = |service: &str, options: &str| {
+        lab.ok("m2", &format!("service update -d {options} {service}"))?;
+        let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
+        let image = lab.ok(
+            "m2",
+            &format!("service inspect --format {format} {service}"),
+        );
+        image.map(|image| image.trim().to_owned())
+    };
+    let release = |service| update(service, &format!("--image {tag}"));
+    let rejected = |service: &str| {
+        until(30, "a task is rejected", || {
+            let tasks = lab.ok("m2", &format!("service ps {service}"))?;
+            ensure!(tasks.contains("No such image"), "{tasks}");
+            Ok(())
+        })
+    };
+
+    let create = "service create -d --stop-signal KILL --name";
+    build(7)?;
+    lab.ok("m2", &format!("{create} prod {tag} sleep 1000"))?;
+    converged(lab, "m2", "prod", "1/1")?;
+    let prod = release("prod")?;
+    build(8)?;
+    lab.ok(
+        "m2",
+        &format!("{create} next --replicas 0 {tag} sleep 1000"),
+    )?;
+    let next = release("next")?;
+    lab.ok("m1", &format!("rmi {tag}"))?;
+    ensure!(prod != next && release("prod")? == prod && release("next")? == next);
+
+    // After a failed update, only the tasks know the digest.
+    update("prod", "--image 127.0.0.1:9/typo:latest")?;
+    rejected("prod")?;
+    ensure!(release("prod")? == prod);
+    lab.ok("m2", "service rm prod")?;
+
+    // A digest that no node has gives way to the tag, although the service has changed after the build.
+    build(9)?;
+    let lost = format!("{tag}@sha256:{}", "0".repeat(64));
+    update("next", &format!("--replicas 1 --image {lost}"))?;
+    rejected("next")?;
+    let last = release("next")?;
+    ensure!(
+        last.contains('@') && ![prod, next, lost].contains(&last),
+        "{last}"
+    );
+    lab.ok("m2", "service rm next").map(drop)
 }
 
 #[test]

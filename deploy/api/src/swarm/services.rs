@@ -169,12 +169,8 @@ fn free_name(context: &Context, store: &Store) -> String {
 }
 
 /// Adds this daemon's warning to those of the leader. Returns `None` if there are none.
-fn all_warnings(context: &Context, service: &Service, mut all: Vec<String>) -> Option<Vec<String>> {
-    all.extend(
-        context
-            .kept_digests
-            .take(&service.spec.task.container.image),
-    );
+fn all_warnings(mut all: Vec<String>, own: Option<String>) -> Option<Vec<String>> {
+    all.extend(own);
     Some(all).filter(|all| !all.is_empty())
 }
 
@@ -186,12 +182,16 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     }
     let mut spec = convert::service_spec(spec, &*cluster)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
+    let warning = context
+        .tag_answers
+        .settle(cluster.manager(), &mut spec, None)
+        .await?;
     match cluster
         .control(ControlRequest::CreateService(Box::new(spec)))
         .await?
     {
         ControlResponse::Service(service, warnings) => {
-            let warnings = all_warnings(&context, &service, warnings);
+            let warnings = all_warnings(warnings, warning);
             let body = serde_json::json!({ "ID": service.id.to_string(), "Warnings": warnings });
             json_status(StatusCode::CREATED, &body)
         }
@@ -213,6 +213,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = Cluster::open(&context).await?;
     let service = Arc::clone(find::service(&cluster, request.id())?);
     let id = service.id;
+    let mut warning = None;
     let change = match request.query.text("rollback") {
         "" | "none" => {
             let spec = spec(&context, &mut request).await?;
@@ -226,6 +227,10 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
                 _ => Some(&service.spec),
             };
             add_credentials(&mut spec, request.header(AUTH_HEADER), known);
+            let answers = &context.tag_answers;
+            warning = answers
+                .settle(cluster.manager(), &mut spec, Some(&service))
+                .await?;
             ControlRequest::UpdateService { id, version, spec }
         }
         "previous" => ControlRequest::RollbackService { id, version },
@@ -236,7 +241,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
         }
     };
     match cluster.control(change).await? {
-        ControlResponse::Service(service, warnings) => {
+        ControlResponse::Service(_, warnings) => {
             // A script that finds no status after its update would conclude that nothing is left to do.
             let is_pending = |store: &Store| {
                 store
@@ -245,7 +250,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             };
             let manager = cluster.manager();
             manager.wait_while(UPDATE_START_LIMIT, is_pending).await;
-            let warnings = all_warnings(&context, &service, warnings);
+            let warnings = all_warnings(warnings, warning);
             json(&serde_json::json!({ "Warnings": warnings }))
         }
         other => Err(unexpected(&other)),

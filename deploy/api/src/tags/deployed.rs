@@ -1,0 +1,77 @@
+//! [`Deployed`], the image that a service runs under a tag.
+
+use std::sync::Arc;
+
+use shoal_engine::image::platform::Platform;
+use shoal_engine::image::reference::Reference;
+use shoal_manager_core::store::Store;
+use shoal_proto::object::{Service, Task};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+/// The image that a service runs under a tag.
+pub(super) struct Deployed {
+    pub(super) digest: String,
+    pub(super) platforms: Vec<Platform>,
+    /// The earliest time at which the service is known to have had this image.
+    pub(super) since: Timestamp,
+    /// Whether no task has the image, and the last node that tried could not get it.
+    pub(super) is_lost: bool,
+}
+
+impl Deployed {
+    /// Returns the image of the service that got the tag last.
+    pub(super) fn latest(store: &Store, tag: &Reference) -> Option<Self> {
+        let all = store.services().filter_map(|one| Self::of(store, one, tag));
+        all.max_by_key(|deployed| deployed.since)
+    }
+
+    /// Returns the image of the spec, or else that of tasks which a failed update has left running.
+    pub(super) fn of(store: &Store, service: &Service, tag: &Reference) -> Option<Self> {
+        let tasks = || store.tasks_of_service(service.id);
+        let current = &service.spec.task;
+        let (spec, digest) = match digest_of(&current.container.image, tag) {
+            Some(digest) => (current, digest),
+            None => {
+                let others =
+                    tasks().filter(|one| one.spec.container.image != current.container.image);
+                let running =
+                    others.filter(|one| one.desired_state <= TaskState::Running && has_image(one));
+                let tagged = running
+                    .filter_map(|one| Some((one, digest_of(&one.spec.container.image, tag)?)));
+                let (task, digest) = tagged.max_by_key(|(one, _)| one.meta.created_at)?;
+                (&task.spec, digest)
+            }
+        };
+        let platforms = spec.placement.platforms.iter().map(|platform| Platform {
+            os: platform.os.clone(),
+            architecture: platform.architecture.clone(),
+            ..Platform::default()
+        });
+        let same = tasks().filter(|one| one.spec.container.image == spec.container.image);
+        let same: Vec<&Arc<Task>> = same.collect();
+        let created = same.iter().map(|one| one.meta.created_at);
+        let tried = same
+            .iter()
+            .filter(|one| one.status.lacks_image() || one.running_since != Timestamp::ZERO);
+        let last = tried.max_by_key(|one| one.meta.created_at);
+        let has_failed = last.is_some_and(|one| one.status.lacks_image());
+        Some(Self {
+            digest: digest.to_owned(),
+            platforms: platforms.collect(),
+            since: created.fold(service.meta.updated_at, Timestamp::min),
+            is_lost: has_failed && !same.iter().any(|one| has_image(one)),
+        })
+    }
+}
+
+/// Returns whether a task has a container.
+fn has_image(task: &Task) -> bool {
+    (TaskState::Ready..=TaskState::Running).contains(&task.status.state)
+}
+
+/// Returns the digest of `image` if it has the form `TAG@DIGEST`.
+pub(super) fn digest_of<'a>(image: &'a str, tag: &Reference) -> Option<&'a str> {
+    let (name, digest) = image.split_once('@')?;
+    (Reference::parse(name).ok()? == *tag).then_some(digest)
+}
