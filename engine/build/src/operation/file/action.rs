@@ -95,7 +95,7 @@ impl Editor<'_> {
                 settings: &settings,
                 target: &target,
                 parents: ParentSettings {
-                    owner: owner.unwrap_or((0, 0)),
+                    owner,
                     time: Some(settings.time_of(&found.metadata).0),
                 },
             };
@@ -137,7 +137,7 @@ impl Editor<'_> {
             settings: &settings,
             target: path,
             parents: ParentSettings {
-                owner,
+                owner: Some(owner).filter(|owner| *owner != (0, 0)),
                 time: Some(found.metadata.modified.0),
             },
         };
@@ -189,7 +189,7 @@ impl Editor<'_> {
         } else if made.is_new
             && let Some(mode) = &settings.mode
         {
-            fs::set_mode(&made.directory, mode.apply(0o755, true))?;
+            made.set_mode(mode.apply(0o755, true))?;
         }
         Ok(())
     }
@@ -263,7 +263,7 @@ impl Editor<'_> {
     ) -> Result<(), BuildError> {
         let path = relative(&action.path);
         let settings = ParentSettings {
-            owner: owner.unwrap_or((0, 0)),
+            owner,
             time: seconds(action.timestamp),
         };
         let parent = path.parent().unwrap_or(Path::new(""));
@@ -273,7 +273,7 @@ impl Editor<'_> {
         let (made, _) = self.parents.make(self.root, &path, settings)?;
         if made.is_new {
             let mode = u32::try_from(action.mode).unwrap_or(0o755) & 0o7777;
-            fs::set_mode(&made.directory, mode)?;
+            made.set_mode(mode)?;
         }
         Ok(())
     }
@@ -291,7 +291,7 @@ impl Editor<'_> {
             parent => {
                 parent?;
                 let parents = ParentSettings {
-                    owner: (0, 0),
+                    owner: None,
                     time: None,
                 };
                 self.place(&path, parents)?

@@ -8,6 +8,9 @@ use shoal_engine_sys::fs::{self, Directory, ProcLinks};
 use super::select::is_missing;
 use crate::BuildError;
 
+/// Bit of a folder's mode that passes its group on to new files, and itself to new folders.
+const SET_GROUP: u32 = 0o2000;
+
 /// A folder of the target.
 #[derive(Debug)]
 pub(super) struct Made {
@@ -20,17 +23,24 @@ pub(super) struct Made {
 impl Made {
     pub(super) fn existing(directory: Directory) -> io::Result<Self> {
         Ok(Self {
-            inherits_group: fs::metadata(&directory)?.mode & 0o2000 != 0,
+            inherits_group: fs::metadata(&directory)?.mode & SET_GROUP != 0,
             directory,
             is_new: false,
         })
+    }
+
+    /// Sets the mode of a new folder. As after `mkdir`, it goes on passing the group down if its parent does.
+    pub(super) fn set_mode(&self, mode: u32) -> io::Result<()> {
+        let inherited = if self.inherits_group { SET_GROUP } else { 0 };
+        fs::set_mode(&self.directory, mode | inherited)
     }
 }
 
 /// Properties of the folders that a step makes for its files.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ParentSettings {
-    pub(super) owner: (u32, u32),
+    /// `None` for root, and the group that the parent passes on.
+    pub(super) owner: Option<(u32, u32)>,
     /// Time in seconds; `None` for the present.
     pub(super) time: Option<i64>,
 }
@@ -64,19 +74,19 @@ impl Parents {
             let next = match made.directory.make_dir(part, 0o755) {
                 Ok(()) => {
                     let directory = made.directory.enter(part)?;
-                    let (uid, gid) = settings.owner;
-                    if (uid, gid) != (0, 0) || made.inherits_group {
+                    if let Some((uid, gid)) = settings.owner {
                         fs::set_owner(&directory, uid, gid)?;
                     }
-                    fs::set_mode(&directory, 0o755)?;
                     if let Some(time) = settings.time {
                         self.times.push((here.clone(), time));
                     }
-                    Made {
+                    let new = Made {
                         directory,
                         is_new: true,
-                        inherits_group: false,
-                    }
+                        inherits_group: made.inherits_group,
+                    };
+                    new.set_mode(0o755)?;
+                    new
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     let directory = made.directory.enter(part).map_err(|_| no_folder(&here))?;

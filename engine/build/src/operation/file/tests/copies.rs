@@ -358,3 +358,35 @@ fn a_root_directory_is_copied_into_existing_and_new_folders() {
         assert_eq!(changes[file], "644 0:0 x", "{target}");
     }
 }
+
+#[test]
+fn new_folders_inherit_the_group_of_a_shared_folder() {
+    let fixture = Fixture::new(&CONTEXT, &STAGE);
+    let shared = pb::FileActionMkDir {
+        path: "/shared".to_owned(),
+        mode: 0o2775,
+        owner: by_id(55),
+        timestamp: -1,
+        ..pb::FileActionMkDir::default()
+    };
+    let owned = pb::FileActionCopy {
+        owner: by_id(7),
+        ..copy("/x.txt", "/shared/owned/")
+    };
+    let plain = copy("/x.txt", "/shared/a/b/");
+    fixture.assert_changes(
+        vec![
+            Action::Mkdir(shared),
+            Action::Copy(plain),
+            Action::Copy(owned),
+        ],
+        &[
+            ("shared", "2775 55:55 /"),
+            ("shared/a", "2755 0:55 /"),
+            ("shared/a/b", "2755 0:55 /"),
+            ("shared/a/b/x.txt", "644 0:0 x"),
+            ("shared/owned", "2755 7:7 /"),
+            ("shared/owned/x.txt", "644 7:7 x"),
+        ],
+    );
+}
