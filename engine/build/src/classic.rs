@@ -181,12 +181,10 @@ impl Teller {
         }
         let warnings = message.warnings.iter();
         lines.extend(warnings.map(|warning| {
-            let file = warning
-                .info
-                .as_ref()
-                .map_or("Dockerfile", |info| &info.filename);
+            let file = warning.info.as_ref();
+            let file = file.map_or_else(String::new, |info| format!("{}: ", info.filename));
             let warning = String::from_utf8_lossy(&warning.short);
-            text(&format!("[Warning] {file}: {warning}\n"))
+            text(&format!("[Warning] {file}{warning}\n"))
         }));
         let logs = message.logs.iter();
         lines.extend(logs.map(|log| text(&String::from_utf8_lossy(&log.msg))));

@@ -17,7 +17,7 @@ use crate::answer::{self, Answer, Outline, Question};
 use crate::ast::{Dockerfile, Instruction, Kind, Pair};
 use crate::lint::{self, Settings};
 use crate::llb::Graph;
-use crate::{Error, Host, Outcome, Request, Target, Warning, expand, parse};
+use crate::{Error, Host, Outcome, Request, Target, expand, parse};
 use context::Context;
 use environment::Environment;
 use options::Options;
@@ -42,6 +42,7 @@ mod settings;
 mod stage;
 #[cfg(test)]
 mod tests;
+mod unused;
 
 /// Name of the empty base image.
 const SCRATCH: &str = "scratch";
@@ -122,48 +123,14 @@ impl Source<'_> {
             if let Some(error) = violation {
                 return Err(error);
             }
+            if self.options.is_classic {
+                converter.warn_of_unused_arguments();
+            }
             let scanner = converter.scanner().await?;
             converter.finish(target, scanner)
         });
-        let targets = try_join_all(builds).await?;
-        if self.options.is_classic {
-            self.warn_of_unused_arguments();
-        }
-        Ok(Outcome::Build(targets))
+        try_join_all(builds).await.map(Outcome::Build)
     }
-
-    /// Names the build arguments that the file does not declare, in the words of the classic builder.
-    fn warn_of_unused_arguments(&self) {
-        let declared = self.file.instructions.iter().flat_map(|it| match &it.kind {
-            Kind::Arg(pairs) => pairs.as_slice(),
-            _ => &[],
-        });
-        let declared: BTreeSet<_> = declared.map(|pair| pair.name.as_str()).collect();
-        let given = self.options.arguments.keys().map(String::as_str);
-        let unused: Vec<_> = given
-            .filter(|name| !declared.contains(name) && !works_undeclared(name))
-            .collect();
-        if !unused.is_empty() {
-            self.host.warn(Warning {
-                rule: "UnusedBuildArgs".to_owned(),
-                detail: format!(
-                    "One or more build-args [{}] were not consumed",
-                    unused.join(" ")
-                ),
-                ..Warning::default()
-            });
-        }
-    }
-}
-
-/// Returns whether a build argument has an effect without an `ARG`.
-fn works_undeclared(name: &str) -> bool {
-    let proxy = name.to_ascii_lowercase();
-    let is_proxy = matches!(
-        proxy.strip_suffix("_proxy"),
-        Some("http" | "https" | "ftp" | "no" | "all")
-    );
-    is_proxy || name.starts_with("BUILDKIT_") || name == "SOURCE_DATE_EPOCH"
 }
 
 /// What the conversions for all platforms share.
@@ -187,6 +154,8 @@ struct Converter<'a> {
     has_all_stages: bool,
     /// Arguments before the first `FROM`, and those that every file has.
     globals: Environment,
+    /// Arguments that the converted stages have declared, also by triggers of their base images.
+    declared: BTreeSet<String>,
     epoch: Option<Timestamp>,
     /// `epoch` as the history of images has it.
     created: Option<String>,
@@ -209,6 +178,7 @@ impl<'a> Converter<'a> {
             is_platform_given: platform.is_some(),
             has_all_stages: false,
             globals: Environment::default(),
+            declared: BTreeSet::new(),
             epoch: source.options.epoch,
             created: None,
             stages: Vec::new(),

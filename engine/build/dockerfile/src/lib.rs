@@ -125,7 +125,7 @@ pub struct ScannedFiles {
 /// Finding of a build check.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Warning {
-    /// Name of the check, such as `FromAsCasing`.
+    /// Name of the check, such as `FromAsCasing`. Empty if the warning is not about the file.
     pub rule: String,
     pub description: String,
     pub url: String,

@@ -150,6 +150,13 @@ fn platform_message(platform: &Platform) -> pb::Platform {
 
 /// Clients show the finding of a check with the step that has loaded the file.
 fn warning_message(warning: &Warning, file: &pb::SourceInfo) -> VertexWarning {
+    if warning.rule.is_empty() {
+        return VertexWarning {
+            level: 1,
+            short: warning.detail.clone().into(),
+            ..VertexWarning::default()
+        };
+    }
     let first = warning.ranges.iter().filter_map(|range| range.start).next();
     let place = first.map_or_else(String::new, |start| format!(" (line {})", start.line));
     VertexWarning {

@@ -23,6 +23,7 @@ impl Converter<'_> {
     ) -> Result<String, Error> {
         let mut text = "ARG".to_owned();
         for pair in pairs {
+            self.declared.insert(pair.name.clone());
             let given = self.options.arguments.get(&pair.name).cloned();
             let is_global = given.is_none() && pair.value.is_none();
             let value = match (given, &pair.value) {
