@@ -138,7 +138,7 @@ pub(crate) async fn decide(
             Some((node, _)) => manager.describe_tag(node, &name).await.ok(),
             None => None,
         };
-        let warning = keeping(tag, outage, tagged.is_some());
+        let warning = keeping(tag, &deployed, outage, tagged.is_some());
         // Nothing is kept from the user if the tag means this very image.
         let is_kept = tagged.is_none_or(|image| image.digest != deployed.digest);
         let warning = match doubt {
@@ -162,16 +162,24 @@ pub(crate) async fn decide(
 }
 
 /// Returns the warning that a service keeps its digest. `has_other` tells whether a manager has the tag.
-fn keeping(tag: &Reference, outage: Option<&Failure>, has_other: bool) -> String {
+fn keeping(
+    tag: &Reference,
+    deployed: &Deployed,
+    outage: Option<&Failure>,
+    has_other: bool,
+) -> String {
     let reason = outage.map_or_else(String::new, |why| format!(" ({why})"));
     let remedy = match has_other {
         true => "; to use the other image that a manager has under this name, tag it again",
         false => "",
     };
+    let name = tag.familiar();
+    let kept = match deployed.is_lost {
+        true => format!("the digest of {name}, although the nodes cannot get that image"),
+        false => format!("the image that runs as {name}"),
+    };
     format!(
-        "keeping the image that runs as {}: no registry and no reachable manager is known to have a newer \
-         one{reason}{remedy}",
-        tag.familiar()
+        "keeping {kept}: no registry and no reachable manager is known to have a newer one{reason}{remedy}"
     )
 }
 

@@ -44,6 +44,9 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     }
 
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
+    if let Some(exact) = reference.as_ref().filter(|name| name.digest().is_some()) {
+        context.tag_answers.forget(exact);
+    }
     let images = context.engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
     let login = credentials(&request);
@@ -72,7 +75,12 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
             found = ask(&context, name, login).await;
         }
         match found {
-            Ok(found) => return json(&described(&found)),
+            Ok(found) => {
+                if let Some(name) = &reference {
+                    context.tag_answers.forget(name);
+                }
+                return json(&described(&found));
+            }
             Err(failure) => Some(failure),
         }
     };

@@ -168,6 +168,21 @@ fn free_name(context: &Context, store: &Store) -> String {
     }
 }
 
+/// Checks the digest that a command line has got from this daemon, and returns the warning for it.
+async fn settle_image(
+    context: &Context,
+    cluster: &Cluster,
+    is_of_cli: bool,
+    spec: &mut ServiceSpec,
+    service: Option<&Service>,
+) -> Result<Option<String>, ApiError> {
+    if !is_of_cli {
+        return Ok(None);
+    }
+    let answers = &context.tag_answers;
+    Ok(answers.settle(cluster.manager(), spec, service).await?)
+}
+
 /// Adds this daemon's warning to those of the leader. Returns `None` if there are none.
 fn all_warnings(mut all: Vec<String>, own: Option<String>) -> Option<Vec<String>> {
     all.extend(own);
@@ -182,10 +197,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     }
     let mut spec = convert::service_spec(spec, &*cluster)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
-    let warning = context
-        .tag_answers
-        .settle(cluster.manager(), &mut spec, None)
-        .await?;
+    let warning = settle_image(&context, &cluster, request.is_of_cli(), &mut spec, None).await?;
     match cluster
         .control(ControlRequest::CreateService(Box::new(spec)))
         .await?
@@ -227,10 +239,14 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
                 _ => Some(&service.spec),
             };
             add_credentials(&mut spec, request.header(AUTH_HEADER), known);
-            let answers = &context.tag_answers;
-            warning = answers
-                .settle(cluster.manager(), &mut spec, Some(&service))
-                .await?;
+            warning = settle_image(
+                &context,
+                &cluster,
+                request.is_of_cli(),
+                &mut spec,
+                Some(&service),
+            )
+            .await?;
             ControlRequest::UpdateService { id, version, spec }
         }
         "previous" => ControlRequest::RollbackService { id, version },

@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use shoal_engine::image::reference::Reference;
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
@@ -44,6 +45,16 @@ impl Answers {
         });
     }
 
+    /// Removes the answers for a tag that a registry has resolved, or with a digest that the user has named.
+    pub(crate) fn forget(&self, name: &Reference) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_meant = |answer: &Answer| match name.digest() {
+            Some(digest) => answer.meaning.digest == digest.to_string(),
+            None => answer.question.tag == *name,
+        };
+        all.retain(|answer| !is_meant(answer));
+    }
+
     /// Removes the newest answer from which a client can have made the name `image`.
     fn take(&self, image: &str, now: Timestamp) -> Option<Answer> {
         let mut all = self.recent(now);
@@ -55,7 +66,7 @@ impl Answers {
     }
 
     /// Returns the warning for the image of a new spec. If the client has got its digest from the cluster, and
-    /// `service` runs another image under the tag, the spec gets the image that the tag means for this service.
+    /// `service` has another image or a lost one, the spec gets the image that the tag means for this service.
     pub(crate) async fn settle(
         &self,
         manager: &ManagerHandle,
@@ -66,7 +77,7 @@ impl Answers {
             return Ok(None);
         };
         let own = service.and_then(|one| Deployed::of(&manager.local(), one, &answer.question.tag));
-        if own.is_none_or(|own| own.digest == answer.meaning.digest) {
+        if own.is_none_or(|own| own.digest == answer.meaning.digest && !own.is_lost) {
             return Ok(answer.meaning.warning);
         }
 
@@ -100,8 +111,6 @@ fn pin(spec: &mut ServiceSpec, meaning: &Meaning) {
 
 #[cfg(test)]
 mod tests {
-    use shoal_engine::image::reference::Reference;
-
     use super::*;
 
     #[test]
@@ -124,6 +133,10 @@ mod tests {
         note();
         assert!(!has("web:latest@sha256:2") && !has("web:1@sha256:1") && !has("web:latest"));
         assert!(has("web:latest@sha256:1") && has("docker.io/library/web:latest@sha256:1"));
+        assert!(!has("web:latest@sha256:1"));
+
+        note();
+        answers.forget(&Reference::parse("web:latest").expect("name"));
         assert!(!has("web:latest@sha256:1"));
 
         note();

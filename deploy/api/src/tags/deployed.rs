@@ -15,15 +15,15 @@ pub(super) struct Deployed {
     pub(super) platforms: Vec<Platform>,
     /// The earliest time at which the service is known to have had this image.
     pub(super) since: Timestamp,
-    /// Whether no task has the image, and the last node that tried could not get it.
+    /// Whether the service has no container, and the last node that tried could not get the image.
     pub(super) is_lost: bool,
 }
 
 impl Deployed {
-    /// Returns the image of the service that got the tag last.
+    /// Returns the image of the service that got the tag last. A lost image counts only if all are lost.
     pub(super) fn latest(store: &Store, tag: &Reference) -> Option<Self> {
         let all = store.services().filter_map(|one| Self::of(store, one, tag));
-        all.max_by_key(|deployed| deployed.since)
+        all.max_by_key(|deployed| (!deployed.is_lost, deployed.since))
     }
 
     /// Returns the image of the spec, or else that of tasks which a failed update has left running.
@@ -60,7 +60,7 @@ impl Deployed {
             digest: digest.to_owned(),
             platforms: platforms.collect(),
             since: created.fold(service.meta.updated_at, Timestamp::min),
-            is_lost: has_failed && !same.iter().any(|one| has_image(one)),
+            is_lost: has_failed && !tasks().any(|one| has_image(one)),
         })
     }
 }
