@@ -212,6 +212,15 @@ pub fn platform_fits(platforms: &[Platform], node: &Node) -> bool {
     })
 }
 
+/// Returns the platforms of an image for a message. Indexes list attestations under the platform `unknown`.
+pub(crate) fn platform_names(platforms: &[Platform]) -> String {
+    let real = platforms.iter().filter(|platform| platform.os != "unknown");
+    let names = real
+        .map(Platform::normalized)
+        .map(|one| format!("{}/{}", one.os, one.architecture));
+    Vec::from_iter(names.collect::<std::collections::BTreeSet<_>>()).join(" and ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ use shoal_proto::time::Timestamp;
 use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::allocator::uses_ingress;
 use crate::change::Change;
+use crate::constraint::{platform_fits, platform_names};
 use crate::store::Store;
 use crate::validate;
 
@@ -21,12 +22,27 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
+    warnings.extend(platform_warning(store, &spec));
     if store.level() == FIRST_LEVEL && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
              --with-registry-auth then".to_owned());
     }
     (spec, warnings)
+}
+
+/// Returns a warning if no node has a platform of the image.
+fn platform_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let platforms = &spec.task.placement.platforms;
+    let mut known = store
+        .nodes()
+        .filter(|node| node.description.is_some())
+        .peekable();
+    let is_foreign = known.peek().is_some() && !known.any(|node| platform_fits(platforms, node));
+    is_foreign.then(|| {
+        let names = platform_names(platforms);
+        format!("no node can run the image, which is for {names}: build it for the platform of the nodes")
+    })
 }
 
 /// Returns a warning for each setting that has no effect because the tasks use the network `host`.

@@ -7,10 +7,11 @@ use shoal_proto::object::{Node, NodeState, Service};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
+use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
+use crate::slot::{Eligible, fill, is_alive, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -32,10 +33,22 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
         };
         let is_frozen = node.is_some_and(is_paused)
             && task.spec.placement.constraints == service.spec.task.placement.constraints;
-        if !is_frozen && !eligible.keeps(node.map(Arc::as_ref)) {
+        if is_frozen || eligible.keeps(node.map(Arc::as_ref)) {
+            continue;
+        }
+        // An image for the wrong platform is mostly a mistake, so it fails the update and stops nothing.
+        if !node
+            .is_some_and(|node| eligible.wants(node) && runs_earlier_image(draft, service, node))
+        {
             draft.set_desired(task, TaskState::Shutdown);
         }
     }
+}
+
+/// Returns whether a node has a task of the service whose image is for its platform.
+fn runs_earlier_image(draft: &Draft<'_>, service: &Service, node: &Node) -> bool {
+    let mut tasks = draft.store.tasks_of_service_on(service.id, node.id);
+    tasks.any(|task| is_alive(task) && platform_fits(&task.spec.placement.platforms, node))
 }
 
 /// Creates a task on each suitable node that has no task of the service. `only` restricts the check

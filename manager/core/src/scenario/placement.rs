@@ -165,7 +165,8 @@ fn every_filter_explains_itself() {
     assert_eq!(
         waits_because(&world, picky),
         "no suitable node: 1 node not available, 1 node has insufficient memory (needs 2 GiB, 512 \
-         MiB free), 1 node has an unsupported platform (linux/arm64), 1 node has the maximum of 1 \
+         MiB free), 1 node has an unsupported platform (linux/arm64; the image is for linux/amd64), \
+         1 node has the maximum of 1 \
          replica"
     );
     let elsewhere = world.create(with_task(replicated("elsewhere", 1), |task| {

@@ -3,6 +3,7 @@
 mod combinations;
 mod crashes;
 mod exits;
+mod platforms;
 mod rollback;
 
 use std::sync::Arc;

@@ -155,7 +155,10 @@ fn sentence(obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
             )
         }
         Obstacle::Platform(platform) => {
-            format!("{nodes} {have} an unsupported platform ({platform})")
+            let wanted = constraint::platform_names(&needs.platforms);
+            format!(
+                "{nodes} {have} an unsupported platform ({platform}; the image is for {wanted})"
+            )
         }
         Obstacle::Release => {
             format!("{nodes} {have} a release that is too old for the templates of the service")

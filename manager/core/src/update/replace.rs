@@ -12,9 +12,10 @@ use shoal_proto::spec::{UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
+use crate::slot::{Eligible, Freshness, fill, is_alive, is_runnable, tasks_in};
 
 /// Level of the cluster from which an update may keep the old task until the new one is prepared.
 pub(super) const LEVEL: u32 = 2;
@@ -91,6 +92,7 @@ pub(crate) fn keeps_old_task(
     let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
     let can_go_on = is_prepared
         || new.iter().any(needs_room)
+            && old.iter().any(|task| makes_room(draft, service, task))
             && !*is_missing.get_or_insert_with(|| is_image_missing(draft, service));
     // A restart delay keeps the new task from starting.
     let start = new.iter().map(|task| task.not_before).max();
@@ -105,6 +107,12 @@ pub(crate) fn keeps_old_task(
         draft.set_desired(task, TaskState::Shutdown);
     }
     false
+}
+
+/// Returns whether a new task could take the place of `old` on its node.
+fn makes_room(draft: &Draft<'_>, service: &Service, old: &Task) -> bool {
+    let node = old.node_id.and_then(|id| draft.store.node(id));
+    node.is_none_or(|node| Eligible::new(service).matches(node))
 }
 
 fn is_serving(task: &Task) -> bool {
@@ -123,6 +131,10 @@ pub(super) fn replace(
 ) {
     let slot = tasks_in(&draft.store, key);
     let serving = slot.iter().filter(|task| is_serving(task));
+    // What other nodes have proven does not hold for a node of another platform.
+    let node = key.node.and_then(|id| draft.store.node(id));
+    let is_proven = is_proven
+        && node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node));
     let kept = match order {
         UpdateOrder::StopFirst if is_proven => None,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => serving

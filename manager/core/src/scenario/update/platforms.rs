@@ -1,0 +1,102 @@
+//! Updates to an image for another platform.
+
+use shoal_proto::control::ControlResponse;
+use shoal_proto::spec::{Platform, ServiceMode};
+
+use super::*;
+
+fn for_arm(spec: &mut ServiceSpec) {
+    image(spec, "web:2");
+    task(spec).placement.platforms = vec![Platform {
+        architecture: "arm64".into(),
+        os: "linux".into(),
+    }];
+}
+
+fn make_arm(world: &mut World, number: u128) {
+    world.change_node(number, |node| {
+        if let Some(description) = &mut node.description {
+            description.platform.architecture = "aarch64".into();
+        }
+    });
+}
+
+#[test]
+fn an_image_for_the_wrong_platform_stops_no_task() {
+    let three = ServiceMode::Replicated { replicas: 3 };
+    let clusters = [
+        (three, false),
+        (ServiceMode::Global, false),
+        (ServiceMode::Global, true),
+    ];
+    for (mode, has_arm) in clusters {
+        for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+            for (failure_action, state) in [
+                (FailureAction::Pause, "paused"),
+                (FailureAction::Rollback, "rollback_completed"),
+            ] {
+                let mut world = World::new(3);
+                if has_arm {
+                    make_arm(&mut world, 1);
+                }
+                let update = UpdateConfig {
+                    order,
+                    failure_action,
+                    ..config()
+                };
+                let web = world.create(ServiceSpec {
+                    mode,
+                    ..with(update, 0)
+                });
+                world.run();
+                world.update(web, for_arm);
+                for _ in 0..15 {
+                    world.run();
+                    assert_eq!(world.running(web).len(), 3, "{}", world.show(web));
+                    world.pass(60);
+                }
+                assert_eq!(world.update_state(web), state, "{}", world.show(web));
+                let message = message(&world, web);
+                assert!(
+                    message.contains("the image is for linux/arm64"),
+                    "{message}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_constraint_takes_a_global_service_off_a_platform() {
+    let mut world = World::new(3);
+    make_arm(&mut world, 1);
+    let mode = ServiceMode::Global;
+    let web = world.create(ServiceSpec {
+        mode,
+        ..with(config(), 0)
+    });
+    world.run();
+    world.update(web, |spec| {
+        for_arm(spec);
+        task(spec).placement.constraints = vec!["node.platform.arch==aarch64".into()];
+    });
+    world.run();
+    assert_eq!(world.update_state(web), "completed");
+    assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
+}
+
+#[test]
+fn the_client_is_warned_if_no_node_has_the_platform() {
+    let mut world = World::new(2);
+    let warnings = |world: &mut World, name| {
+        let mut spec = replicated(name, 1);
+        for_arm(&mut spec);
+        match world.request(ControlRequest::CreateService(Box::new(spec))) {
+            Ok(ControlResponse::Service(_, warnings)) => warnings.concat(),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(warnings(&mut world, "first").contains("is for linux/arm64"));
+    make_arm(&mut world, 2);
+    assert_eq!(warnings(&mut world, "second"), "");
+}
