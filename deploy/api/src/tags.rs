@@ -174,7 +174,7 @@ fn keeping(
         false => "",
     };
     let name = tag.familiar();
-    let kept = match deployed.is_lost {
+    let kept = match deployed.is_missing {
         true => format!("the digest of {name}, although the nodes cannot get that image"),
         false => format!("the image that runs as {name}"),
     };

@@ -457,7 +457,14 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
     }
 
     let mut pending = progress.pending;
-    pending.sort_unstable();
+    // A node of another platform holds the update up, so it comes last.
+    pending.sort_by_cached_key(|(is_serving, key)| {
+        (
+            *is_serving,
+            !replace::has_platform(draft, &service, key.node),
+            *key,
+        )
+    });
     let serving = pending.iter().filter(|(is_serving, _)| *is_serving).count();
     let spared = trial::spared(draft, &service, slots, &failed).min(serving);
     pending.truncate(pending.len() - spared);

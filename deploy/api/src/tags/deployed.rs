@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
 use shoal_manager_core::store::Store;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{NodeState, Service, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -15,7 +15,9 @@ pub(super) struct Deployed {
     pub(super) platforms: Vec<Platform>,
     /// The earliest time at which the service is known to have had this image.
     pub(super) since: Timestamp,
-    /// Whether the service has no container, and the last node that tried could not get the image.
+    /// Whether no task has the image, and the last node that tried could not get it.
+    pub(super) is_missing: bool,
+    /// Whether the image is missing, and the service has no task with another one either.
     pub(super) is_lost: bool,
 }
 
@@ -35,8 +37,8 @@ impl Deployed {
             None => {
                 let others =
                     tasks().filter(|one| one.spec.container.image != current.container.image);
-                let running =
-                    others.filter(|one| one.desired_state <= TaskState::Running && has_image(one));
+                let running = others
+                    .filter(|one| one.desired_state <= TaskState::Running && has_image(store, one));
                 let tagged = running
                     .filter_map(|one| Some((one, digest_of(&one.spec.container.image, tag)?)));
                 let (task, digest) = tagged.max_by_key(|(one, _)| one.meta.created_at)?;
@@ -56,18 +58,22 @@ impl Deployed {
             .filter(|one| one.status.lacks_image() || one.running_since != Timestamp::ZERO);
         let last = tried.max_by_key(|one| one.meta.created_at);
         let has_failed = last.is_some_and(|one| one.status.lacks_image());
+        let is_missing = has_failed && !same.iter().any(|one| has_image(store, one));
         Some(Self {
             digest: digest.to_owned(),
             platforms: platforms.collect(),
             since: created.fold(service.meta.updated_at, Timestamp::min),
-            is_lost: has_failed && !tasks().any(|one| has_image(one)),
+            is_missing,
+            is_lost: is_missing && !tasks().any(|one| has_image(store, one)),
         })
     }
 }
 
-/// Returns whether a task has a container.
-fn has_image(task: &Task) -> bool {
-    (TaskState::Ready..=TaskState::Running).contains(&task.status.state)
+/// Returns whether a task has a container on a node that is not down.
+fn has_image(store: &Store, task: &Task) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    let is_there = node.is_some_and(|node| node.status.state != NodeState::Down);
+    is_there && (TaskState::Ready..=TaskState::Running).contains(&task.status.state)
 }
 
 /// Returns the digest of `image` if it has the form `TAG@DIGEST`.

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeState, Service};
+use shoal_proto::object::{Node, NodeState, Service, UpdateState};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
 
 use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, fill, is_alive, is_finished, is_runnable, tasks_in};
+use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -36,19 +37,32 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
         if is_frozen || eligible.keeps(node.map(Arc::as_ref)) {
             continue;
         }
-        // An image for the wrong platform is mostly a mistake, so it fails the update and stops nothing.
-        if !node
-            .is_some_and(|node| eligible.wants(node) && runs_earlier_image(draft, service, node))
-        {
+        if !node.is_some_and(|node| eligible.wants(node) && is_wrong_image(draft, service, node)) {
             draft.set_desired(task, TaskState::Shutdown);
         }
     }
 }
 
-/// Returns whether a node has a task of the service whose image is for its platform.
-fn runs_earlier_image(draft: &Draft<'_>, service: &Service, node: &Node) -> bool {
+/// Returns whether the service's image, which is not for the platform of `node`, may be a mistake. The update
+/// then has to fail without stopping anything.
+fn is_wrong_image(draft: &Draft<'_>, service: &Service, node: &Node) -> bool {
     let mut tasks = draft.store.tasks_of_service_on(service.id, node.id);
-    tasks.any(|task| is_alive(task) && platform_fits(&task.spec.placement.platforms, node))
+    let has_run = tasks.any(|task| {
+        task.running_since != Timestamp::ZERO && platform_fits(&task.spec.placement.platforms, node)
+    });
+    let state = service.update_status.as_ref().map(|status| status.state);
+    let is_rollback = matches!(
+        state,
+        Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused)
+    );
+    // A rollback also leaves the nodes that only the newer image has reached.
+    let platforms = &service.spec.task.placement.platforms;
+    has_run
+        && !(is_rollback
+            && draft
+                .store
+                .nodes()
+                .any(|other| platform_fits(platforms, other)))
 }
 
 /// Creates a task on each suitable node that has no task of the service. `only` restricts the check

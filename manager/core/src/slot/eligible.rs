@@ -8,7 +8,7 @@ use shoal_proto::spec::{Availability, TaskSpec};
 use crate::constraint::{self, Constraint};
 use crate::restart::is_gone;
 
-/// Selects the nodes on which the tasks of a service may run.
+/// Selects the nodes on which a global service runs.
 pub(crate) struct Eligible {
     constraints: Option<Vec<Constraint>>,
     spec: Arc<TaskSpec>,

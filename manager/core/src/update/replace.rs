@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::id::NodeId;
 use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::spec::{UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -15,7 +16,7 @@ use shoal_proto::time::Timestamp;
 use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Eligible, Freshness, fill, is_alive, is_runnable, tasks_in};
+use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
 
 /// Level of the cluster from which an update may keep the old task until the new one is prepared.
 pub(super) const LEVEL: u32 = 2;
@@ -92,7 +93,9 @@ pub(crate) fn keeps_old_task(
     let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
     let can_go_on = is_prepared
         || new.iter().any(needs_room)
-            && old.iter().any(|task| makes_room(draft, service, task))
+            && old
+                .iter()
+                .any(|task| has_platform(draft, service, task.node_id))
             && !*is_missing.get_or_insert_with(|| is_image_missing(draft, service));
     // A restart delay keeps the new task from starting.
     let start = new.iter().map(|task| task.not_before).max();
@@ -109,10 +112,10 @@ pub(crate) fn keeps_old_task(
     false
 }
 
-/// Returns whether a new task could take the place of `old` on its node.
-fn makes_room(draft: &Draft<'_>, service: &Service, old: &Task) -> bool {
-    let node = old.node_id.and_then(|id| draft.store.node(id));
-    node.is_none_or(|node| Eligible::new(service).matches(node))
+/// Returns whether the service's image is for the platform of a node. Otherwise a stop there makes no room.
+pub(super) fn has_platform(draft: &Draft<'_>, service: &Service, node: Option<NodeId>) -> bool {
+    let node = node.and_then(|id| draft.store.node(id));
+    node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node))
 }
 
 fn is_serving(task: &Task) -> bool {
@@ -132,9 +135,8 @@ pub(super) fn replace(
     let slot = tasks_in(&draft.store, key);
     let serving = slot.iter().filter(|task| is_serving(task));
     // What other nodes have proven does not hold for a node of another platform.
-    let node = key.node.and_then(|id| draft.store.node(id));
-    let is_proven = is_proven
-        && node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node));
+    let fits = |task: &Arc<Task>| has_platform(draft, service, task.node_id);
+    let is_proven = is_proven && (draft.store.level() < LEVEL || serving.clone().all(fits));
     let kept = match order {
         UpdateOrder::StopFirst if is_proven => None,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => serving

@@ -26,6 +26,7 @@ fn an_image_for_the_wrong_platform_stops_no_task() {
     let three = ServiceMode::Replicated { replicas: 3 };
     let clusters = [
         (three, false),
+        (three, true),
         (ServiceMode::Global, false),
         (ServiceMode::Global, true),
     ];
@@ -44,10 +45,12 @@ fn an_image_for_the_wrong_platform_stops_no_task() {
                     failure_action,
                     ..config()
                 };
-                let web = world.create(ServiceSpec {
+                let mut spec = ServiceSpec {
                     mode,
                     ..with(update, 0)
-                });
+                };
+                task(&mut spec).placement.max_replicas = u64::from(mode == three);
+                let web = world.create(spec);
                 world.run();
                 world.update(web, for_arm);
                 for _ in 0..15 {
@@ -64,6 +67,61 @@ fn an_image_for_the_wrong_platform_stops_no_task() {
             }
         }
     }
+}
+
+#[test]
+fn a_rollback_leaves_the_nodes_that_only_the_newer_image_has_reached() {
+    let mut world = World::new(3);
+    make_arm(&mut world, 1);
+    let mode = ServiceMode::Global;
+    let mut spec = ServiceSpec {
+        mode,
+        ..with(config(), 0)
+    };
+    task(&mut spec).placement.platforms = vec![Platform {
+        architecture: "amd64".into(),
+        os: "linux".into(),
+    }];
+    let web = world.create(spec);
+    world.run();
+    world.update(web, |spec| {
+        image(spec, "web:2");
+        task(spec).placement.platforms.clear();
+    });
+    world.run();
+    assert_eq!(world.running(web).len(), 3);
+    let version = world.service(web).meta.version;
+    world
+        .request(ControlRequest::RollbackService { id: web, version })
+        .expect("rollback");
+    world.run();
+    assert_eq!(world.update_state(web), "rollback_completed");
+    assert_eq!(world.runnable(web).len(), 2, "{}", world.show(web));
+}
+
+#[test]
+fn nodes_of_another_platform_come_last_and_fail_the_update_also_after_a_crash() {
+    let mut world = World::new(3);
+    make_arm(&mut world, 2);
+    make_arm(&mut world, 3);
+    let mode = ServiceMode::Global;
+    let web = world.create(ServiceSpec {
+        mode,
+        ..with(config(), 0)
+    });
+    world.run();
+    world.update(web, for_arm);
+    world.run();
+    let (new, old): (Vec<_>, Vec<_>) = world
+        .running(web)
+        .into_iter()
+        .partition(|task| task.spec_version == 2);
+    assert_eq!((new.len(), old.len()), (2, 1), "{}", world.show(web));
+    world.report(old[0].id, TaskState::Failed);
+    world.run();
+    world.pass(600);
+    world.run();
+    assert_eq!(world.update_state(web), "paused", "{}", world.show(web));
 }
 
 #[test]
