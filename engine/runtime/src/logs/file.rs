@@ -18,7 +18,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
@@ -98,6 +98,19 @@ impl RotatedFile {
         self.file.set_len(length)?;
         self.length = length;
         Ok(())
+    }
+
+    /// Ends the last line before the next write, if an earlier writer has left it incomplete.
+    pub(super) fn end_last_line(&mut self) {
+        let Some(offset) = self.length.checked_sub(1) else {
+            return;
+        };
+        let mut last = [b'\n'];
+        // A file that cannot be read is no reason to keep the container from starting.
+        let _ = File::open(self.path()).and_then(|file| file.read_exact_at(&mut last, offset));
+        if last != *b"\n" {
+            self.unwritten = b"\n".to_vec();
+        }
     }
 
     /// Returns the buffer for the next record, which [`Self::flush`] writes to the file. If the

@@ -34,7 +34,8 @@ pub(crate) struct JsonFileLog {
 
 impl JsonFileLog {
     pub(crate) fn open(options: &LogFile, attributes: &[(String, String)]) -> io::Result<Self> {
-        let file = RotatedFile::open(options)?;
+        let mut file = RotatedFile::open(options)?;
+        file.end_last_line();
         Ok(Self {
             file,
             attributes: encode_attributes(attributes),
@@ -161,6 +162,21 @@ mod tests {
     }
 
     const NOON: Timestamp = Timestamp(1_700_000_000_120_000_000);
+
+    #[test]
+    fn a_torn_record_of_the_last_run_does_not_spoil_the_next_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x-json.log");
+        std::fs::write(&path, r#"{"log":"to"#).unwrap();
+        for _ in 0..2 {
+            let mut log = open(&path, None, 1, &[]);
+            log.write(Stream::Stdout, b"a\n", NOON).unwrap();
+            log.finish(NOON).unwrap();
+        }
+        let text = written(&path);
+        let starts: Vec<_> = text.lines().map(|line| &line[..10]).collect();
+        assert_eq!(starts, [r#"{"log":"to"#, r#"{"log":"a\"#, r#"{"log":"a\"#]);
+    }
 
     #[test]
     fn lines_look_as_dockerds() {
