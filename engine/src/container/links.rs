@@ -192,7 +192,11 @@ fn linked(inner: &Inner, record: &Record) -> Result<Vec<Linked>, Failure> {
         return Ok(Vec::new());
     }
     let find = |link: Link| {
-        let other = inner.containers.find(&link.target)?.record().clone();
+        let other = inner.containers.find(&link.target).map_err(|failure| {
+            let text = format!("Cannot link to /{}/{}: {failure}", record.name, link.alias);
+            Failure::new(failure.kind, text)
+        })?;
+        let other = other.record().clone();
         let address = other
             .networks
             .get(DEFAULT)

@@ -221,7 +221,7 @@ pub(crate) async fn namespace(
             ))
         }
         Mode::Shared(other) => {
-            let other = inner.containers.find(&other)?;
+            let other = inner.containers.find_donor(&other, "network namespace")?;
             let phase = other.phase();
             if phase == Phase::Restarting {
                 return Err(Failure::conflict(format!(
@@ -301,7 +301,7 @@ fn donors(inner: &Arc<Inner>, record: &Record) -> Result<Vec<Donor>, Failure> {
         .into_iter()
         .filter_map(|(mode, what)| Some((mode.strip_prefix("container:")?, what)));
     let look = |(other, what): (&str, &'static str)| {
-        let other = owner(inner, &inner.containers.find(other)?);
+        let other = owner(inner, &inner.containers.find_donor(other, what)?);
         let user = inner
             .networks
             .sandbox(&other.id)

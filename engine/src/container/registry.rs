@@ -135,6 +135,16 @@ impl<T> Registry<T> {
 
         Ok(Arc::clone(first))
     }
+
+    /// Finds the container whose `namespace` another one joins. The error tells which of the two is missing.
+    pub(super) fn find_donor(&self, reference: &str, namespace: &str) -> Result<Arc<T>, Failure> {
+        self.find(reference).map_err(|failure| {
+            Failure::new(
+                failure.kind,
+                format!("joining {namespace} of container: {failure}"),
+            )
+        })
+    }
 }
 
 #[cfg(test)]

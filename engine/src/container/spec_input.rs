@@ -201,7 +201,9 @@ fn oom_score(asked: i64) -> Option<i32> {
 /// Returns the process id of another container whose namespace is to be shared. `what` names the
 /// namespace in the error message.
 fn process_of(inner: &Arc<Inner>, reference: &str, what: &str) -> Result<u32, Failure> {
-    let other = inner.containers.find(reference)?;
+    let other = inner
+        .containers
+        .find_donor(reference, &format!("{what} namespace"))?;
     let state = other.record().state.clone();
     match state.phase {
         Phase::Restarting => Err(Failure::conflict(format!(

@@ -296,7 +296,14 @@ fn answers_are_those_of_dockerd() -> anyhow::Result<()> {
     shape(&daemon).context("inspect")?;
     waits(&daemon).context("waits")?;
     prunes(&daemon).context("prunes")?;
+    daemon.ok("create --name side --network container:auto IMAGE true")?;
     daemon.ok("rm -f up frozen innet auto")?;
+    let refusal = daemon.docker(&["start", "side"])?.err;
+    ensure!(
+        refusal.contains("joining network namespace of container: No such"),
+        "{refusal}"
+    );
+    daemon.ok("rm side")?;
     daemon.ok("volume rm vol")?;
     daemon.ok("network rm netx")?;
     daemon.ok("rmi other:2")?;
