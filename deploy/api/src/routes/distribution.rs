@@ -42,14 +42,17 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
             &ask(&context, name, credentials(&request)).await?,
         ));
     }
+    resolve(&context, name, credentials(&request)).await
+}
 
+/// Answers with the image that a service gets for a name: that of its registry, or else that of the cluster.
+async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Response, ApiError> {
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
     if let Some(exact) = reference.as_ref().filter(|name| name.digest().is_some()) {
         context.tag_answers.forget(exact);
     }
     let images = context.engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
-    let login = credentials(&request);
     let no_login = Credentials {
         serveraddress: login.serveraddress.clone(),
         ..Credentials::default()
@@ -65,14 +68,14 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     let refusal = if is_hidden {
         None
     } else {
-        let mut found = ask(&context, name, login).await;
+        let mut found = ask(context, name, login).await;
         if is_anonymous
             && found.as_ref().is_err_and(is_denied)
             && let Some(login) = reference
                 .as_ref()
-                .and_then(|name| stored_login(&context, name))
+                .and_then(|name| stored_login(context, name))
         {
-            found = ask(&context, name, login).await;
+            found = ask(context, name, login).await;
         }
         match found {
             Ok(found) => {
