@@ -138,9 +138,12 @@ pub(crate) async fn decide(
             Some((node, _)) => manager.describe_tag(node, &name).await.ok(),
             None => None,
         };
-        let warning = keeping(tag, &deployed, outage, tagged.is_some());
-        // Nothing is kept from the user if the tag means this very image.
-        let is_kept = tagged.is_none_or(|image| image.digest != deployed.digest);
+        let has_other = tagged
+            .as_ref()
+            .is_some_and(|image| image.digest != deployed.digest);
+        let warning = keeping(tag, &deployed, outage, has_other);
+        // Nothing is kept from the user if the tag means this very image, and no service has got another one since.
+        let is_kept = tagged.is_none() || has_other || service.is_some();
         let warning = match doubt {
             Some(doubt) if is_private || !is_kept => Some(doubt),
             _ => is_kept.then_some(warning),
