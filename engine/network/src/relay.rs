@@ -6,8 +6,6 @@
 //! - The [`Relay`] owns the socket. Its task holds only a weak reference to the socket. Dropping the
 //!   relay therefore frees the port at once.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -16,39 +14,31 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::net::{SendFlags, sockopt};
+use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
+use shoal_engine_sys::datagram;
 use shoal_proto::spec::Protocol;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tokio::time::Instant;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::state::lock;
+
+mod udp;
 
 /// Maximum number of UDP clients of a port. A further client replaces the one that was idle for longest.
 const MAX_CLIENTS: usize = 1024;
 /// Time limit for a connection to the container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A UDP client is forgotten if the container has sent it no answer for this time. dockerd uses the
-/// same limit.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Delay after an error of the listening socket.
 const ERROR_DELAY: Duration = Duration::from_millis(100);
-const LARGEST_DATAGRAM: usize = 65_535;
 /// Time for which a client may continue to send after the container closed its half of the
 /// connection.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// TCP keep-alive: idle time before the first probe, and interval between probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
-
-thread_local! {
-    /// Buffer for one datagram. It is never used across an `await`, so all ports can share it.
-    static DATAGRAM_BUFFER: RefCell<Box<[u8]>> =
-        RefCell::new(vec![0; LARGEST_DATAGRAM].into_boxed_slice());
-}
 
 /// The containers behind a port, which get new clients in turn. Clones share the list.
 #[derive(Debug, Clone)]
@@ -122,8 +112,13 @@ impl Relay {
         let targets = Targets::new(targets);
         let leave = Arc::new(Notify::new());
         let (socket, task) = if protocol == Protocol::Udp {
-            let socket = Arc::new(UdpSocket::from_std(socket.into())?);
-            let task = tokio::spawn(relay_datagrams(Arc::downgrade(&socket), targets.clone()));
+            let socket = std::net::UdpSocket::from(socket);
+            datagram::report_addresses(&socket)?;
+            let socket = Arc::new(UdpSocket::from_std(socket)?);
+            let task = tokio::spawn(udp::relay_datagrams(
+                Arc::downgrade(&socket),
+                targets.clone(),
+            ));
             (Socket::Udp(socket), task)
         } else {
             let socket = Arc::new(TcpListener::from_std(socket.into())?);
@@ -260,143 +255,4 @@ fn enable_keepalive(stream: &TcpStream) {
     let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES);
-}
-
-/// Client of a relayed UDP port.
-struct Sender {
-    target: SocketAddrV4,
-    server: Arc<UdpSocket>,
-    last: Instant,
-    answers: AbortHandle,
-}
-
-/// Clients of one UDP port. Each client gets its own socket to the container, so that answers can be
-/// sent back to the right client.
-struct Senders {
-    socket: Weak<UdpSocket>,
-    targets: Targets,
-    known: HashMap<SocketAddr, Sender>,
-    /// Tasks that relay answers. Each returns the address of its client.
-    answers: JoinSet<SocketAddr>,
-}
-
-impl Senders {
-    /// Sends a datagram of a client to the container.
-    fn pass(&mut self, from: SocketAddr, datagram: &[u8]) -> io::Result<()> {
-        if let Some(sender) = self.known.get(&from)
-            && !self.targets.contains(sender.target)
-        {
-            sender.answers.abort();
-            self.known.remove(&from);
-        }
-
-        if !self.known.contains_key(&from) {
-            self.make_room();
-            let target = self.targets.next()?;
-            let server = std::net::UdpSocket::bind("0.0.0.0:0")?;
-            server.connect(target)?;
-            server.set_nonblocking(true)?;
-            let server = Arc::new(UdpSocket::from_std(server)?);
-            let answers = relay_answers(Arc::clone(&server), self.socket.clone(), from);
-            let answers = self.answers.spawn(answers);
-            let last = Instant::now();
-            self.known.insert(
-                from,
-                Sender {
-                    target,
-                    server,
-                    last,
-                    answers,
-                },
-            );
-        }
-
-        if let Some(sender) = self.known.get_mut(&from) {
-            sender.last = Instant::now();
-            // tokio refuses to send through a socket that is so new, because it has not polled it yet.
-            rustix::net::send(&sender.server, datagram, SendFlags::DONTWAIT)?;
-        }
-
-        Ok(())
-    }
-
-    /// Forgets the client that was idle for longest, if there are too many clients.
-    fn make_room(&mut self) {
-        if self.known.len() < MAX_CLIENTS {
-            return;
-        }
-
-        let oldest = self.known.iter().min_by_key(|(_, sender)| sender.last);
-        if let Some(oldest) = oldest.map(|(addr, _)| *addr)
-            && let Some(sender) = self.known.remove(&oldest)
-        {
-            sender.answers.abort();
-        }
-    }
-}
-
-async fn relay_datagrams(socket: Weak<UdpSocket>, targets: Targets) {
-    let mut senders = Senders {
-        socket: socket.clone(),
-        targets,
-        known: HashMap::new(),
-        answers: JoinSet::new(),
-    };
-
-    loop {
-        let ready = poll_fn(|context| match socket.upgrade() {
-            None => Poll::Ready(None),
-            Some(socket) => socket.poll_recv_ready(context).map(Some),
-        });
-
-        tokio::select! {
-            Some(Ok(ended)) = senders.answers.join_next() => {
-                senders.known.remove(&ended);
-            }
-            ready = ready => {
-                let (Some(_), Some(socket)) = (ready, socket.upgrade()) else {
-                    return;
-                };
-                DATAGRAM_BUFFER.with_borrow_mut(|bytes| {
-                    // Earlier datagrams to clients can cause errors here, for example if a client
-                    // closed its port. UDP allows datagrams to be lost.
-                    if let Ok((length, from)) = socket.try_recv_from(bytes) {
-                        let _lost = senders.pass(from, &bytes[..length]);
-                    }
-                });
-            }
-        }
-    }
-}
-
-/// Relays the container's answers to one client. Returns the client's address after
-/// [`ANSWER_TIMEOUT`] without an answer.
-async fn relay_answers(
-    server: Arc<UdpSocket>,
-    socket: Weak<UdpSocket>,
-    to: SocketAddr,
-) -> SocketAddr {
-    loop {
-        let Ok(Ok(())) = tokio::time::timeout(ANSWER_TIMEOUT, server.readable()).await else {
-            return to;
-        };
-
-        let Some(socket) = socket.upgrade() else {
-            return to;
-        };
-
-        let passed = DATAGRAM_BUFFER.with_borrow_mut(|bytes| {
-            let length = server.try_recv(bytes)?;
-            // Errors are ignored, because UDP allows datagrams to be lost.
-            let _lost = socket.try_send_to(&bytes[..length], to);
-            Ok(())
-        });
-
-        match passed.map_err(|error: io::Error| error.kind()) {
-            // `ConnectionRefused` means that the container does not listen yet, and `WouldBlock`
-            // that the datagram was already read. In both cases, continue to wait for answers.
-            Ok(()) | Err(io::ErrorKind::ConnectionRefused | io::ErrorKind::WouldBlock) => {}
-            Err(_) => return to,
-        }
-    }
 }

@@ -17,6 +17,7 @@
 //! documentation or name mentions.
 
 pub mod cgroup;
+pub mod datagram;
 pub mod fs;
 pub mod memory;
 pub mod mount;
