@@ -121,6 +121,9 @@ enum TopCommand {
     #[command(hide = true)]
     Plugin(RefusedArgs),
     Search(image::SearchArgs),
+    /// Run Compose projects (not available yet)
+    #[command(hide = true)]
+    Compose(RefusedArgs),
     /// Manage stacks (not available yet)
     #[command(hide = true)]
     Stack(RefusedArgs),
@@ -175,6 +178,7 @@ impl Cli {
             TopCommand::Builder(args) => args.run(context).await,
             TopCommand::Plugin(args) => args.run(refused::PLUGIN),
             TopCommand::Search(args) => args.run(context).await,
+            TopCommand::Compose(args) => args.run(refused::COMPOSE),
             TopCommand::Stack(args) => args.run(refused::STACK),
             TopCommand::Trust(args) => args.run(refused::TRUST),
             command => command.on_container().run(context).await,

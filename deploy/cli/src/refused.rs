@@ -22,6 +22,8 @@ impl RefusedArgs {
 
 pub(crate) const STACK: &str =
     "stacks are not available yet: use 'docker stack' with DOCKER_HOST, or 'shoal service create'";
+pub(crate) const COMPOSE: &str =
+    "Compose is not built in yet: use 'docker compose' with DOCKER_HOST";
 pub(crate) const CLUSTER_VOLUME: &str =
     "cluster volumes are not supported: use a local volume of the type nfs or cifs";
 pub(crate) const PLUGIN: &str =

@@ -218,7 +218,7 @@ pub(crate) fn prepare_disk(
         if !source.exists() {
             return Err(Failure::conflict(format!(
                 "the secret or config for {} was lost when this machine restarted, or deleted when \
-                 its task ended: create the container again",
+                 its task ended",
                 file.target
             ))
             .into());

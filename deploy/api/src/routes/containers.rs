@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use shoal_engine::container::{ListOptions, RemoveOptions, StopOptions};
 use shoal_engine::model::{CreateRequest, HostConfig, NetworkingConfig, UpdateRequest};
 use shoal_engine::stats::Cgroups;
+use shoal_proto::error::{ErrorKind, Failure};
 
 use super::checkpoints;
 use crate::context::Context;
@@ -150,7 +151,8 @@ pub(super) async fn start(context: Arc<Context>, request: Request) -> Answer {
         crate::outputs::await_subscription(&context, request.id()).await;
     }
     if !checkpoints::start_from(&context, &request).await? {
-        context.engine.containers().start(request.id()).await?;
+        let started = context.engine.containers().start(request.id()).await;
+        explain_task(&context, request.id(), started).await?;
     }
     Ok(no_content())
 }
@@ -174,12 +176,34 @@ pub(super) async fn stop(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(super) async fn restart(context: Arc<Context>, request: Request) -> Answer {
-    context
-        .engine
-        .containers()
+    let containers = context.engine.containers();
+    let started = containers
         .restart(request.id(), stop_options(&request)?)
-        .await?;
+        .await;
+    explain_task(&context, request.id(), started).await?;
     Ok(no_content())
+}
+
+/// Explains why the container of a task does not start again: its networks and secrets go when the task ends.
+async fn explain_task<T>(
+    context: &Context,
+    container: &str,
+    started: Result<T, Failure>,
+) -> Result<(), Failure> {
+    let Err(mut failure) = started else {
+        return Ok(());
+    };
+    if matches!(failure.kind, ErrorKind::Conflict | ErrorKind::Unavailable)
+        && let Ok(found) = context.engine.containers().inspect(container, false).await
+        && !found.state.running
+        && let Some(service) = found.config.labels.get("com.docker.swarm.service.name")
+    {
+        failure.message = format!(
+            "the container is a task of the service {service}, which replaces stopped tasks: restart them with \
+             'docker service update --force {service}' ({failure})"
+        );
+    }
+    Err(failure)
 }
 
 pub(super) async fn kill(context: Arc<Context>, request: Request) -> Answer {
