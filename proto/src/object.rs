@@ -323,6 +323,19 @@ pub struct Service {
     pub update_status: Option<UpdateStatus>,
     /// Whether the removal was requested. The service is deleted after its last task has stopped.
     pub pending_delete: bool,
+    /// When the spec got its image; zero if the cluster had the first level then.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub image_since: Timestamp,
+}
+
+impl Service {
+    /// Replaces the spec, and notes the time if that changes the image.
+    pub fn set_spec(&mut self, spec: ServiceSpec, now: Timestamp) {
+        if spec.task.container.image != self.spec.task.container.image {
+            self.image_since = now;
+        }
+        self.spec = spec;
+    }
 }
 
 /// The connection of a task to one network.

@@ -25,7 +25,7 @@ pub(crate) struct Question {
     pub(crate) tag: Reference,
     /// The answer of the registry; `None` if it was not asked.
     pub(crate) refusal: Option<Failure>,
-    /// Whether the client has sent no login.
+    /// Whether neither the client nor a service has a login for the registry.
     pub(crate) is_anonymous: bool,
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn decide(
         return Ok(None);
     }
 
-    let outage = refusal.filter(|why| is_no_answer(why));
+    let outage = refusal.filter(|why| is_private || is_no_answer(why));
     let mut doubt = refusal.and_then(|why| doubt(tag, has_own_image(&search), why));
     let silence = (!search.is_complete).then(|| {
         let name = tag.familiar();
@@ -119,16 +119,17 @@ pub(crate) async fn decide(
         Some(service) => Deployed::of(&manager.local(), service, tag),
         None => Deployed::latest(&manager.local(), tag),
     };
-    if let (Some(why), Some(deployed)) = (outage, &deployed)
+    if let Some(deployed) = &deployed
+        && refusal.is_some()
         && search.is_complete
     {
-        // The silent registry matters only if the image that runs may have come from it.
+        // A registry that is silent, refuses or has deleted the tag matters only if the image may have come from it.
         let exact = format!("{name}@{}", deployed.digest);
         let is_own = has_own_image(&manager.find_tag(&exact).await);
         // An image that no node can get is not worth keeping.
         search.is_complete = is_own || deployed.is_lost;
         if !is_own && deployed.is_lost {
-            doubt = Some(may_be_newer(tag, why));
+            doubt = outage.map(|why| may_be_newer(tag, why));
         }
     }
     if let Some(deployed) = deployed
@@ -145,7 +146,7 @@ pub(crate) async fn decide(
         // Nothing is kept from the user if the tag means this very image, and no service has got another one since.
         let is_kept = tagged.is_none() || has_other || service.is_some();
         let warning = match doubt {
-            Some(doubt) if is_private || !is_kept => Some(doubt),
+            Some(doubt) if is_private && !has_other || !is_kept => Some(doubt),
             _ => is_kept.then_some(warning),
         };
         return Ok(Some(Meaning {

@@ -125,9 +125,9 @@ pub fn plan_request(
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
     match request {
-        ControlRequest::CreateService(spec) => service::create(store, spec, ids),
+        ControlRequest::CreateService(spec) => service::create(store, spec, ids, context.now),
         ControlRequest::UpdateService { id, version, spec } => {
-            service::update(store, *id, *version, spec)
+            service::update(store, *id, *version, spec, context.now)
         }
         ControlRequest::RollbackService { id, version } => {
             service::roll_back(store, *id, *version, context.now)

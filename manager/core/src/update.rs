@@ -378,7 +378,7 @@ fn roll_back(
 ) -> Arc<Service> {
     let reason = reason::reason(&draft.store, culprit);
     let mut rolled_back = Service::clone(service);
-    rolled_back.spec = previous.clone();
+    rolled_back.set_spec(previous.clone(), draft.now);
     rolled_back.previous_spec = None;
     rolled_back.spec_version = service.spec_version + 1;
     rolled_back.previous_spec_version = 0;

@@ -226,16 +226,21 @@ fn each_service_keeps_its_own_digest(lab: &Lab) -> anyhow::Result<()> {
     ensure!(release("prod")? == prod);
     lab.ok("m2", "service rm prod")?;
 
-    // A digest that no node has gives way to the tag, although the service has changed after the build.
-    build(9)?;
+    // A build counts although no manager has the earlier image, and the service has changed since.
     let lost = format!("{tag}@sha256:{}", "0".repeat(64));
+    update("next", &format!("--image {lost}"))?;
+    build(9)?;
+    update("next", "--label-add later=1")?;
+    let built = release("next")?;
+    ensure!(
+        built.contains('@') && ![&prod, &next, &lost].contains(&&built),
+        "{built}"
+    );
+
+    // A digest that no node can get gives way even to an earlier build.
     update("next", &format!("--replicas 1 --image {lost}"))?;
     rejected("next")?;
-    let last = release("next")?;
-    ensure!(
-        last.contains('@') && ![prod, next, lost].contains(&last),
-        "{last}"
-    );
+    ensure!(release("next")? == built);
     lab.ok("m2", "service rm next").map(drop)
 }
 
@@ -266,6 +271,14 @@ fn a_trial_build_does_not_replace_the_image_of_a_registry() -> anyhow::Result<()
         "m1",
         &format!("service create -d --replicas 0 --name app {tag} true"),
     )?;
+    has_pushed_image()?;
+
+    // A registry that wants a login tells no more than a silent one.
+    drop(registry);
+    let users = format!("{}/users", lab.dir());
+    std::fs::write(&users, super::registry::USERS)?;
+    let registry = Registry::start_shoal(&lab, "m1", LOCAL, &["--insecure", "--users", &users])?;
+    lab.ok("m1", &format!("service update -d --image {tag} app"))?;
     has_pushed_image()?;
 
     drop(registry);

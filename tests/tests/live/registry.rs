@@ -15,7 +15,8 @@ use shoal_tests::wait::until;
 use super::service::converged;
 
 /// User `tester` with the password `right`, as `htpasswd -B` writes it.
-const USERS: &str = "tester:$2y$05$abcdefghijklmnopqrstuu8xaCxxL82bnl.UY74PMksDxIJShppPC\n";
+pub(super) const USERS: &str =
+    "tester:$2y$05$abcdefghijklmnopqrstuu8xaCxxL82bnl.UY74PMksDxIJShppPC\n";
 
 /// Folder in which all daemons and skopeo look for certificates. The hosts of a lab share it with
 /// this machine.
@@ -569,6 +570,11 @@ fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
     let answer = docker(&lab, &Vec::from_iter(stale.split(' ')), "")?;
     ensure!(answer.err.contains("may have a newer one"), "{answer:?}");
     ensure!(image()? == second, "the service has lost its digest");
+    lab.ok("m1", &format!("service update -d --image {page} web"))?;
+    ensure!(
+        image()? == second,
+        "the digest is lost with the stored login"
+    );
     lab.ok("m1", "service scale -d web=1")?;
     until(30, "the task waits for its image", || {
         let shown = lab.ok("m1", "service ps --no-trunc web")?;

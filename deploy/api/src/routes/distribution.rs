@@ -57,7 +57,7 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
         serveraddress: login.serveraddress.clone(),
         ..Credentials::default()
     };
-    let is_anonymous = login == no_login;
+    let mut is_anonymous = login == no_login;
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
     let plain = reference.as_ref().filter(|name| is_plain(name));
     let search = match (plain, context.node.manager().filter(exchanges_images)) {
@@ -75,6 +75,7 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
                 .as_ref()
                 .and_then(|name| stored_login(context, name))
         {
+            is_anonymous = false;
             found = ask(context, name, login).await;
         }
         match found {

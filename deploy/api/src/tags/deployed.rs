@@ -13,7 +13,7 @@ use shoal_proto::time::Timestamp;
 pub(super) struct Deployed {
     pub(super) digest: String,
     pub(super) platforms: Vec<Platform>,
-    /// The earliest time since which the service is known to have had this image without a break.
+    /// When the service got this image.
     pub(super) since: Timestamp,
     /// Whether no task has the image, and the last node that tried could not get it.
     pub(super) is_missing: bool,
@@ -52,16 +52,12 @@ impl Deployed {
         });
         let same = tasks().filter(|one| one.spec.container.image == spec.container.image);
         let same: Vec<&Arc<Task>> = same.collect();
-        // The service may have come back to an earlier image.
-        let others = tasks().filter(|one| one.spec.container.image != spec.container.image);
-        let left = others.map(|one| one.meta.created_at).max();
-        let left = left
-            .filter(|_| Arc::ptr_eq(spec, current))
-            .unwrap_or(Timestamp::ZERO);
-        let created = same
-            .iter()
-            .map(|one| one.meta.created_at)
-            .filter(|at| *at > left);
+        // Without a stored time, the oldest task tells.
+        let created = same.iter().map(|one| one.meta.created_at);
+        let since = match Arc::ptr_eq(spec, current) && !service.image_since.is_zero() {
+            true => service.image_since,
+            false => created.fold(service.meta.updated_at, Timestamp::min),
+        };
         let tried = same
             .iter()
             .filter(|one| one.status.lacks_image() || one.running_since != Timestamp::ZERO);
@@ -71,7 +67,7 @@ impl Deployed {
         Some(Self {
             digest: digest.to_owned(),
             platforms: platforms.collect(),
-            since: created.fold(service.meta.updated_at, Timestamp::min),
+            since,
             is_missing,
             is_lost: is_missing && !tasks().any(|one| has_image(store, one)),
         })
@@ -89,50 +85,4 @@ fn has_image(store: &Store, task: &Task) -> bool {
 pub(super) fn digest_of<'a>(image: &'a str, tag: &Reference) -> Option<&'a str> {
     let (name, digest) = image.split_once('@')?;
     (Reference::parse(name).ok()? == *tag).then_some(digest)
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_manager_core::change::Change;
-    use shoal_proto::id::{ServiceId, TaskId};
-    use shoal_proto::spec::TaskSpec;
-
-    use super::*;
-
-    #[test]
-    fn a_return_to_an_earlier_digest_counts_from_the_return() {
-        let spec = |digest: &str| {
-            let mut spec = TaskSpec::default();
-            spec.container.image = format!("web:1@{digest}");
-            Arc::new(spec)
-        };
-        let mut service = Service {
-            id: ServiceId::from_bits(1),
-            ..Service::default()
-        };
-        service.spec.task = spec("good");
-        service.meta.updated_at = Timestamp::from_seconds(9);
-        let mut store = Store::new();
-        for (second, digest) in [(1_u8, "good"), (2, "bad"), (3, "good"), (4, "good")] {
-            let task = Task {
-                id: TaskId::from_bits(second.into()),
-                service_id: service.id,
-                spec: spec(digest),
-                ..Task::default()
-            };
-            let (now, change) = (
-                Timestamp::from_seconds(second.into()),
-                Change::create(Arc::new(task)),
-            );
-            store
-                .apply(second.into(), now, &[change])
-                .expect("a new task");
-        }
-        let tag = Reference::parse("web:1").expect("name");
-        let deployed = Deployed::of(&store, &service, &tag).expect("the service has the tag");
-        assert_eq!(
-            (&*deployed.digest, deployed.since),
-            ("good", Timestamp::from_seconds(3))
-        );
-    }
 }

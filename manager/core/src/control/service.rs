@@ -76,6 +76,7 @@ pub(super) fn create(
     store: &Store,
     spec: &ServiceSpec,
     ids: &mut dyn IdSource,
+    now: Timestamp,
 ) -> Result<Planned, Failure> {
     validate::service(spec, store)?;
     if store.service_by_name(&spec.name).is_some() {
@@ -88,6 +89,7 @@ pub(super) fn create(
         id,
         spec,
         spec_version: 1,
+        image_since: now,
         ..Service::default()
     };
     Ok(one(Change::create(service), Reply::Service(id, warnings)))
@@ -113,6 +115,7 @@ pub(super) fn update(
     id: ServiceId,
     version: u64,
     spec: &ServiceSpec,
+    now: Timestamp,
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
     check_version(store, service, version)?;
@@ -131,7 +134,7 @@ pub(super) fn update(
     if !is_repeated || service.previous_spec.is_none() {
         updated.previous_spec = Some(Arc::new(service.spec.clone()));
         updated.previous_spec_version = service.spec_version;
-        updated.spec = spec;
+        updated.set_spec(spec, now);
     }
 
     // A running update goes on if it is only requested again. Clearing the status also ends a paused
@@ -163,7 +166,7 @@ pub(super) fn roll_back(
 
     updated.previous_spec = Some(Arc::new(service.spec.clone()));
     updated.previous_spec_version = service.spec_version;
-    updated.spec = (**previous).clone();
+    updated.set_spec((**previous).clone(), now);
     updated.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,

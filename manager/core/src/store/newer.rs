@@ -17,6 +17,7 @@ pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, NodeDescription, Service, UpdateStatus};
 use shoal_proto::spec::ContainerSpec;
 use shoal_proto::template;
+use shoal_proto::time::Timestamp;
 
 use super::Store;
 use crate::change::{Change, Expect, NodePatch, Object};
@@ -110,6 +111,7 @@ fn restrict_object(object: &mut Object) {
             let service = Arc::make_mut(service);
             restrict_status(service.update_status.as_mut());
             service.spec.lone_amount = false;
+            service.image_since = Timestamp::ZERO;
         }
         Object::Network(network) => Arc::make_mut(network).spec.mtu_is_of_path = false,
         Object::Task(_) | Object::Secret(_) | Object::Config(_) | Object::Attachment(_) => {}

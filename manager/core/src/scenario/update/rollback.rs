@@ -191,3 +191,26 @@ fn a_rollback_uses_its_own_config() {
         3
     );
 }
+
+#[test]
+fn a_service_knows_since_when_it_has_its_image() {
+    let update = UpdateConfig {
+        failure_action: FailureAction::Rollback,
+        ..config()
+    };
+    let (mut world, web) = started(update, 1);
+    let created = world.service(web).image_since;
+    assert_eq!(created, world.service(web).meta.created_at);
+    world.scale(web, 0);
+    world.scale(web, 1);
+    world.run();
+    assert_eq!(world.service(web).image_since, created);
+
+    world.fates.insert("web:2".into(), Fate::NoImage);
+    world.update(web, |spec| image(spec, "web:2"));
+    let updated = world.service(web).image_since;
+    world.pass(1);
+    world.run();
+    assert_eq!(world.update_state(web), "rollback_completed");
+    assert!(created < updated && updated < world.service(web).image_since);
+}

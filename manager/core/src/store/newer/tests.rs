@@ -100,6 +100,7 @@ fn entries_have_only_the_fields_of_the_level() {
         }),
         Change::put(Service {
             update_status: Some(status.clone()),
+            image_since: Timestamp::from_seconds(1),
             ..service(2, "web")
         }),
         Change::Node {
@@ -119,7 +120,13 @@ fn entries_have_only_the_fields_of_the_level() {
             expect: Expect::Any,
         },
     ];
-    let names = ["recovery", "exchanges_images", "level", "rollback_reason"];
+    let names = [
+        "recovery",
+        "exchanges_images",
+        "level",
+        "rollback_reason",
+        "image_since",
+    ];
     let written = |store: &Store, mut changes: Vec<Change>| {
         restrict(store, &mut changes);
         let entry = String::from_utf8_lossy(&shoal_proto::codec::encode(&changes)).into_owned();
