@@ -7,7 +7,8 @@ use shoal_engine::model::Filters;
 use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::Task;
+use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
@@ -56,12 +57,52 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .candidates(&cluster)
         .filter(|task| wanted.includes(&cluster, task))
         .collect();
-    json(
-        &tasks
-            .into_iter()
-            .map(|task| shown(&cluster, task))
-            .collect::<Vec<_>>(),
-    )
+    let mut list: Vec<_> = tasks.iter().map(|task| shown(&cluster, task)).collect();
+    if wanted.up_to_date == Some(true) && request.is_of_docker_cli() {
+        let services = wanted.services.iter().flatten();
+        let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
+        list.extend(coming.map(|task| shown(&cluster, &task)));
+    }
+    json(&list)
+}
+
+/// Returns a stand-in for each task that the update of a global service has yet to create. Docker's CLI counts only
+/// the nodes that have one of the `current` tasks, so it would report success in a pause between two nodes.
+fn coming(store: &Store, id: ServiceId, current: &[&Arc<Task>]) -> Vec<Task> {
+    let is_updating = store.service(id).is_some_and(|service| {
+        let status = service.update_status.as_ref();
+        service.spec.mode == ServiceMode::Global
+            && status.is_some_and(|status| status.state.is_running())
+    });
+    if !is_updating {
+        return Vec::new();
+    }
+    let is_wanted =
+        |task: &&Arc<Task>| task.service_id == id && task.desired_state <= TaskState::Running;
+    let mut served: BTreeSet<_> = current
+        .iter()
+        .copied()
+        .filter(is_wanted)
+        .map(|task| task.node_id)
+        .collect();
+    let is_active = |task: &&Arc<Task>| {
+        let node = task.node_id.and_then(|id| store.node(id));
+        node.is_some_and(|node| node.spec.availability == Availability::Active)
+    };
+    let old = store
+        .tasks_of_service(id)
+        .filter(is_wanted)
+        .filter(is_active);
+    let waiting = old
+        .filter(|task| served.insert(task.node_id))
+        .map(|task| Task {
+            status: TaskStatus {
+                state: TaskState::Pending,
+                ..TaskStatus::default()
+            },
+            ..Task::clone(task)
+        });
+    waiting.collect()
 }
 
 /// Filters of a task list, with the names of services and nodes resolved.
@@ -159,10 +200,11 @@ impl<'a> Wanted<'a> {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::change::Change;
+    use shoal_proto::object::{Service, UpdateStatus};
     use shoal_proto::spec::RegistryAuth;
     use shoal_proto::time::Timestamp;
 
-    use super::super::test_store::{self, NODE};
+    use super::super::test_store::{self, NODE, SERVICE};
     use super::*;
 
     fn found(filters: &str) -> Result<Vec<u128>, ApiError> {
@@ -177,6 +219,27 @@ mod tests {
             .filter(|task| wanted.includes(store, task))
             .map(|task| task.id.bits())
             .collect())
+    }
+
+    #[test]
+    fn a_node_that_a_global_update_has_not_reached_has_a_pending_task() {
+        let mut store = test_store::store();
+        let states = |store: &Store, current: &[&Arc<Task>]| {
+            let tasks = coming(store, SERVICE, current);
+            Vec::from_iter(tasks.iter().map(|task| (task.node_id, task.status.state)))
+        };
+        assert_eq!(states(&store, &[]), []);
+
+        let mut service = Service::clone(store.service(SERVICE).expect("service"));
+        service.spec.mode = ServiceMode::Global;
+        service.update_status = Some(UpdateStatus::default());
+        let change = Change::update(Arc::new(service));
+        store
+            .apply(2, Timestamp::from_seconds(2), &[change])
+            .expect("an update");
+        assert_eq!(states(&store, &[]), [(Some(NODE), TaskState::Pending)]);
+        let all: Vec<_> = store.tasks().collect();
+        assert_eq!(states(&store, &all), []);
     }
 
     #[test]
