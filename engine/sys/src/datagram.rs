@@ -16,6 +16,8 @@ pub struct Flow {
     pub client: SocketAddr,
     /// The address from which to answer; `None` lets the kernel select it.
     pub local: Option<IpAddr>,
+    /// The interface of a link-local address, which is valid only there; otherwise 0.
+    pub interface: u32,
 }
 
 /// Makes the kernel tell [`receive`] the local address of each datagram.
@@ -41,19 +43,25 @@ pub fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Flow)
         let first = address.as_sockaddr_in().map(|one| SocketAddr::from(*one));
         first.or_else(|| address.as_sockaddr_in6().map(|one| SocketAddr::from(*one)))
     });
+    let mut interface = 0;
     let local = message.cmsgs()?.find_map(|told| match told {
         // For a broadcast, this field has the address of the interface.
         ControlMessageOwned::Ipv4PacketInfo(info) => {
             Some(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()).into())
         }
         ControlMessageOwned::Ipv6PacketInfo(info) => {
-            Some(IpAddr::from(Ipv6Addr::from(info.ipi6_addr.s6_addr)))
+            let address = Ipv6Addr::from(info.ipi6_addr.s6_addr);
+            if address.is_unicast_link_local() {
+                interface = info.ipi6_ifindex;
+            }
+            Some(IpAddr::from(address))
         }
         _ => None,
     });
     let flow = Flow {
         client: client.ok_or(io::ErrorKind::InvalidData)?,
         local: local.filter(|address| !address.is_multicast()),
+        interface,
     };
     Ok((message.bytes, flow))
 }
@@ -84,11 +92,7 @@ pub fn answer(socket: impl AsFd, flow: Flow, bytes: &[u8]) -> io::Result<()> {
             ipi6_addr: libc::in6_addr {
                 s6_addr: local.octets(),
             },
-            // A link-local address is valid only with its interface.
-            ipi6_ifindex: match flow.client {
-                SocketAddr::V6(client) => client.scope_id(),
-                SocketAddr::V4(_) => 0,
-            },
+            ipi6_ifindex: flow.interface,
         })]),
     }?;
     Ok(())
