@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeState, Service, UpdateState};
+use shoal_proto::object::{Node, NodeState, Service};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -13,6 +13,7 @@ use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
 use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
+use crate::update::is_going_back;
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -37,7 +38,9 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
         if is_frozen || eligible.keeps(node.map(Arc::as_ref)) {
             continue;
         }
-        if !node.is_some_and(|node| eligible.wants(node) && is_wrong_image(draft, service, node)) {
+        if !node.is_some_and(|node| {
+            eligible.wants(node) && is_wrong_image(draft, service, &eligible, node)
+        }) {
             draft.set_desired(task, TaskState::Shutdown);
         }
     }
@@ -45,24 +48,20 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
 
 /// Returns whether the service's image, which is not for the platform of `node`, may be a mistake. The update
 /// then has to fail without stopping anything.
-fn is_wrong_image(draft: &Draft<'_>, service: &Service, node: &Node) -> bool {
-    let mut tasks = draft.store.tasks_of_service_on(service.id, node.id);
-    let has_run = tasks.any(|task| {
-        task.running_since != Timestamp::ZERO && platform_fits(&task.spec.placement.platforms, node)
-    });
-    let state = service.update_status.as_ref().map(|status| status.state);
-    let is_rollback = matches!(
-        state,
-        Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused)
-    );
-    // A rollback also leaves the nodes that only the newer image has reached.
-    let platforms = &service.spec.task.placement.platforms;
-    has_run
-        && !(is_rollback
-            && draft
-                .store
-                .nodes()
-                .any(|other| platform_fits(platforms, other)))
+fn is_wrong_image(draft: &Draft<'_>, service: &Service, eligible: &Eligible, node: &Node) -> bool {
+    let mut ran = draft
+        .store
+        .tasks_of_service_on(service.id, node.id)
+        .filter(|task| {
+            task.running_since != Timestamp::ZERO
+                && platform_fits(&task.spec.placement.platforms, node)
+        });
+    let mut nodes = draft.store.nodes();
+    if is_going_back(service) && nodes.any(|other| eligible.keeps(Some(other))) {
+        // A rollback leaves the nodes that only the version before it has reached.
+        return ran.any(|task| is_runnable(task) && task.spec_version + 1 != service.spec_version);
+    }
+    ran.next().is_some()
 }
 
 /// Creates a task on each suitable node that has no task of the service. `only` restricts the check

@@ -42,14 +42,18 @@ fn is_image_missing(draft: &Draft<'_>, service: &Service) -> bool {
     current.any(|task| task.status.lacks_image()) && !is_image_proven(service, &tasks)
 }
 
-/// Returns the order that the slots of a service follow, also after an update or rollback has stopped.
-fn order(service: &Service) -> UpdateOrder {
+/// Returns whether a rollback is running or has paused.
+pub(crate) fn is_going_back(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
-    let is_rollback = matches!(
+    matches!(
         state,
         Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused)
-    );
-    let config = if is_rollback {
+    )
+}
+
+/// Returns the order that the slots of a service follow, also after an update or rollback has stopped.
+fn order(service: &Service) -> UpdateOrder {
+    let config = if is_going_back(service) {
         &service.spec.rollback
     } else {
         &service.spec.update

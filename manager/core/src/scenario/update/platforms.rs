@@ -100,6 +100,28 @@ fn a_rollback_leaves_the_nodes_that_only_the_newer_image_has_reached() {
 }
 
 #[test]
+fn a_rollback_to_the_wrong_image_stops_no_task() {
+    let mut world = World::new(3);
+    make_arm(&mut world, 1);
+    let mode = ServiceMode::Global;
+    let web = world.create(ServiceSpec {
+        mode,
+        ..with(config(), 0)
+    });
+    world.run();
+    world.update(web, for_arm);
+    world.run();
+    world.update(web, |spec| task(spec).force_update = 1);
+    world.run();
+    let version = world.service(web).meta.version;
+    world
+        .request(ControlRequest::RollbackService { id: web, version })
+        .expect("rollback");
+    world.run();
+    assert_eq!(world.running(web).len(), 3, "{}", world.show(web));
+}
+
+#[test]
 fn nodes_of_another_platform_come_last_and_fail_the_update_also_after_a_crash() {
     let mut world = World::new(3);
     make_arm(&mut world, 2);
