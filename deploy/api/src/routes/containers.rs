@@ -196,6 +196,9 @@ async fn explain_task<T>(
     if matches!(failure.kind, ErrorKind::Conflict | ErrorKind::Unavailable)
         && let Ok(found) = context.engine.containers().inspect(container, false).await
         && !found.state.running
+        // An image that was committed from a task passes the labels on.
+        && let Some(task) = found.config.labels.get("com.docker.swarm.task.id")
+        && found.name.ends_with(task)
         && let Some(service) = found.config.labels.get("com.docker.swarm.service.name")
     {
         failure.message = format!(

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_engine::model::Filters;
+use shoal_manager_core::constraint::all_match;
 use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::object::{NodeState, Task, TaskStatus};
 use shoal_proto::spec::{Availability, ServiceMode};
 use shoal_proto::task_state::TaskState;
 
@@ -69,39 +70,41 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
 /// Returns a stand-in for each task that the update of a global service has yet to create. Docker's CLI counts only
 /// the nodes that have one of the `current` tasks, so it would report success in a pause between two nodes.
 fn coming(store: &Store, id: ServiceId, current: &[&Arc<Task>]) -> Vec<Task> {
-    let is_updating = store.service(id).is_some_and(|service| {
+    let service = store.service(id).filter(|service| {
         let status = service.update_status.as_ref();
         service.spec.mode == ServiceMode::Global
             && status.is_some_and(|status| status.state.is_running())
     });
-    if !is_updating {
+    let Some(service) = service else {
         return Vec::new();
-    }
-    let is_wanted =
-        |task: &&Arc<Task>| task.service_id == id && task.desired_state <= TaskState::Running;
-    let mut served: BTreeSet<_> = current
+    };
+    let is_new = |task: &Task| {
+        task.desired_state <= TaskState::Running || task.spec_version == service.spec_version
+    };
+    let new = current
         .iter()
-        .copied()
-        .filter(is_wanted)
-        .map(|task| task.node_id)
-        .collect();
-    let is_active = |task: &&Arc<Task>| {
+        .filter(|task| task.service_id == id && is_new(task));
+    let mut served: BTreeSet<_> = new.map(|task| task.node_id).collect();
+    // One node too many does no harm: the stand-ins go when the update ends.
+    let takes_part = |task: &&Arc<Task>| {
         let node = task.node_id.and_then(|id| store.node(id));
-        node.is_some_and(|node| node.spec.availability == Availability::Active)
+        node.is_some_and(|node| {
+            node.spec.availability == Availability::Active
+                && node.status.state == NodeState::Ready
+                && all_match(&service.spec.task.placement.constraints, node)
+        })
     };
     let old = store
         .tasks_of_service(id)
-        .filter(is_wanted)
-        .filter(is_active);
-    let waiting = old
-        .filter(|task| served.insert(task.node_id))
-        .map(|task| Task {
-            status: TaskStatus {
-                state: TaskState::Pending,
-                ..TaskStatus::default()
-            },
-            ..Task::clone(task)
-        });
+        .filter(|task| served.insert(task.node_id));
+    let waiting = old.filter(takes_part).map(|task| Task {
+        desired_state: TaskState::Running,
+        status: TaskStatus {
+            state: TaskState::Pending,
+            ..TaskStatus::default()
+        },
+        ..Task::clone(task)
+    });
     waiting.collect()
 }
 
@@ -200,7 +203,7 @@ impl<'a> Wanted<'a> {
 #[cfg(test)]
 mod tests {
     use shoal_manager_core::change::Change;
-    use shoal_proto::object::{Service, UpdateStatus};
+    use shoal_proto::object::{Node, Service, UpdateStatus};
     use shoal_proto::spec::RegistryAuth;
     use shoal_proto::time::Timestamp;
 
@@ -233,9 +236,14 @@ mod tests {
         let mut service = Service::clone(store.service(SERVICE).expect("service"));
         service.spec.mode = ServiceMode::Global;
         service.update_status = Some(UpdateStatus::default());
-        let change = Change::update(Arc::new(service));
+        let mut node = Node::clone(store.node(NODE).expect("node"));
+        node.status.state = NodeState::Ready;
+        let changes = [
+            Change::update(Arc::new(service)),
+            Change::update(Arc::new(node)),
+        ];
         store
-            .apply(2, Timestamp::from_seconds(2), &[change])
+            .apply(2, Timestamp::from_seconds(2), &changes)
             .expect("an update");
         assert_eq!(states(&store, &[]), [(Some(NODE), TaskState::Pending)]);
         let all: Vec<_> = store.tasks().collect();
