@@ -18,6 +18,8 @@ use shoal_runtime::shim::client::Shim;
 const GRACE_S: i64 = 10;
 /// Maximum time that a process may take to exit after SIGKILL.
 const AFTER_KILL: Duration = Duration::from_secs(10);
+/// Time in which the daemon learns of an exit that has made a signal fail.
+const EXIT_NOTICE: Duration = Duration::from_secs(2);
 
 /// Stops a container: sends its stop signal, and SIGKILL after the grace period. Fails with
 /// `NotModified` if the container does not run.
@@ -257,9 +259,16 @@ pub(crate) async fn kill(
             });
     }
     announce(inner, container, number);
-    shim.signal(number, false)
-        .await
-        .map_err(|error| Failure::internal(&error))?;
+    if let Err(error) = shim.signal(number, false).await {
+        // The process may have exited in this moment.
+        let failure = Failure::internal(&error);
+        return Err(
+            match tokio::time::timeout(EXIT_NOTICE, container.ended()).await {
+                Ok(()) => not_running(failure),
+                Err(_) => failure,
+            },
+        );
+    }
 
     // As in dockerd, a paused container is thawed by its stop signal, or by every signal if the
     // container has no configured stop signal.
