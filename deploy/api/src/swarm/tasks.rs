@@ -59,7 +59,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .filter(|task| wanted.includes(&cluster, task))
         .collect();
     let mut list: Vec<_> = tasks.iter().map(|task| shown(&cluster, task)).collect();
-    if wanted.up_to_date == Some(true) && request.is_of_docker_cli() {
+    if wanted.up_to_date == Some(true) && request.is_of_cli() {
         let services = wanted.services.iter().flatten();
         let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
         list.extend(coming.map(|task| shown(&cluster, &task)));
@@ -67,8 +67,8 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     json(&list)
 }
 
-/// Returns a stand-in for each task that the update of a global service has yet to create. Docker's CLI counts only
-/// the nodes that have one of the `current` tasks, so it would report success in a pause between two nodes.
+/// Returns a stand-in for each task that the update of a global service has yet to create. The command lines count
+/// only the nodes that have one of the `current` tasks, so they would report success in a pause between two nodes.
 fn coming(store: &Store, id: ServiceId, current: &[&Arc<Task>]) -> Vec<Task> {
     let service = store.service(id).filter(|service| {
         let status = service.update_status.as_ref();
