@@ -165,7 +165,7 @@ pub(crate) async fn decide(
     Ok(Some(Meaning::of_manager(image, doubt.or(silence))))
 }
 
-/// Returns the warning that a service keeps its digest. `has_other` tells whether a manager has the tag.
+/// Returns the warning that a service keeps its digest. `has_other` tells whether the tag means another image.
 fn keeping(
     tag: &Reference,
     deployed: &Deployed,
