@@ -7,12 +7,15 @@
 //! stopped and its delay has passed. A new leader finds all of this in the store and can continue.
 //! A task that keeps crashing waits longer each time, up to one minute.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
-use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceMode};
+use shoal_proto::spec::{
+    Availability, MountKind, RestartCondition, RestartPolicy, ServiceMode, UpdateOrder,
+};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -239,16 +242,30 @@ pub(crate) fn restart(
     });
 }
 
-/// Returns whether `task` has to stop before the next task of its slot may start.
-pub(crate) fn is_in_the_way(store: &Store, task: &Task) -> bool {
-    task.desired_state > TaskState::Running
-        && task.status.state >= TaskState::Assigned
-        && !task.status.state.is_terminal()
-        && !is_gone(
-            task.node_id
-                .and_then(|id| store.node(id))
-                .map(|node| &**node),
-        )
+/// Returns the tasks that have to stop before the next task of their slot may start. One that a start-first update
+/// has replaced may finish its work beside later ones. So may one that scaling has removed, unless it has data.
+pub(crate) fn in_the_way<'a>(
+    store: &'a Store,
+    slot: &'a [Arc<Task>],
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    let service = slot.first().and_then(|task| store.service(task.service_id));
+    let update = service.and_then(|service| service.spec.update.as_ref());
+    let may_overlap = update.is_some_and(|update| update.order == UpdateOrder::StartFirst);
+    let ran = slot
+        .iter()
+        .filter(|task| may_overlap && task.running_since != Timestamp::ZERO);
+    let last = ran.map(|task| task.meta.created_at).max();
+    slot.iter().filter(move |task| {
+        let is_stopping = task.desired_state > TaskState::Running
+            && task.status.state >= TaskState::Assigned
+            && !task.status.state.is_terminal();
+        let mut mounts = task.spec.container.mounts.iter();
+        let has_data = mounts.any(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only);
+        is_stopping
+            && last.is_none_or(|last| last <= task.meta.created_at)
+            && (task.desired_state != TaskState::Remove || has_data)
+            && !is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))
+    })
 }
 
 /// Returns the time that the container of a task gets for its stop.
@@ -261,10 +278,8 @@ pub(crate) fn grace(task: &Task) -> Duration {
 
 /// Starts the prepared tasks of a slot when their delay has passed and their predecessors have
 /// stopped.
-pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[std::sync::Arc<Task>]) {
-    let blockers: Vec<Duration> = slot
-        .iter()
-        .filter(|task| is_in_the_way(&draft.store, task))
+pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
+    let blockers: Vec<Duration> = in_the_way(&draft.store, slot)
         .map(|task| grace(task))
         .collect();
     for task in slot
@@ -291,7 +306,6 @@ pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[std::sync::Arc<Task>]) {
 mod tests {
     use super::*;
     use shoal_proto::spec::TaskSpec;
-    use std::sync::Arc;
 
     fn ended(
         state: TaskState,

@@ -15,7 +15,7 @@ use crate::allocator;
 use crate::change::NewTask;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
-use crate::restart::{is_in_the_way, should_restart};
+use crate::restart::{in_the_way, should_restart};
 use crate::store::Store;
 
 pub(crate) use eligible::Eligible;
@@ -103,7 +103,7 @@ pub(crate) fn fill(
     desired: TaskState,
     by_update: bool,
 ) {
-    let held = slot.iter().any(|task| is_in_the_way(&draft.store, task));
+    let held = in_the_way(&draft.store, slot).next().is_some();
     let id = TaskId::generate(draft.ids);
 
     draft.new_task(NewTask {

@@ -328,7 +328,7 @@ impl Story {
         );
 
         // On reachable nodes, a task that was told to stop does not keep running beside its
-        // successor.
+        // successor. One that scaling has removed has none.
         if !self.start_first {
             for task in self
                 .world
@@ -343,6 +343,7 @@ impl Story {
                     .find(|other| {
                         let node = other.node_id.and_then(|id| self.world.store.node(id));
                         other.id != task.id
+                            && other.desired_state != TaskState::Remove
                             && other.status.state == TaskState::Running
                             && other.running_since <= task.meta.created_at
                             && node.is_some_and(|node| {

@@ -1,7 +1,7 @@
 //! Replicated services.
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::spec::{Availability, ServiceMode};
+use shoal_proto::spec::{Availability, Mount, ServiceMode};
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{Fate, World, image, replicated, with_task};
@@ -226,4 +226,31 @@ fn modes_and_names_cannot_be_changed() {
         |spec| spec.name = "web2".into(),
         "renaming services is not supported",
     );
+}
+
+#[test]
+fn scaling_up_waits_for_a_removed_task_only_if_it_has_data() {
+    for (mounts, expected) in [
+        (Vec::new(), 1),
+        (
+            vec![Mount {
+                target: "/data".into(),
+                source: "/data".into(),
+                ..Mount::default()
+            }],
+            0,
+        ),
+    ] {
+        let mut world = World::new(1);
+        world.stubborn = true;
+        let web = world.create(with_task(replicated("web", 1), |task| {
+            task.container.mounts = mounts
+        }));
+        for replicas in [1, 0, 1] {
+            world.scale(web, replicas);
+            world.run();
+            world.pass(1);
+        }
+        assert_eq!(world.running(web).len(), expected, "{}", world.show(web));
+    }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_proto::spec::UpdateConfig;
+use shoal_proto::spec::{UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
-use super::started;
+use super::{config, started};
 use crate::testing::image;
 
 /// Updates three replicas to tasks that crash after `life` seconds. Returns the state of the update and the
@@ -78,4 +78,26 @@ fn later_crashes_do_not_keep_an_update_from_ending() {
         let outcome = outcome(monitor, delay, life);
         assert_eq!(outcome, ("completed", 0), "{monitor} {delay} {life}");
     }
+}
+
+#[test]
+fn a_task_that_start_first_has_replaced_holds_up_no_later_one() {
+    let update = UpdateConfig {
+        order: UpdateOrder::StartFirst,
+        ..config()
+    };
+    let (mut world, web) = started(update, 1);
+    world.stubborn = true;
+    for name in ["web:2", "web:3"] {
+        world.update(web, |spec| image(spec, name));
+        world.run();
+        assert_eq!(world.running(web)[0].spec.container.image, name);
+        world.pass(1);
+    }
+
+    world.report(world.running(web)[0].id, TaskState::Failed);
+    world.run();
+    world.pass(10);
+    world.run();
+    assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
 }
