@@ -39,6 +39,15 @@ pub(super) fn record(
         asked => asked.to_owned(),
     };
     validate::config(&config)?;
+    // Without an address of its own, the name of the step would not resolve.
+    let is_given = request
+        .extra_hosts
+        .iter()
+        .any(|given| given.host == config.hostname);
+    if matches!(host.network_mode.as_str(), "host" | "none") && !is_given {
+        let own = format!("{}:127.0.0.1", config.hostname);
+        host.extra_hosts.get_or_insert_default().push(own);
+    }
 
     let networks = network::initial(&host.network_mode, false, &Default::default(), &[])?;
     Ok(Record {

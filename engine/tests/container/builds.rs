@@ -193,10 +193,10 @@ pub(crate) async fn steps_leave_only_their_own_files(host: Host) -> Host {
     let container = worker(engine).create(next).await.unwrap();
     let (_, text) = run(
         &*container,
-        "cat /made; touch /x || echo refused; grep -c eth0 /proc/net/dev",
+        "cat /made; touch /x || echo refused; grep -c eth0 /proc/net/dev; grep buildkit /etc/hosts",
     )
     .await;
-    assert_eq!(text, "made\nrefused\n0\n");
+    assert_eq!(text, "made\nrefused\n0\n127.0.0.1\tbuildkitsandbox\n");
     host
 }
 
