@@ -5,7 +5,6 @@ use shoal_engine::Engine;
 use shoal_engine::container::WaitCondition;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
-use shoal_proto::spec::{Mount, MountKind};
 
 /// If the task writes to a volume or a bind mount, waits until its predecessors on this node have stopped.
 pub(super) async fn wait(
@@ -13,8 +12,7 @@ pub(super) async fn wait(
     task: &Task,
     is_wanted: &(dyn Fn(TaskId) -> bool + Sync),
 ) {
-    let holds_data = |mount: &Mount| mount.kind != MountKind::Tmpfs && !mount.read_only;
-    if !task.spec.container.mounts.iter().any(holds_data) {
+    if !task.spec.container.writes_data() {
         return;
     }
 

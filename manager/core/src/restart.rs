@@ -13,9 +13,7 @@ use std::time::Duration;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
-use shoal_proto::spec::{
-    Availability, MountKind, RestartCondition, RestartPolicy, ServiceMode, UpdateOrder,
-};
+use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceMode, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -259,11 +257,9 @@ pub(crate) fn in_the_way<'a>(
         let is_stopping = task.desired_state > TaskState::Running
             && task.status.state >= TaskState::Assigned
             && !task.status.state.is_terminal();
-        let mut mounts = task.spec.container.mounts.iter();
-        let has_data = mounts.any(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only);
         is_stopping
             && last.is_none_or(|last| last <= task.meta.created_at)
-            && (task.desired_state != TaskState::Remove || has_data)
+            && (task.desired_state != TaskState::Remove || task.spec.container.writes_data())
             && !is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))
     })
 }

@@ -69,6 +69,12 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
+    /// Returns whether the container can write to a volume or a bind mount.
+    pub fn writes_data(&self) -> bool {
+        let mut mounts = self.mounts.iter();
+        mounts.any(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only)
+    }
+
     /// Returns whether both specs describe the same container. New credentials for the registry
     /// change no container.
     pub fn is_same_container(&self, other: &Self) -> bool {
