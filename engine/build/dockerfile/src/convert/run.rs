@@ -460,11 +460,20 @@ fn device(text: &str) -> Result<pb::CdiDevice, Error> {
     Ok(device)
 }
 
+/// The build arguments that name proxies, in any letter case.
+pub(super) const PROXIES: [&str; 5] = [
+    "http_proxy",
+    "https_proxy",
+    "ftp_proxy",
+    "no_proxy",
+    "all_proxy",
+];
+
 /// Returns the proxies among the build arguments. Commands see them as variables, but they are no part of the
 /// cache's key. The classic builder lets a variable of `env` win; the argument's other spelling is then added to it,
 /// and counts for the key.
 fn proxies(options: &super::Options, env: &mut Vec<String>) -> Option<pb::ProxyEnv> {
-    let mut get = |name: &str| {
+    let get = |name: &str| {
         let is_set = |env: &[String], name: &str| {
             let mut names = env.iter().filter_map(|entry| entry.split_once('='));
             names.any(|(other, _)| other == name)
@@ -481,12 +490,13 @@ fn proxies(options: &super::Options, env: &mut Vec<String>) -> Option<pb::ProxyE
         let argument = arguments.rfind(|(argument, _)| argument.eq_ignore_ascii_case(name));
         argument.map(|(_, value)| value.clone()).unwrap_or_default()
     };
+    let [http_proxy, https_proxy, ftp_proxy, no_proxy, all_proxy] = PROXIES.map(get);
     let proxies = pb::ProxyEnv {
-        http_proxy: get("http_proxy"),
-        https_proxy: get("https_proxy"),
-        ftp_proxy: get("ftp_proxy"),
-        no_proxy: get("no_proxy"),
-        all_proxy: get("all_proxy"),
+        http_proxy,
+        https_proxy,
+        ftp_proxy,
+        no_proxy,
+        all_proxy,
     };
     (proxies != pb::ProxyEnv::default()).then_some(proxies)
 }

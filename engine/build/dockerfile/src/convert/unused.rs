@@ -1,12 +1,14 @@
 //! The warning of the classic builder about build arguments that nothing declares.
 
 use super::Converter;
+use super::run::PROXIES;
 use crate::Warning;
 use crate::ast::Kind;
 
 impl Converter<'_> {
     pub(super) fn warn_of_unused_arguments(&self) {
         let mut declared = self.declared.clone();
+        declared.extend(self.predefined().values().keys().cloned());
         for instruction in &self.source.file.instructions {
             if let Kind::Arg(pairs) = &instruction.kind {
                 declared.extend(pairs.iter().map(|pair| pair.name.clone()));
@@ -30,15 +32,6 @@ impl Converter<'_> {
 
 /// Returns whether a build argument has an effect without an `ARG`.
 fn works_undeclared(name: &str) -> bool {
-    let proxy = name.to_ascii_lowercase();
-    let is_proxy = matches!(
-        proxy.strip_suffix("_proxy"),
-        Some("http" | "https" | "ftp" | "no" | "all")
-    );
-    let of_platform = name.strip_prefix("BUILD").or(name.strip_prefix("TARGET"));
-    let is_predefined = matches!(
-        of_platform,
-        Some("PLATFORM" | "OS" | "OSVERSION" | "ARCH" | "VARIANT" | "STAGE")
-    );
-    is_proxy || is_predefined || name.starts_with("BUILDKIT_") || name == "SOURCE_DATE_EPOCH"
+    let is_proxy = PROXIES.iter().any(|proxy| proxy.eq_ignore_ascii_case(name));
+    is_proxy || name.starts_with("BUILDKIT_") || name == "SOURCE_DATE_EPOCH"
 }
