@@ -11,7 +11,7 @@ use shoal_engine::image::reference::Reference;
 use shoal_manager::{ManagerHandle, TagSearch};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::Service;
-use shoal_proto::wire::TaggedImage;
+use shoal_proto::wire::{TagOrigin, TaggedImage};
 
 mod answers;
 mod deployed;
@@ -98,7 +98,7 @@ pub(crate) async fn decide(
     }
     let (tag, refusal) = (&question.tag, question.refusal.as_ref());
     let name = tag.to_string();
-    let mut search = match search {
+    let search = match search {
         Some(made) => made,
         None => manager.find_tag(&name).await,
     };
@@ -119,35 +119,37 @@ pub(crate) async fn decide(
         Some(service) => Deployed::of(&manager.local(), service, tag),
         None => Deployed::latest(&manager.local(), tag),
     };
+    // Whether no registry and no silent manager can have a newer image than the search has found.
+    let mut is_certain = search.is_complete;
     if let Some(deployed) = &deployed
         && refusal.is_some()
-        && search.is_complete
+        && is_certain
     {
         // A registry that is silent, refuses or has deleted the tag matters only if the image may have come from it.
         let exact = format!("{name}@{}", deployed.digest);
         let is_own = has_own_image(&manager.find_tag(&exact).await);
         // An image that no node can get is not worth keeping.
-        search.is_complete = is_own || deployed.is_lost;
+        is_certain = is_own || deployed.is_lost;
         if !is_own && deployed.is_lost {
             doubt = outage.map(|why| may_be_newer(tag, why));
         }
     }
+    let origin = search.latest.as_ref().map(|(_, origin)| origin);
     if let Some(deployed) = deployed
-        && is_outdated(&search, manager.now().since(deployed.since))
+        && is_outdated(origin, is_certain, manager.now().since(deployed.since))
     {
         let tagged = match search.latest {
             Some((node, _)) => manager.describe_tag(node, &name).await.ok(),
             None => None,
         };
-        let has_other = tagged
-            .as_ref()
-            .is_some_and(|image| image.digest != deployed.digest);
-        let warning = keeping(tag, &deployed, outage, has_other);
-        // Nothing is kept from the user if the tag means this very image, and no service has got another one since.
-        let is_kept = tagged.is_none() || has_other || service.is_some();
-        let warning = match doubt {
-            Some(doubt) if is_private && !has_other || !is_kept => Some(doubt),
-            _ => is_kept.then_some(warning),
+        let kept = |has_other| Some(keeping(tag, &deployed, outage, has_other));
+        let warning = match tagged {
+            Some(image) if image.digest != deployed.digest => kept(true),
+            // Nothing is kept from the user: the tag means this very image, and no service has got another one since.
+            Some(_) if service.is_none() => doubt,
+            // The refused login says more.
+            _ if is_private && doubt.is_some() => doubt,
+            _ => kept(false),
         };
         return Ok(Some(Meaning {
             digest: deployed.digest,
@@ -211,21 +213,18 @@ fn may_be_newer(tag: &Reference, refusal: &Failure) -> String {
 
 /// Returns whether the managers' knowledge of a tag may be older than a rollout of the tag that began
 /// `rollout` ago.
-fn is_outdated(search: &TagSearch, rollout: Duration) -> bool {
-    let Some((_, origin)) = &search.latest else {
+fn is_outdated(origin: Option<&TagOrigin>, is_certain: bool, rollout: Duration) -> bool {
+    let Some(origin) = origin else {
         return true;
     };
     // A later update of the service, for example of its variables, must not hide a new build.
-    let is_certain = origin.is_own && search.is_complete;
-    let is_older = |age| !is_certain && Duration::from_millis(age) > rollout;
+    let is_newest = origin.is_own && is_certain;
+    let is_older = |age| !is_newest && Duration::from_millis(age) > rollout;
     origin.age_millis.is_none_or(is_older)
 }
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::id::NodeId;
-    use shoal_proto::wire::TagOrigin;
-
     use super::*;
 
     #[test]
@@ -250,20 +249,13 @@ mod tests {
 
     #[test]
     fn a_rollout_counts_only_if_the_managers_may_have_missed_a_newer_tag() {
-        let outdated = |latest: Option<(Option<u64>, bool)>, is_complete| {
-            let latest = latest.map(|(age_millis, is_own)| {
-                let origin = TagOrigin {
-                    age_millis,
-                    is_own,
-                    created: 0,
-                };
-                (NodeId::from_bits(1), origin)
+        let outdated = |latest: Option<(Option<u64>, bool)>, is_certain| {
+            let origin = latest.map(|(age_millis, is_own)| TagOrigin {
+                age_millis,
+                is_own,
+                created: 0,
             });
-            let search = TagSearch {
-                latest,
-                is_complete,
-            };
-            is_outdated(&search, Duration::from_millis(100))
+            is_outdated(origin.as_ref(), is_certain, Duration::from_millis(100))
         };
         assert!(outdated(None, true), "pruned everywhere");
         assert!(outdated(None, false));
