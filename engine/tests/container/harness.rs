@@ -47,6 +47,7 @@ const TESTS: &[(&str, Test)] = tests![
     life::runs_and_exits,
     life::a_missing_program_is_told_as_docker_does,
     life::stop_asks_and_then_kills,
+    life::a_signal_during_the_exit_is_a_conflict,
     life::a_restart_gives_a_new_process,
     life::pause_freezes,
     life::auto_remove_leaves_nothing,

@@ -156,6 +156,22 @@ pub(crate) async fn stop_asks_and_then_kills(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn a_signal_during_the_exit_is_a_conflict(host: Host) -> Host {
+    let containers = host.engine.containers();
+    for round in 0..5 {
+        let id = host
+            .start(&format!("ends{round}"), &["sleep", "0.05"])
+            .await;
+        let failure = loop {
+            if let Err(failure) = containers.kill(&id, Some("WINCH")).await {
+                break failure;
+            }
+        };
+        assert_eq!(failure.kind, ErrorKind::Conflict, "{failure}");
+    }
+    host
+}
+
 pub(crate) async fn a_restart_gives_a_new_process(host: Host) -> Host {
     let id = host.start("again", &["sleep", "100"]).await;
     let before = host.inspect(&id).await.state.pid;

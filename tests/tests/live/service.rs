@@ -491,6 +491,14 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
     lab.shoal(&["start", "m1"])?.ok()?;
     converged(&lab, "m1", "s", "1/1")?;
     only_the_new_one_runs()?;
+
+    // The secrets of a task go when it ends.
+    lab.ok("m1", "secret create key /etc/passwd")?;
+    lab.ok("m1", "service update --secret-add key s")?;
+    let with_secret = lab.ok("m1", "ps -q --filter name=s")?;
+    lab.ok("m1", "service update --secret-rm key s")?;
+    let refusal = lab.docker("m1", &["start", &with_secret])?.refused()?;
+    ensure!(refusal.contains("service update --force s"), "{refusal}");
     lab.down()
 }
 
