@@ -221,6 +221,7 @@ impl Cache {
             operation: new.operation,
             inputs: new.inputs,
             outputs: Some(layers),
+            times: new.outputs.iter().flat_map(Tree::times).collect(),
             description: new.description,
             note: new.note,
             created: now,
@@ -419,11 +420,11 @@ fn drop_later(outputs: Vec<Outputs>) {
 /// Pins the layers of a record. Returns `None` if one is missing.
 fn pin(layers: &Arc<LayerStore>, record: &Record) -> Option<Outputs> {
     let outputs = record.outputs.as_ref()?.iter();
-    let outputs = outputs.map(|output| {
-        let pins = output.iter().map(|layer| layers.pin(layer).map(Arc::new));
-        pins.collect::<Option<Tree>>()
-    });
-    outputs.collect()
+    let mut times = record.times.iter().copied();
+    let mut dated = |layer| Some(Arc::new(layers.pin(layer)?.dated(times.next().flatten())));
+    outputs
+        .map(|output| output.iter().map(&mut dated).collect::<Option<Tree>>())
+        .collect()
 }
 
 /// Selects the sources whose layers a result contains.

@@ -8,6 +8,7 @@ use shoal_engine_sys::fs::Directory;
 use shoal_image::layer::LayerPin;
 use shoal_image::snapshot::MountedRoot;
 use shoal_image::{Digest, ImageStore};
+use shoal_proto::time::Timestamp;
 
 use crate::BuildError;
 use crate::operation::file;
@@ -63,6 +64,15 @@ impl View {
 }
 
 impl Tree {
+    /// Returns when a step has made each layer, starting with the lowest.
+    pub(crate) fn times(&self) -> impl Iterator<Item = Option<Timestamp>> {
+        let pins = match self {
+            Self::Layers(pins) => &pins[..],
+            _ => &[],
+        };
+        pins.iter().map(|pin| pin.record().created)
+    }
+
     /// An empty root directory, as `FROM scratch` has it.
     pub fn empty() -> Self {
         Self::Layers(Arc::from([]))

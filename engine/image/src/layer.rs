@@ -158,6 +158,15 @@ impl LayerPin {
         &self.record
     }
 
+    /// Gives this pin alone the time of a build step, if there is one. Steps at other times can make the same layer.
+    #[must_use]
+    pub fn dated(mut self, created: Option<Timestamp>) -> Self {
+        if created.is_some() && created != self.record.created {
+            Arc::make_mut(&mut self.record).created = created;
+        }
+        self
+    }
+
     /// Turns the pin into a permanent reference of an image or snapshot. The owner must later call
     /// [`LayerStore::release`].
     pub fn keep(self) {

@@ -297,16 +297,18 @@ impl Workspace {
     }
 
     /// Turns the changes into a layer like [`Self::adopt`]. Without changes, this is the empty layer, so that each
-    /// step of a build has one. Images leave it out.
+    /// step of a build has one. Images leave it out. The pin has the time of this step, even if the layer is older.
     ///
     /// # Errors
     /// See [`Self::adopt`].
     pub fn finish(self) -> Result<LayerPin, Failure> {
         let layers = Arc::clone(&self.inner.layers);
-        match self.adopt()? {
-            Some(layer) => Ok(layer),
-            None => Ok(layers.add(&END[..], None)?),
-        }
+        let clock = Arc::clone(&self.inner.options.clock);
+        let layer = match self.adopt()? {
+            Some(layer) => layer,
+            None => layers.add(&END[..], None)?,
+        };
+        Ok(layer.dated(Some(clock.now())))
     }
 
     /// Finds the changes in the copy of all files, and stores them as a layer.

@@ -53,6 +53,7 @@ fn builds_get_files_from_every_source() -> anyhow::Result<()> {
     linked_targets_have_their_own_files_and_secrets(&site)?;
     a_written_layout_is_a_base(&site)?;
     a_build_without_the_cache_repeats_its_bytes(&site)?;
+    an_image_has_the_time_of_its_last_step(&site)?;
     private_servers_get_their_secrets(&site)?;
     a_classic_build_joins_a_network(&site)?;
     a_classic_copy_needs_only_one_of_its_patterns(&site)?;
@@ -119,6 +120,22 @@ fn a_build_without_the_cache_repeats_its_bytes(site: &Site) -> anyhow::Result<()
         ensure!(site.read("repeated/lines")? == "line\n");
         let time = fs::metadata(format!("{root}/repeated/lines"))?.modified()?;
         ensure!(time.duration_since(std::time::UNIX_EPOCH)?.as_secs() == 1000);
+    }
+    Ok(())
+}
+
+fn an_image_has_the_time_of_its_last_step(site: &Site) -> anyhow::Result<()> {
+    let root = &site.root;
+    site.write("dated/file", "the same")?;
+    for step in ["COPY file /", "RUN true"] {
+        site.write("dated/Dockerfile", &format!("FROM {NAME}\n{step}\n"))?;
+        let created = |flag: &str| {
+            site.build(&format!("{flag} -t dated {root}/dated"))?;
+            site.client.ok("inspect -f {{.Created}} dated")
+        };
+        let (first, second) = (created("--no-cache")?, created("--no-cache")?);
+        ensure!(first != second, "{step}");
+        ensure!(created("--no-cache=false")? == second, "{step}");
     }
     Ok(())
 }

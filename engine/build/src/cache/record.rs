@@ -55,6 +55,9 @@ pub(crate) struct Record {
     /// Layers of each output, starting with the lowest. `None` if the files were deleted while there are
     /// later results: these can only be found if the definition of this step is still known.
     pub(crate) outputs: Option<Vec<Vec<Digest>>>,
+    /// When the steps made these layers, in the same order. Without it, the layers tell.
+    #[serde(default)]
+    pub(crate) times: Vec<Option<Timestamp>>,
     pub(crate) description: Description,
     /// What the source of the files wants to know the next time; empty for steps.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -109,8 +109,8 @@ fn plain(platform: &Platform) -> Map<String, Value> {
     config
 }
 
-/// Adds times to the history, and marks its entries without a layer. Times come from the layers, so that an
-/// unchanged result is the same image.
+/// Adds times to the history, and marks its entries without a layer. Times come from the steps, so that a
+/// cached result is the same image.
 fn complete(mut config: Map<String, Value>, layers: &[Layer]) -> BuiltImage {
     let history = config.remove("history").and_then(|history| match history {
         Value::Array(history) => Some(history),

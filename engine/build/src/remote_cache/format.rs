@@ -119,6 +119,9 @@ struct Addition {
     /// [`CachedLayer::named`] of the highest layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named: Option<Vec<PathBuf>>,
+    /// Times of the layers above the base. Steps at different times can make the same layer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    times: Vec<Option<Timestamp>>,
 }
 
 /// Returns the records for steps, without those that lead to no result. `place` returns the position of the highest
@@ -173,7 +176,9 @@ fn record_of(
     });
     let layers = step.layers.iter().enumerate();
     let empty = layers.filter(|(_, layer)| layer.digest == *EMPTY_LAYER);
+    let times = step.layers.iter().map(|layer| layer.created);
     let addition = || Addition {
+        times: times.skip_while(Option::is_none).collect(),
         keys: step.keys.clone(),
         empty: empty.map(|(position, _)| position).collect(),
         named: last.and_then(|last| last.named.clone()),
@@ -223,6 +228,9 @@ pub(super) fn steps(
             named: None,
         };
         let mut layers: Vec<_> = layers.into_iter().map(plain).collect();
+        for (layer, time) in layers.iter_mut().rev().zip(addition.times.iter().rev()) {
+            layer.created = *time;
+        }
         if let Some(last) = layers.last_mut() {
             let created = result.created.as_deref();
             last.created = created.and_then(|created| Timestamp::parse(created).ok());
@@ -245,6 +253,7 @@ pub(super) fn steps(
 /// Completes the layers below the highest ones with what other steps tell of them.
 fn complete(steps: &mut [CachedStep]) {
     let last = steps.iter().filter_map(|step| step.layers.last());
+    let last = last.filter(|layer| layer.digest != *EMPTY_LAYER);
     let known: HashMap<_, _> = last.map(|layer| (layer.digest, layer.clone())).collect();
     let mut left = MOST_NAMES;
     for layer in steps.iter_mut().flat_map(|step| &mut step.layers) {
@@ -254,7 +263,8 @@ fn complete(steps: &mut [CachedStep]) {
         let names = known.named.as_ref().map_or(0, Vec::len);
         if let Some(rest) = left.checked_sub(names) {
             left = rest;
-            layer.clone_from(known);
+            layer.named.clone_from(&known.named);
+            layer.created = layer.created.or(known.created);
         }
     }
 }
@@ -358,6 +368,25 @@ mod tests {
         assert_eq!(read, config);
         let steps = steps(&read.records, |top| read.chain(top));
         assert_eq!(sorted(steps), sorted(example()));
+    }
+
+    #[test]
+    fn a_result_keeps_its_times_if_an_earlier_step_has_run_again() {
+        let mut example = example();
+        example[0].layers[1].created = Some(Timestamp::from_seconds(8));
+        example[1].layers[2].created = Some(Timestamp::from_seconds(9));
+        let mut chains = Chains::default();
+        let records = records(&example, |step| {
+            chains.add(step.filled().map(|layer| layer.digest))
+        });
+        let config = Config {
+            layers: chains.layers,
+            records,
+        };
+        assert_eq!(
+            sorted(steps(&config.records, |top| config.chain(top))),
+            sorted(example)
+        );
     }
 
     #[test]

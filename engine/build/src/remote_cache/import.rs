@@ -167,10 +167,11 @@ impl Hit {
 
     /// Returns the result if this node has all of its layers.
     pub(crate) fn present(&self, images: &ImageStore) -> Option<Tree> {
-        let pins = self
-            .layers()
-            .map(|layer| images.layers().pin_intact(&layer));
-        pins.map(|pin| pin.map(Arc::new)).collect()
+        let pins = self.step.layers.iter().map(|layer| {
+            let pin = images.layers().pin_intact(&layer.digest)?;
+            Some(Arc::new(pin.dated(layer.created)))
+        });
+        pins.collect()
     }
 
     /// Loads the layers that this node does not have. After a failure, no step finds a result in the same list
@@ -203,7 +204,7 @@ impl List {
     ) -> Result<LayerPin, BuildError> {
         let store = Arc::clone(images.layers());
         if let Some(pin) = store.pin_intact(&layer.digest) {
-            return Ok(pin);
+            return Ok(pin.dated(layer.created));
         }
         let pin = if layer.digest == *EMPTY_LAYER {
             let layers = Arc::clone(&store);
@@ -219,11 +220,11 @@ impl List {
             let place = &self.place;
             place.layer(images, packed, &layer.digest, report).await?
         };
-        if layer.created.is_none() && layer.named.is_none() {
-            return Ok(pin);
+        if layer.digest == *EMPTY_LAYER || layer.created.is_none() && layer.named.is_none() {
+            return Ok(pin.dated(layer.created));
         }
         let (created, named) = (layer.created, layer.named.clone());
         let describe = move || Ok(store.describe(pin, created, named).map_err(Failure::from)?);
-        blocking(describe).await
+        Ok(blocking(describe).await?.dated(created))
     }
 }
