@@ -537,7 +537,8 @@ impl Snapshots {
                 let path = self.inner.path.join(container).join("root");
                 MountedRoot::new(None, &path).map_err(failed)
             }
-            SnapshotDriver::Overlay if record.layers.is_empty() => {
+            // Overlayfs cannot mount a single folder, and empty layers do not count.
+            SnapshotDriver::Overlay if self.lower_names(&record.layers)?.is_empty() => {
                 let init = self.inner.layers.links_path().join(init::NAME);
                 let mapped = record
                     .id_map

@@ -417,6 +417,23 @@ fn an_image_may_have_a_layer_twice() {
 }
 
 #[test]
+fn an_image_may_have_only_an_empty_layer() {
+    in_both(|fixture| {
+        let empty = fixture.layers.add(&archive(&[])[..], None).unwrap();
+        let snapshots = &fixture.snapshots;
+        snapshots
+            .prepare("c1", &[empty.record().digest], PrepareOptions::default())
+            .unwrap();
+        let volume = fixture.host.path().join("volume");
+        std::fs::create_dir(&volume).unwrap();
+        snapshots
+            .copy_up("c1", Path::new("/data"), &volume)
+            .unwrap();
+        assert_eq!(volume.read_dir().unwrap().count(), 0);
+    });
+}
+
+#[test]
 fn an_image_may_have_no_layer_at_all() {
     in_both(|fixture| {
         let options = PrepareOptions::default();

@@ -739,3 +739,25 @@ async fn a_build_sends_the_events_tag_and_create() {
     let expected = ["tag app:1".to_owned(), format!("create {}", added.id)];
     assert_eq!(*listener.0.lock().unwrap(), expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_without_a_time_is_not_pruned_for_its_age() {
+    let fixture = Fixture::new();
+    for (name, time) in [
+        ("timeless", ""),
+        ("old", r#""created":"1970-01-01T00:00:00Z","#),
+    ] {
+        let config = format!(r#"{{{time}"os":"linux","rootfs":{{"type":"layers"}}}}"#);
+        let manifest = format!(r#"[{{"Config":"c.json","RepoTags":["{name}:1"],"Layers":[]}}]"#);
+        let files = [
+            ("c.json", config.as_bytes()),
+            ("manifest.json", manifest.as_bytes()),
+        ];
+        fixture.load(&archive(&files)).await.unwrap();
+    }
+    let old = Filters::default()
+        .with("dangling", "false")
+        .with("until", "24h");
+    fixture.store.prune(&old).await.unwrap();
+    assert_eq!(fixture.tags(), ["timeless:1"]);
+}
