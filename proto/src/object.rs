@@ -326,15 +326,27 @@ pub struct Service {
     /// When the spec got its image; zero if the cluster had the first level then.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub image_since: Timestamp,
+    /// The same for the previous spec.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub previous_image_since: Timestamp,
 }
 
 impl Service {
     /// Replaces the spec, and notes the time if that changes the image.
     pub fn set_spec(&mut self, spec: ServiceSpec, now: Timestamp) {
+        self.previous_image_since = self.image_since;
         if spec.task.container.image != self.spec.task.container.image {
             self.image_since = now;
         }
         self.spec = spec;
+    }
+
+    /// Goes back to the previous spec. Its image keeps its time, so that it does not count as newer than later builds.
+    pub fn restore_spec(&mut self, previous: ServiceSpec) {
+        if previous.task.container.image != self.spec.task.container.image {
+            std::mem::swap(&mut self.image_since, &mut self.previous_image_since);
+        }
+        self.spec = previous;
     }
 }
 

@@ -148,6 +148,7 @@ pub(crate) fn evidence(service: &Service, slot: &[Arc<Task>], now: Timestamp) ->
     if is_running(service) {
         let failed = ended.filter(|task| counts_as_failed(service, slot, task, now));
         needed.extend(failed.max_by_key(age));
+        needed.extend(first_new(service, slot).filter(|_| !config(service).delay.is_zero()));
         needed.extend(displaced(service, slot).filter(|_| may_exit(&service.spec.task)));
     } else if slot.iter().any(|task| is_alive(task) && !is_current(task)) {
         // Without the task that failed to replace it, the old task would start the same update again.
@@ -378,7 +379,7 @@ fn roll_back(
 ) -> Arc<Service> {
     let reason = reason::reason(&draft.store, culprit);
     let mut rolled_back = Service::clone(service);
-    rolled_back.set_spec(previous.clone(), draft.now);
+    rolled_back.restore_spec(previous.clone());
     rolled_back.previous_spec = None;
     rolled_back.spec_version = service.spec_version + 1;
     rolled_back.previous_spec_version = 0;
@@ -526,16 +527,14 @@ fn survey(
         };
         // The restart policy decides when a failed task is replaced.
         if failed.contains(&key) {
+            wait_for_delay(draft, service, config, slot, &mut progress);
             continue;
         }
         if clean.is_empty() {
             if !dirty.is_empty() || is_slot_dirty(draft, &mut freshness, slot) {
                 progress.pending.push((running(&dirty), key));
-            } else if let Some(end) =
-                end_of_delay(service, config, slot).filter(|end| *end > draft.now)
-            {
-                progress.busy += 1;
-                draft.wake(Due::Service(service.id), end);
+            } else if newest(slot).is_some_and(|task| task.status.state == TaskState::Complete) {
+                wait_for_delay(draft, service, config, slot, &mut progress);
             }
 
             continue;
@@ -558,11 +557,27 @@ fn survey(
     progress
 }
 
-/// Returns when the update delay ends in a slot whose new task has done its work and exited.
-fn end_of_delay(service: &Service, config: &UpdateConfig, slot: &[Arc<Task>]) -> Option<Timestamp> {
-    let task = newest(slot)
-        .filter(|task| task.status.state == TaskState::Complete && is_of_update(service, task))?;
-    Some(slot::began(task).after(config.delay))
+/// Returns the task from which the update delay of a slot counts, so that restarts do not prolong it.
+fn first_new<'a>(service: &Service, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+    let new = slot
+        .iter()
+        .filter(|task| is_of_update(service, task) && !slot::began(task).is_zero());
+    new.min_by_key(|task| slot::began(task))
+}
+
+/// Counts a slot as busy until the update delay has passed, although its new task has failed or exited.
+fn wait_for_delay(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    config: &UpdateConfig,
+    slot: &[Arc<Task>],
+    progress: &mut Progress,
+) {
+    let end = first_new(service, slot).map(|task| slot::began(task).after(config.delay));
+    if let Some(end) = end.filter(|end| *end > draft.now) {
+        progress.busy += 1;
+        draft.wake(Due::Service(service.id), end);
+    }
 }
 
 /// Counts the slot as busy until its new task is running and the update delay has passed. While a

@@ -166,7 +166,7 @@ pub(super) fn roll_back(
 
     updated.previous_spec = Some(Arc::new(service.spec.clone()));
     updated.previous_spec_version = service.spec_version;
-    updated.set_spec((**previous).clone(), now);
+    updated.restore_spec((**previous).clone());
     updated.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,

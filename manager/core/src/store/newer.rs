@@ -112,6 +112,7 @@ fn restrict_object(object: &mut Object) {
             restrict_status(service.update_status.as_mut());
             service.spec.lone_amount = false;
             service.image_since = Timestamp::ZERO;
+            service.previous_image_since = Timestamp::ZERO;
         }
         Object::Network(network) => Arc::make_mut(network).spec.mtu_is_of_path = false,
         Object::Task(_) | Object::Secret(_) | Object::Config(_) | Object::Attachment(_) => {}

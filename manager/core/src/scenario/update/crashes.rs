@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_proto::spec::{UpdateConfig, UpdateOrder};
+use shoal_proto::spec::{FailureAction, UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use super::{config, started};
@@ -36,6 +36,39 @@ fn outcome(monitor: u64, delay: u64, life: u64) -> (&'static str, usize) {
 #[test]
 fn a_crash_within_the_delay_fails_the_update() {
     assert_eq!(outcome(5, 10, 8), ("paused", 2));
+}
+
+#[test]
+fn a_tolerated_failure_does_not_shorten_the_delay() {
+    for history in [0, 5] {
+        let update = UpdateConfig {
+            delay: Duration::from_secs(30),
+            failure_action: FailureAction::Continue,
+            ..UpdateConfig::default()
+        };
+        let (mut world, web) = started(update, 3);
+        world.limit_history(history);
+        world.update(web, |spec| image(spec, "crashes"));
+        let mut left = Vec::new();
+        for _ in 0..100 {
+            world.run();
+            let (new, old): (Vec<_>, Vec<_>) = world
+                .running(web)
+                .into_iter()
+                .partition(|task| task.spec_version == 2);
+            left.push(old.len());
+            new.iter()
+                .for_each(|task| world.report(task.id, TaskState::Failed));
+            world.run();
+            world.pass(1);
+        }
+        assert_eq!(
+            [left[29], left[31], left[59], left[62]],
+            [2, 1, 1, 0],
+            "{history}"
+        );
+        assert_eq!(world.update_state(web), "completed");
+    }
 }
 
 #[test]

@@ -212,5 +212,6 @@ fn a_service_knows_since_when_it_has_its_image() {
     world.pass(1);
     world.run();
     assert_eq!(world.update_state(web), "rollback_completed");
-    assert!(created < updated && updated < world.service(web).image_since);
+    assert!(created < updated);
+    assert_eq!(world.service(web).image_since, created);
 }

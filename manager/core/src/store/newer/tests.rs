@@ -100,7 +100,8 @@ fn entries_have_only_the_fields_of_the_level() {
         }),
         Change::put(Service {
             update_status: Some(status.clone()),
-            image_since: Timestamp::from_seconds(1),
+            image_since: Timestamp::from_seconds(2),
+            previous_image_since: Timestamp::from_seconds(1),
             ..service(2, "web")
         }),
         Change::Node {
@@ -126,6 +127,7 @@ fn entries_have_only_the_fields_of_the_level() {
         "level",
         "rollback_reason",
         "image_since",
+        "previous_image_since",
     ];
     let written = |store: &Store, mut changes: Vec<Change>| {
         restrict(store, &mut changes);
