@@ -152,7 +152,7 @@ impl PortTable {
         request: &PortPublish,
         addrs: &[IpAddr],
         port: u16,
-    ) -> Result<Vec<PublishedPort>, ReserveError> {
+    ) -> Result<Vec<PublishedPort>, (IpAddr, ReserveError)> {
         let mut taken = Vec::new();
         for host_ip in addrs.iter().copied() {
             let key = PortKey {
@@ -171,7 +171,7 @@ impl PortTable {
                 Err(ReserveError::Bind(error)) if !taken.is_empty() && has_no_version(&error) => {}
                 Err(why) => {
                     self.release(&taken);
-                    return Err(why);
+                    return Err((host_ip, why));
                 }
             }
         }
@@ -204,7 +204,8 @@ impl PortTable {
             }
         }
 
-        let (port, why) = refusal.unwrap_or((request.host_port, ReserveError::InUse));
+        let (port, (host_ip, why)) =
+            refusal.unwrap_or((request.host_port, (addrs[0], ReserveError::InUse)));
         let why = match why {
             ReserveError::InUse => "port is already allocated".to_owned(),
             ReserveError::Bind(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -218,7 +219,6 @@ impl PortTable {
             ReserveError::Bind(error) => error.to_string(),
         };
 
-        let host_ip = addrs[0];
         let host_ip = if host_ip.is_ipv6() {
             format!("[{host_ip}]")
         } else {
@@ -250,7 +250,7 @@ impl PortTable {
                 Ok(taken) => return Ok(taken),
                 // The host does not support the IP version or the protocol, so all other ports
                 // would fail too.
-                Err(ReserveError::Bind(error)) if has_no_version(&error) => {
+                Err((_, ReserveError::Bind(error))) if has_no_version(&error) => {
                     return Err(Failure::new(
                         ErrorKind::Internal,
                         format!("cannot publish on {}: {error}", addrs[0]),

@@ -19,6 +19,9 @@ pub struct Zone {
     pub network: String,
     names: BTreeMap<String, BTreeSet<Ipv4Addr>>,
     owners: BTreeMap<Ipv4Addr, String>,
+    /// Virtual addresses of services that have no running task on this network.
+    #[serde(default)]
+    idle: BTreeSet<Ipv4Addr>,
 }
 
 /// A zone that can be replaced while DNS servers use it.
@@ -95,7 +98,6 @@ impl Zone {
             }
         }
 
-        let mut idle = Vec::new();
         for (id, service) in &network.services {
             let tasks = backends.get(id).map(Vec::as_slice).unwrap_or_default();
             let names = std::iter::once(&service.name).chain(&service.aliases);
@@ -104,7 +106,6 @@ impl Zone {
                 zone.announce(name);
                 zone.announce(&own);
                 match (service.mode, service.virtual_ip) {
-                    (EndpointMode::Vip, Some(addr)) if tasks.is_empty() => idle.push((name, addr)),
                     (EndpointMode::Vip, Some(addr)) => zone.add(name, addr),
                     _ => tasks.iter().for_each(|addr| zone.add(name, *addr)),
                 }
@@ -114,16 +115,9 @@ impl Zone {
 
             if let Some(addr) = service.virtual_ip {
                 zone.own(addr, &service.name);
+                zone.idle.extend(tasks.is_empty().then_some(addr));
             }
         }
-
-        // Several services may share an alias. One without tasks would refuse its part of the connections.
-        idle.retain(|(name, _)| {
-            zone.resolve(&name.to_ascii_lowercase())
-                .is_none_or(BTreeSet::is_empty)
-        });
-        idle.into_iter()
-            .for_each(|(name, addr)| zone.add(name, addr));
 
         let of_services: BTreeSet<String> = zone.names.keys().cloned().collect();
         for (owner, endpoint) in network.endpoints.iter() {
@@ -178,24 +172,101 @@ impl View {
         linked.or_else(|| self.resolve_in_zones(name))
     }
 
+    /// A virtual address without tasks refuses connections, so it counts only if the name has no other address.
+    /// Services may share an alias, and the tasks of a service get a new network only as they are replaced.
     fn resolve_in_zones(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
-        let mut known = None;
+        let mut fallback: Option<Vec<Ipv4Addr>> = None;
         for zone in &self.zones {
             let zone = zone.load();
-            if let Some(addrs) = zone.resolve(name) {
-                if !addrs.is_empty() {
-                    return Some(addrs.iter().copied().collect());
-                }
-
-                known = Some(Vec::new());
+            let Some(addrs) = zone.resolve(name) else {
+                continue;
+            };
+            let working: Vec<_> = addrs.difference(&zone.idle).copied().collect();
+            if !working.is_empty() {
+                return Some(working);
+            }
+            if fallback.as_ref().is_none_or(Vec::is_empty) {
+                fallback = Some(addrs.iter().copied().collect());
             }
         }
 
-        known
+        fallback
     }
 
     /// Returns the name for the reverse lookup of an address.
     pub fn owner(&self, addr: Ipv4Addr) -> Option<String> {
         self.zones.iter().find_map(|zone| zone.load().owner(addr))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::assignment::{EndpointRecord, NetworkRecord, ServiceRecord};
+    use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
+
+    use super::*;
+
+    /// Returns the zone of a network whose services all have the alias `app`. Each is given by the last byte of its
+    /// virtual address, and by whether it has a running task there.
+    fn zone(services: &[(u8, bool)]) -> SharedZone {
+        let network = NetworkId::from_bits(1);
+        let service = |number: u8| ServiceRecord {
+            network,
+            service: ServiceId::from_bits(number.into()),
+            name: format!("s{number}"),
+            aliases: vec!["app".to_owned()],
+            mode: EndpointMode::Vip,
+            virtual_ip: Some(Ipv4Addr::new(10, 0, 0, number)),
+        };
+        let task = |&(number, serving): &(u8, bool)| EndpointRecord {
+            network,
+            owner: EndpointOwner::Task(TaskId::from_bits(number.into())),
+            addr: Ipv4Addr::new(10, 0, 1, number),
+            node: NodeId::default(),
+            node_addr: None,
+            service: Some(service(number).service),
+            name: String::new(),
+            aliases: Vec::new(),
+            serving,
+            lost: false,
+            former_ports: Vec::new(),
+        };
+        let record = NetworkRecord {
+            id: network,
+            name: "net".to_owned(),
+            driver: "overlay".to_owned(),
+            subnet: None,
+            gateway: None,
+            vni: 1,
+            mtu: 0,
+            internal: false,
+            ingress: false,
+            attachable: false,
+            node_address: None,
+        };
+        let endpoints = services.iter().map(task).map(|one| (one.owner, one));
+        let services = services.iter().map(|(number, _)| service(*number));
+        let zone = Zone::of_cluster(&ClusterNetwork {
+            record,
+            endpoints: Arc::new(endpoints.collect()),
+            services: services.map(|one| (one.service, one)).collect(),
+        });
+        Arc::new(ArcSwap::from_pointee(zone))
+    }
+
+    #[test]
+    fn a_virtual_address_without_tasks_is_the_last_resort() {
+        let app = |networks: &[&[(u8, bool)]]| {
+            let view = View {
+                zones: networks.iter().map(|services| zone(services)).collect(),
+                ..View::default()
+            };
+            let addrs = view.resolve("app").expect("a known name");
+            Vec::from_iter(addrs.iter().map(|addr| addr.octets()[3]))
+        };
+        assert_eq!(app(&[&[(1, false), (2, true), (3, true)]]), [2, 3]);
+        assert_eq!(app(&[&[(1, false)], &[(2, true)]]), [2]);
+        assert_eq!(app(&[&[(1, true)], &[(2, true)]]), [1]);
+        assert_eq!(app(&[&[], &[(1, false)], &[(2, false)]]), [1]);
     }
 }
