@@ -572,8 +572,9 @@ impl VolumeStore {
         if !mount::is_mountpoint(&path).map_err(mount)? {
             let (options, data) = mount::parse_options(&source.options);
             let data = server::with_address(&source.kind, &source.device, &data).map_err(mount)?;
-            mount::mount_with(&source.kind, &source.device, &path, &options, &data)
-                .map_err(mount)?;
+            let attempt =
+                |data: &str| mount::mount_with(&source.kind, &source.device, &path, &options, data);
+            server::with_any_version(&source.kind, &data, attempt).map_err(mount)?;
         }
         mounted_for.insert(container.to_owned());
         Ok(path)
