@@ -64,7 +64,7 @@ impl From<Failure> for LaunchError {
     fn from(failure: Failure) -> Self {
         Self {
             failure,
-            exit_code: 128,
+            exit_code: super::lifecycle::START_FAILED,
             may_pass: false,
         }
     }

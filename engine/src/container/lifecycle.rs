@@ -268,7 +268,10 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
                 may_retry,
             },
         ) => {
-            next.exit_code = exit_code;
+            // As in dockerd, the general code does not hide how the last run has failed.
+            if exit_code != START_FAILED || next.exit_code == 0 {
+                next.exit_code = exit_code;
+            }
             next.error = error;
             launch_failed(&mut next, wishes, at, may_retry)
         }
@@ -326,6 +329,9 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
     };
     Ok((next, commands))
 }
+
+/// Exit status after a failed start, unless the program is missing or cannot run.
+pub(super) const START_FAILED: i32 = 128;
 
 const NOTIFY: Command = Command::NotifyWaiters { run_ended: false };
 
@@ -467,6 +473,19 @@ mod tests {
             error: "nope".to_owned(),
             at: Timestamp::from_seconds(5),
             may_retry: false,
+        }
+    }
+
+    #[test]
+    fn a_failed_start_keeps_the_code_of_a_failed_run() {
+        for (before, of_start, after) in [(0, 128, 128), (137, 128, 137), (137, 127, 127)] {
+            let stopped = State {
+                phase: Phase::Exited,
+                exit_code: before,
+                ..State::default()
+            };
+            let (state, _) = run(&stopped, &policy("no", 0), launch_failed_with(of_start));
+            assert_eq!(state.exit_code, after);
         }
     }
 

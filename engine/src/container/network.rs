@@ -1,17 +1,19 @@
 //! Connects containers to networks and disconnects them. The record keeps the requested settings of
 //! each network and, while the container runs, the addresses that the network has assigned.
 
+mod assigned;
 mod attachment;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::capabilities;
 
+pub(super) use assigned::{fill, recall};
+use assigned::{host_endpoint, store, store_ports};
 pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
 use names::primary;
 pub(crate) use names::replace_ids;
@@ -414,17 +416,6 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
     Ok(())
 }
 
-/// Stores the ports that the container's networks publish now in its record. A change of networks can
-/// move, publish or withdraw them.
-fn store_ports(inner: &Inner, container: &Container) {
-    let endpoints = inner.networks.endpoints(&container.id);
-    let mut record = container.record();
-    record.ports = ports::published_map(
-        &record.config,
-        endpoints.iter().flat_map(|endpoint| &endpoint.ports),
-    );
-}
-
 pub(crate) async fn attach_one(
     inner: &Arc<Inner>,
     record: &Record,
@@ -461,60 +452,6 @@ fn overlay(
         interface: link.interface,
         sysctls: link.sysctls,
     })
-}
-
-/// Stores the id of the network `host` in the container's record, so that `inspect` shows the
-/// network. The container has no address on this network.
-fn host_endpoint(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let Ok(network) = inner.networks.inspect_network("host") else {
-        return;
-    };
-    let mut record = container.record();
-    if let Some(settings) = record.networks.get_mut("host") {
-        settings.network_id = network.id;
-    }
-}
-
-/// Stores the assigned addresses in the container's record. As in Docker, the gateway bridge of tasks
-/// is not shown.
-fn store(container: &Arc<Container>, got: &[EndpointInfo]) {
-    let mut record = container.record();
-    for endpoint in got {
-        // A container on cluster networks is also connected to the gateway bridge. Do not show this
-        // bridge unless the container has requested it.
-        let plain = record.internal.attachments.is_empty() && record.places.is_empty();
-        let shown = plain || record.networks.contains_key(&endpoint.network_name);
-        if shown {
-            fill(
-                record
-                    .networks
-                    .entry(endpoint.network_name.clone())
-                    .or_default(),
-                endpoint,
-            );
-        }
-    }
-}
-
-pub(super) fn fill(settings: &mut EndpointSettings, endpoint: &EndpointInfo) {
-    let text = |address: Option<Ipv4Addr>| {
-        address
-            .map(|address| address.to_string())
-            .unwrap_or_default()
-    };
-
-    settings.network_id.clone_from(&endpoint.network_id);
-    settings.endpoint_id.clone_from(&endpoint.endpoint_id);
-    settings.gateway = text(endpoint.gateway);
-    settings.ip_address = text(endpoint.ip);
-    settings.ip_prefix_len = if endpoint.ip.is_some() {
-        endpoint.prefix_len
-    } else {
-        0
-    };
-
-    settings.mac_address.clone_from(&endpoint.mac);
-    settings.dns_names = (!endpoint.dns_names.is_empty()).then(|| endpoint.dns_names.clone());
 }
 
 /// Returns the container's networks for the API. As in dockerd, the address that a manager has given to a task counts

@@ -20,7 +20,7 @@ use shoal_proto::time::Timestamp;
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
-use super::{create, end, files, image_mounts, launch, remove, start, transition};
+use super::{create, end, files, image_mounts, launch, network, remove, start, transition};
 use crate::engine::Inner;
 use crate::health;
 use shoal_runtime::shim::client::{self, Presence, Shim, ShimError};
@@ -365,10 +365,11 @@ async fn adopt_running(
     status: &protocol::ShimStatus,
 ) {
     let _operation = container.operation.lock().await;
-    if !container.phase().has_process()
-        && !record_missed_start(inner, container, status.pid, inner.now()).await
-    {
-        return;
+    if !container.phase().has_process() {
+        network::recall(inner, container);
+        if !record_missed_start(inner, container, status.pid, inner.now()).await {
+            return;
+        }
     }
     container.record().state.pid = status.pid;
     container.set_shim(Some(shim.clone()));

@@ -85,6 +85,9 @@ enum Column {
     Time,
     TimeBsd,
     Elapsed,
+    ElapsedSeconds,
+    TimeSeconds,
+    StartedAtFull,
     Nice,
     Threads,
     Comm,
@@ -149,6 +152,9 @@ const NAMED: &[(&[&str], &str, Column)] = &[
     (&["time", "cputime"], "TIME", Column::Time),
     (&["bsdtime"], "TIME", Column::TimeBsd),
     (&["etime"], "ELAPSED", Column::Elapsed),
+    (&["etimes"], "ELAPSED", Column::ElapsedSeconds),
+    (&["times", "cputimes"], "TIME", Column::TimeSeconds),
+    (&["lstart"], "STARTED", Column::StartedAtFull),
     (&["ni", "nice"], "NI", Column::Nice),
     (&["nlwp", "thcount"], "NLWP", Column::Threads),
     (&["comm", "ucmd", "ucomm"], "COMMAND", Column::Comm),
@@ -285,12 +291,20 @@ fn named(names: &str) -> Result<Vec<(String, Column)>, Failure> {
         let (name, head) = entry
             .split_once('=')
             .map_or((entry, None), |(name, head)| (name, Some(head)));
+        // The client lays out the table, so a width as in `user:20` has no effect.
+        let name = name.split(':').next().unwrap_or(name);
         let known = NAMED.iter().find(|(known, ..)| known.contains(&name));
         known
             .map(|(_, default, column)| (head.unwrap_or(default).to_owned(), *column))
             .ok_or_else(|| {
+                let offered = Vec::from_iter(
+                    NAMED
+                        .iter()
+                        .filter_map(|(names, ..)| names.first().copied()),
+                );
                 Failure::invalid(format!(
-                    "ps: unknown user-defined format specifier \"{name}\""
+                    "ps: unknown user-defined format specifier \"{name}\": use {}",
+                    offered.join(", ")
                 ))
             })
     };
@@ -342,6 +356,9 @@ fn cell(column: Column, host: &Host, process: &Process) -> String {
         ),
         Column::TimeBsd => format!("{}:{:02}", seconds / 60, seconds % 60),
         Column::Elapsed => elapsed(alive),
+        Column::ElapsedSeconds => alive.to_string(),
+        Column::TimeSeconds => seconds.to_string(),
+        Column::StartedAtFull => formatted(started, "%a %b %e %H:%M:%S %Y"),
         Column::Nice => process.nice.to_string(),
         Column::Threads => process.threads.to_string(),
         Column::Comm => process.comm.clone(),
@@ -352,15 +369,20 @@ fn cell(column: Column, host: &Host, process: &Process) -> String {
 /// Formats a start time as `14:05` if it is less than a day ago, otherwise as `Nov24`. The time
 /// zone is UTC, as the daemon does not know the client's time zone.
 fn clock(started: i64, now: i64) -> String {
-    let Ok(instant) = jiff::Timestamp::from_second(started) else {
-        return "?".to_owned();
-    };
     let form = if now - started < 86_400 {
         "%H:%M"
     } else {
         "%b%d"
     };
-    instant.strftime(form).to_string()
+    formatted(started, form)
+}
+
+fn formatted(second: i64, form: &str) -> String {
+    let instant = jiff::Timestamp::from_second(second);
+    instant.map_or_else(
+        |_| "?".to_owned(),
+        |instant| instant.strftime(form).to_string(),
+    )
 }
 
 fn elapsed(seconds: u64) -> String {
@@ -564,6 +586,17 @@ mod tests {
         let top = table("aux", &host(), std::slice::from_ref(&process)).unwrap();
         assert_eq!(top.titles[2..4], ["%CPU", "%MEM"]);
         assert_eq!(top.processes[0][2..4], ["2.0", "1.0"]);
+
+        let top = table(
+            "-o pid:9,lstart,etimes,times",
+            &host(),
+            std::slice::from_ref(&process),
+        )
+        .unwrap();
+        assert_eq!(
+            top.processes[0],
+            ["42", "Tue Nov 14 22:15:00 2023", "100", "2"]
+        );
 
         for form in [
             "-o pid,comm",

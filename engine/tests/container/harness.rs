@@ -150,6 +150,7 @@ const TESTS: &[(&str, Test)] = tests![
     restore::a_second_engine_is_refused,
     restore::a_lost_shim_is_noticed,
     restore::a_shim_that_does_not_answer_is_waited_for,
+    restore::an_unrecorded_start_keeps_its_addresses,
     restore::a_stopped_container_stays_stopped,
     restore::a_removal_that_was_begun_is_finished,
     restore::an_interrupted_removal_still_includes_the_volumes,

@@ -360,6 +360,30 @@ pub(crate) async fn a_shim_that_does_not_answer_is_waited_for(host: Host) -> Hos
     host
 }
 
+pub(crate) async fn an_unrecorded_start_keeps_its_addresses(mut host: Host) -> Host {
+    let bindings =
+        serde_json::json!({ "NetworkMode": "bridge", "PortBindings": { "80/tcp": [{}] } });
+    let wanted = serde_json::from_value(bindings).unwrap();
+    let id = host.create("unrecorded", &["sleep", "100"], wanted).await;
+    let record = host
+        .options
+        .data_root
+        .join("containers")
+        .join(&id)
+        .join("config.json");
+    let created = std::fs::read(&record).unwrap();
+    host.engine.containers().start(&id).await.unwrap();
+    let before = host.inspect(&id).await.network_settings;
+    assert!(!before.ip_address.is_empty());
+    host.engine.shutdown().await;
+    std::fs::write(&record, created).unwrap();
+    host.engine = Engine::open(host.options.clone()).await.unwrap();
+    assert_eq!(host.status(&id).await, "running");
+    assert_eq!(host.inspect(&id).await.network_settings, before);
+
+    host
+}
+
 /// Recreates the state that a daemon leaves behind if it dies between storing a container's exit
 /// and removing the shim's folder.
 pub(crate) async fn a_stopped_container_stays_stopped(mut host: Host) -> Host {

@@ -1,0 +1,91 @@
+//! Copies the addresses and ports that networks have assigned into the record of a container.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use shoal_model::EndpointSettings;
+use shoal_network::EndpointInfo;
+
+use super::super::instance::Container;
+use super::super::ports;
+use super::{Mode, mode, replace_ids};
+use crate::engine::Inner;
+
+/// Completes the record of a running container whose start the previous daemon has not recorded.
+pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
+    replace_ids(inner, &mut container.record());
+    if !matches!(mode(&container.record()), Mode::Own(_)) {
+        return host_endpoint(inner, container);
+    }
+    for endpoint in inner.networks.endpoints(&container.id) {
+        if let Some(settings) = container.record().networks.get_mut(&endpoint.network_name) {
+            fill(settings, &endpoint);
+        }
+    }
+    store_ports(inner, container);
+}
+
+/// Stores the ports that the container's networks publish now in its record. A change of networks can
+/// move, publish or withdraw them.
+pub(super) fn store_ports(inner: &Inner, container: &Container) {
+    let endpoints = inner.networks.endpoints(&container.id);
+    let mut record = container.record();
+    record.ports = ports::published_map(
+        &record.config,
+        endpoints.iter().flat_map(|endpoint| &endpoint.ports),
+    );
+}
+
+/// Stores the id of the network `host` in the container's record, so that `inspect` shows the
+/// network. The container has no address on this network.
+pub(super) fn host_endpoint(inner: &Arc<Inner>, container: &Arc<Container>) {
+    let Ok(network) = inner.networks.inspect_network("host") else {
+        return;
+    };
+    let mut record = container.record();
+    if let Some(settings) = record.networks.get_mut("host") {
+        settings.network_id = network.id;
+    }
+}
+
+/// Stores the assigned addresses in the container's record. As in Docker, the gateway bridge of tasks
+/// is not shown.
+pub(super) fn store(container: &Arc<Container>, got: &[EndpointInfo]) {
+    let mut record = container.record();
+    for endpoint in got {
+        // A container on cluster networks is also connected to the gateway bridge. Do not show this
+        // bridge unless the container has requested it.
+        let plain = record.internal.attachments.is_empty() && record.places.is_empty();
+        let shown = plain || record.networks.contains_key(&endpoint.network_name);
+        if shown {
+            fill(
+                record
+                    .networks
+                    .entry(endpoint.network_name.clone())
+                    .or_default(),
+                endpoint,
+            );
+        }
+    }
+}
+
+pub(crate) fn fill(settings: &mut EndpointSettings, endpoint: &EndpointInfo) {
+    let text = |address: Option<Ipv4Addr>| {
+        address
+            .map(|address| address.to_string())
+            .unwrap_or_default()
+    };
+
+    settings.network_id.clone_from(&endpoint.network_id);
+    settings.endpoint_id.clone_from(&endpoint.endpoint_id);
+    settings.gateway = text(endpoint.gateway);
+    settings.ip_address = text(endpoint.ip);
+    settings.ip_prefix_len = if endpoint.ip.is_some() {
+        endpoint.prefix_len
+    } else {
+        0
+    };
+
+    settings.mac_address.clone_from(&endpoint.mac);
+    settings.dns_names = (!endpoint.dns_names.is_empty()).then(|| endpoint.dns_names.clone());
+}
