@@ -2,8 +2,8 @@
 //! placeholders in services use this module.
 //!
 //! The module supports the parts of Go's `text/template` that docker's users need, with JSON as the
-//! data: fields, variables, literals, pipelines, `if`/`else if`/`else`, `range`, `with`, `{{- -}}`,
-//! comments, the functions of Go (`len index printf print println eq ne lt le gt ge and or not
+//! data: fields, variables, literals, pipelines, `if`/`else if`/`else`, `range`, `break`, `continue`, `with`,
+//! `{{- -}}`, comments, the functions of Go (`len index printf print println eq ne lt le gt ge and or not
 //! slice`) and of docker (`json join split lower upper title pad truncate`), and the method `.Label
 //! "key"`. Templates of services have other functions, see [`render_for_service`].
 
@@ -166,6 +166,16 @@ mod tests {
                 "abc none false",
             ),
             ("{{slice .Id 1 2}}", "b"),
+            ("{{range .Config.Env}}{{.}}{{break}}x{{end}}.", "A=1."),
+            (
+                "{{range $i, $_ := .Config.Env}}{{if eq $i 0}}{{continue}}{{end}}{{.}}{{end}}",
+                "B=2",
+            ),
+            (
+                "{{range .Config.Env}}{{range $.Config.Env}}{{break}}{{end}}{{.}}{{end}}",
+                "A=1B=2",
+            ),
+            (r#"{{printf "%x %X %+d" .Id 255 1}}"#, "616263 FF +1"),
         ];
         for (template, want) in cases {
             assert_eq!(render(template, &data), want, "{template}");
@@ -183,6 +193,7 @@ mod tests {
             "{{index .A}}",
             "{{.A | }}",
             "{{else}}",
+            "{{range .B}}{{else}}{{break}}{{end}}",
             "{{\"open}}",
         ] {
             assert!(render(template, &data).starts_with("ERROR"), "{template}");

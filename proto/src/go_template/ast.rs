@@ -14,6 +14,14 @@ pub(super) enum Node {
     Range(Pipeline, Vec<Node>, Vec<Node>),
     /// `{{with pipeline}} body {{else}} otherwise {{end}}`.
     With(Pipeline, Vec<Node>, Vec<Node>),
+    Jump(Jump),
+}
+
+/// Action that skips the rest of the body of a `range`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Jump {
+    Break,
+    Continue,
 }
 
 /// Commands joined by `|`, with the variables to which the resulting value is assigned.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::ast::{Node, Operand, Pipeline};
+use super::ast::{Jump, Node, Operand, Pipeline};
 use super::functions;
 use super::service::Rules;
 
@@ -19,6 +19,7 @@ pub(super) fn render(
         service,
         variables: Vec::new(),
         output: String::new(),
+        jump: None,
     };
     state.nodes(nodes, data)?;
     Ok(state.output)
@@ -30,6 +31,8 @@ struct State<'a> {
     service: Option<&'a Rules<'a>>,
     variables: Vec<(String, Value)>,
     output: String,
+    /// Set until the innermost `range` has seen it.
+    jump: Option<Jump>,
 }
 
 impl State<'_> {
@@ -49,6 +52,9 @@ impl State<'_> {
         self.spend(0)?;
         for node in nodes {
             self.node(node, dot)?;
+            if self.jump.is_some() {
+                break;
+            }
         }
         Ok(())
     }
@@ -126,8 +132,12 @@ impl State<'_> {
                         self.bind(pipeline, std::slice::from_ref(item));
                     }
                     self.scope(body, item, depth)?;
+                    if self.jump.take() == Some(Jump::Break) {
+                        break;
+                    }
                 }
             }
+            Node::Jump(jump) => self.jump = Some(*jump),
         }
 
         Ok(())

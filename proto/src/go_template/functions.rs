@@ -283,7 +283,20 @@ fn converted(verb: char, flags: &str, value: &Value) -> String {
         ('v' | 's', value) => show(value),
         ('q', Value::String(text)) => format!("{text:?}"),
         ('t', Value::Bool(truth)) => truth.to_string(),
-        ('d', Value::Number(number)) if number.is_i64() || number.is_u64() => number.to_string(),
+        ('d', Value::Number(number)) if number.is_i64() || number.is_u64() => {
+            match flags.contains('+') {
+                true if number.is_u64() => format!("+{number}"),
+                _ => number.to_string(),
+            }
+        }
+        ('x', Value::String(text)) => text.bytes().fold(String::new(), |mut digits, byte| {
+            let _ = write!(digits, "{byte:02x}");
+            digits
+        }),
+        ('X', Value::String(_)) => converted('x', flags, value).to_uppercase(),
+        ('X', Value::Number(number)) if number.is_i64() => {
+            converted('x', flags, value).to_uppercase()
+        }
         ('x', Value::Number(number)) if number.is_i64() => {
             format!("{:x}", number.as_i64().unwrap_or_default())
         }
@@ -316,10 +329,14 @@ fn padded(flags: &str, text: &str) -> String {
     let width = width.parse::<usize>().unwrap_or_default().min(1000);
     match (left, zeros) {
         (true, _) => format!("{text:<width$}"),
-        (false, true) => format!(
-            "{}{text}",
-            "0".repeat(width.saturating_sub(text.chars().count()))
-        ),
+        (false, true) => {
+            let has_sign = text.starts_with(['+', '-']) && text.parse::<f64>().is_ok();
+            let (sign, digits) = text.split_at(usize::from(has_sign));
+            format!(
+                "{sign}{digits:0>width$}",
+                width = width.saturating_sub(sign.len())
+            )
+        }
         (false, false) => format!("{text:>width$}"),
     }
 }

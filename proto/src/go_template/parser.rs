@@ -4,7 +4,7 @@ use std::iter::{Cloned, Peekable};
 
 use serde_json::Value;
 
-use super::ast::{Node, Operand, Pipeline};
+use super::ast::{Jump, Node, Operand, Pipeline};
 use super::lexer::Token;
 
 /// `is_function` says which functions exist.
@@ -13,6 +13,7 @@ pub(super) fn parse(tokens: &[Token], is_function: fn(&str) -> bool) -> Result<V
         tokens: tokens.iter().cloned().peekable(),
         is_function,
         depth: 0,
+        loops: 0,
     };
     let (nodes, end) = parser.nodes()?;
     match end {
@@ -40,6 +41,8 @@ struct Parser<'a> {
     tokens: Peekable<Cloned<std::slice::Iter<'a, Token>>>,
     is_function: fn(&str) -> bool,
     depth: usize,
+    /// Number of `range` bodies around the next token.
+    loops: usize,
 }
 
 impl Parser<'_> {
@@ -81,6 +84,7 @@ impl Parser<'_> {
                             self.tokens.next();
                             nodes.push(self.deeper(|parser| parser.block(&keyword))?);
                         }
+                        "break" | "continue" => nodes.push(self.jump(&keyword)?),
                         _ => {
                             nodes.push(Node::Action(self.pipeline()?));
                             self.close()?;
@@ -100,10 +104,25 @@ impl Parser<'_> {
         }
     }
 
+    fn jump(&mut self, keyword: &str) -> Result<Node, String> {
+        if self.loops == 0 {
+            return Err(format!("{{{{{keyword}}}}} outside {{{{range}}}}"));
+        }
+        self.tokens.next();
+        self.close()?;
+        Ok(Node::Jump(match keyword {
+            "break" => Jump::Break,
+            _ => Jump::Continue,
+        }))
+    }
+
     fn block(&mut self, keyword: &str) -> Result<Node, String> {
         let pipeline = self.pipeline()?;
         self.close()?;
+        let is_loop = usize::from(keyword == "range");
+        self.loops += is_loop;
         let (body, end) = self.nodes()?;
+        self.loops -= is_loop;
         match keyword {
             "if" => {
                 let mut branches = vec![(Some(pipeline), body)];

@@ -117,7 +117,18 @@ impl ExecArgs {
             () = resize => {}
         }
 
-        let exec = context.client.fetch(format!("/exec/{id}/json")).await?;
+        // As with docker, a script can tell this from a failure of its command.
+        let unknown = |error| {
+            fail(
+                255,
+                format!("cannot get the exit code; the command may still run: {error:#}"),
+            )
+        };
+        let exec = context
+            .client
+            .fetch(format!("/exec/{id}/json"))
+            .await
+            .map_err(unknown)?;
         match i32::try_from(exec.number("ExitCode")).unwrap_or(1) {
             0 => Ok(()),
             code => Err(silent(code)),

@@ -333,7 +333,11 @@ impl Exit {
     /// Waits for the container and returns its exit code.
     pub(super) async fn code(self) -> anyhow::Result<i32> {
         use http_body_util::BodyExt as _;
-        let bytes = self.0.into_body().collect().await?.to_bytes();
+        let lost = |error| {
+            let message = "Error waiting for container: the daemon has closed the connection; the container may still run";
+            fail(125, format!("{message} ({error})"))
+        };
+        let bytes = self.0.into_body().collect().await.map_err(lost)?.to_bytes();
         let answer: Value = serde_json::from_slice(&bytes)?;
         match answer.text("Error.Message") {
             "" => Ok(i32::try_from(answer.number("StatusCode")).unwrap_or(125)),

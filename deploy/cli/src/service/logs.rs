@@ -120,12 +120,15 @@ impl LogsArgs {
                         String::from_utf8_lossy(&data)
                     );
                 }
-                let line = self
-                    .line(context, &mut prefixes, &String::from_utf8_lossy(&data))
+                // The message stays as it is: it may have any encoding, or end within a character.
+                let (head, message) = split_head(&data, self.timestamps);
+                let head = self
+                    .head(context, &mut prefixes, &String::from_utf8_lossy(head))
                     .await;
+                let line = [head.as_bytes(), message].concat();
                 match channel {
-                    Channel::Stderr => std::io::stderr().lock().write_all(line.as_bytes())?,
-                    _ => std::io::stdout().lock().write_all(line.as_bytes())?,
+                    Channel::Stderr => std::io::stderr().lock().write_all(&line)?,
+                    _ => std::io::stdout().lock().write_all(&line)?,
                 }
             }
             std::io::stdout().lock().flush()?;
@@ -134,16 +137,10 @@ impl LogsArgs {
         Ok(())
     }
 
-    /// Formats a log line as docker does. The API sends `[timestamp ]details message`; the result
-    /// is `[timestamp ]task@node | message`.
-    async fn line(&self, context: &Context, prefixes: &mut Prefixes, line: &str) -> String {
-        let (timestamp, rest) = if self.timestamps {
-            line.split_once(' ').unwrap_or((line, ""))
-        } else {
-            ("", line)
-        };
-
-        let (details, message) = rest.split_once(' ').unwrap_or((rest, ""));
+    /// Formats the start of a log line as docker does. The API sends `[timestamp ]details`; the result
+    /// is `[timestamp ]task@node | `.
+    async fn head(&self, context: &Context, prefixes: &mut Prefixes, head: &str) -> String {
+        let (timestamp, details) = head.split_once(' ').unwrap_or(("", head));
         let details: BTreeMap<String, String> = details
             .split(',')
             .filter_map(|pair| pair.split_once('='))
@@ -170,8 +167,18 @@ impl LogsArgs {
         };
 
         let space = if timestamp.is_empty() { "" } else { " " };
-        format!("{timestamp}{space}{prefix}    | {extra}{message}")
+        format!("{timestamp}{space}{prefix}    | {extra}")
     }
+}
+
+/// Splits `[timestamp ]details message` before the message.
+fn split_head(line: &[u8], has_timestamp: bool) -> (&[u8], &[u8]) {
+    let mut spaces = line.iter().enumerate().filter(|(_, byte)| **byte == b' ');
+    let end = spaces
+        .nth(usize::from(has_timestamp))
+        .map_or(line.len(), |(place, _)| place);
+    let (head, rest) = line.split_at(end);
+    (head, rest.get(1..).unwrap_or_default())
 }
 
 /// Prefixes of log lines by task id, padded to the width of the longest prefix so far.
@@ -235,6 +242,19 @@ fn text_of(digits: Option<&[u8]>) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_keeps_its_bytes() {
+        assert_eq!(
+            split_head(b"a=1 Gr\xfcn  \xc3", false),
+            (&b"a=1"[..], &b"Gr\xfcn  \xc3"[..])
+        );
+        assert_eq!(
+            split_head(b"12:00 a=1 x y", true),
+            (&b"12:00 a=1"[..], &b"x y"[..])
+        );
+        assert_eq!(split_head(b"a=1", true), (&b"a=1"[..], &b""[..]));
+    }
 
     #[test]
     fn details_are_unescaped() {
