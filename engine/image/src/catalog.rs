@@ -66,6 +66,11 @@ impl ImageEntry {
         }
     }
 
+    /// Returns whether the image was made by `time`. As in dockerd, one without a time is never old enough.
+    pub(super) fn is_made_by(&self, time: Timestamp) -> bool {
+        self.document.created.is_some() && self.record.created <= time
+    }
+
     /// Returns the time of the last use. Getting an image counts as a use.
     pub(super) fn last_use(&self) -> Timestamp {
         let known = self.last_used.max(self.last_tag);

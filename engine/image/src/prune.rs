@@ -133,9 +133,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let mut names = Vec::new();
     for (id, image) in &catalog.images {
         let labels = image.record.config.labels.clone().unwrap_or_default();
-        // As in dockerd, an image without a time is never old enough.
-        let has_time = image.document.created.is_some();
-        let too_young = until.is_some_and(|until| !has_time || image.record.created > until)
+        let too_young = until.is_some_and(|until| !image.is_made_by(until))
             || unused_since.is_some_and(|since| image.last_use() > since);
         if too_young || !filters.prunes_labels(&labels) {
             continue;
