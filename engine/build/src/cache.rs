@@ -64,6 +64,8 @@ pub(crate) struct Found {
 #[derive(Debug)]
 pub(crate) struct NewResult {
     pub(crate) keys: Vec<Digest>,
+    /// Keys of the result in the cache elsewhere from which it comes.
+    pub(crate) foreign_keys: Vec<Digest>,
     /// Digest of what the step does; `None` for sources.
     pub(crate) operation: Option<Digest>,
     /// Definitions of the step's inputs.
@@ -218,6 +220,7 @@ impl Cache {
             parents: below.iter().filter_map(|(id, _)| id.clone()).collect(),
             bytes: own_bytes(&new.outputs, &below),
             keys: new.keys,
+            foreign_keys: new.foreign_keys,
             operation: new.operation,
             inputs: new.inputs,
             outputs: Some(layers),
@@ -264,11 +267,11 @@ impl Cache {
         state.journal.note(&Change::AddKey { id, key });
     }
 
-    /// Returns the first keys of a result, which always stay.
-    pub(crate) fn first_keys(&self, id: &RecordId) -> Vec<Digest> {
+    /// Returns the keys of a result for a cache elsewhere.
+    pub(crate) fn exported_keys(&self, id: &RecordId) -> Vec<Digest> {
         let state = self.state();
         let record = state.records.get(id);
-        record.map_or_else(Vec::new, |record| record.first_keys().to_vec())
+        record.map_or_else(Vec::new, |record| record.exported_keys().to_vec())
     }
 
     /// Returns whether the cache may have results of steps that did the same.

@@ -106,12 +106,15 @@ fn a_new_daemon_builds_from_the_cache_of_another_one() -> anyhow::Result<()> {
         std::fs::write(format!("{context}/late"), "1")?;
         let name = format!("{registry}/app");
         let (id, left) = builds.build(&first, &name, &to)?;
-        let (other, found) = builds.build(&second, "app", &from)?;
-        ensure!(found == left, "{from}: steps ran again");
-        ensure!(
-            other == id || to.contains("inline"),
-            "{from}: another image"
-        );
+        let again = match to.contains("inline") {
+            true => format!("{from} --cache-to type=inline"),
+            false => from.clone(),
+        };
+        for _ in 0..2 {
+            let (other, found) = builds.build(&second, "app", &again)?;
+            ensure!(found == left, "{from}: steps ran again");
+            ensure!(other == id, "{from}: another image");
+        }
 
         forget(&second, &name)?;
         std::fs::write(format!("{context}/late"), "2")?;

@@ -273,6 +273,7 @@ mod tests {
             inputs: Vec::new(),
             parents: Vec::new(),
             outputs: Some(vec![vec![Digest::of(b"layer")]]),
+            foreign_keys: Vec::new(),
             times: vec![Some(Timestamp(1))],
             description: super::super::Description::default(),
             note: String::new(),

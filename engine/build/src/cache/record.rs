@@ -43,6 +43,9 @@ pub(crate) struct Record {
     pub(crate) id: RecordId,
     /// Keys under which steps find the result, starting with the oldest.
     pub(crate) keys: Vec<Digest>,
+    /// Keys of the result in the cache elsewhere from which it comes. They are only passed on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) foreign_keys: Vec<Digest>,
     /// Digest of what the step does; `None` for sources.
     #[serde(default)]
     pub(crate) operation: Option<Digest>,
@@ -86,9 +89,12 @@ impl Record {
         (self.keys.len() > Self::MOST_KEYS).then(|| self.keys.remove(Self::FIRST_KEYS))
     }
 
-    /// Returns the keys that always stay.
-    pub(crate) fn first_keys(&self) -> &[Digest] {
-        &self.keys[..self.keys.len().min(Self::FIRST_KEYS)]
+    /// Returns keys that never change, because an inline cache is a part of the image's ID.
+    pub(crate) fn exported_keys(&self) -> &[Digest] {
+        match self.foreign_keys.is_empty() {
+            true => &self.keys[..self.keys.len().min(Self::FIRST_KEYS)],
+            false => &self.foreign_keys,
+        }
     }
 
     pub(crate) fn layers(&self) -> impl Iterator<Item = &Digest> {

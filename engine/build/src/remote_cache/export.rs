@@ -31,9 +31,6 @@ use crate::{BuildError, Job, Services, Tree};
 /// Contents that are sent at the same time.
 const SEND_AT_ONCE: usize = 4;
 
-/// Maximum number of keys of a result that passes from one cache to the next.
-const MOST_KEYS: usize = 8;
-
 /// Name under which clients get the descriptor of a cache in a folder. They add it to the folder's index.
 const RESPONSE: &str = "cache.manifest";
 
@@ -87,7 +84,7 @@ impl Kept {
             }
         });
         self.step.layers = layers.collect();
-        self.set_keys(services.cache.first_keys(id));
+        self.set_keys(services.cache.exported_keys(id));
         self._tree = Some(tree.clone());
     }
 
@@ -96,11 +93,8 @@ impl Kept {
         if hit.list.is_lost() {
             return;
         }
-        let mut keys = hit.step.keys.clone();
-        keys.truncate(MOST_KEYS - 1);
-        keys.push(hit.step.definition);
         self.step.layers.clone_from(&hit.step.layers);
-        self.set_keys(keys);
+        self.set_keys(hit.keys());
         self.origin = Some(hit);
     }
 
@@ -108,6 +102,7 @@ impl Kept {
         keys.retain(|key| *key != self.step.definition);
         // An unchanged build must write the same list.
         keys.sort();
+        keys.dedup();
         self.step.keys = keys;
     }
 }

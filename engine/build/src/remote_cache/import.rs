@@ -160,6 +160,15 @@ impl List {
 }
 
 impl Hit {
+    /// Maximum number of keys of a result that pass from one cache to the next, besides its definition.
+    const MOST_KEYS: usize = 8;
+
+    /// Returns the keys under which the next cache lists the result.
+    pub(crate) fn keys(&self) -> Vec<Digest> {
+        let keys = self.step.keys.iter().take(Self::MOST_KEYS);
+        keys.chain([&self.step.definition]).copied().collect()
+    }
+
     /// Returns the digests of the result's layers.
     pub(crate) fn layers(&self) -> impl Iterator<Item = Digest> {
         self.step.layers.iter().map(|layer| layer.digest)

@@ -56,13 +56,14 @@ pub(crate) struct KnownStep {
 #[derive(Debug, Clone)]
 pub(crate) struct HitRecord {
     keys: Vec<Digest>,
+    foreign_keys: Vec<Digest>,
     operation: Digest,
     inputs: Vec<Digest>,
     description: Description,
 }
 
 impl HitRecord {
-    fn new(work: &Work) -> Self {
+    fn new(work: &Work, hit: &Hit) -> Self {
         // The keys in the cache of another builder are not verified, so other builds must not find the result by
         // them.
         let mut keys = Vec::new();
@@ -73,6 +74,7 @@ impl HitRecord {
         }
         Self {
             keys,
+            foreign_keys: hit.keys(),
             operation: work.digest(),
             inputs: work.definitions.clone(),
             description: describe(&work.node.vertex),
@@ -82,6 +84,7 @@ impl HitRecord {
     fn result(self, tree: Tree) -> NewResult {
         NewResult {
             keys: self.keys,
+            foreign_keys: self.foreign_keys,
             operation: Some(self.operation),
             inputs: self.inputs,
             sources: Vec::new(),
@@ -422,7 +425,7 @@ impl Shared {
         let tree = match hit.present(images) {
             Some(tree) => tree,
             None => {
-                node.publish_hit(work.probe_elsewhere(hit), hit, HitRecord::new(work));
+                node.publish_hit(work.probe_elsewhere(hit), hit, HitRecord::new(work, hit));
                 node.until_needed().await;
                 node.report.start();
                 let context = self.context(node);
@@ -435,7 +438,11 @@ impl Shared {
                     .ok()?
             }
         };
-        Some(self.services.cache.add(HitRecord::new(work).result(tree)))
+        Some(
+            self.services
+                .cache
+                .add(HitRecord::new(work, hit).result(tree)),
+        )
     }
 
     /// Keeps a result from a cache elsewhere whose files no step has needed, if a later result has brought its layers.
@@ -472,6 +479,7 @@ async fn fetch(
     Ok(match content.description() {
         Some(description) => context.services.cache.add(NewResult {
             keys: vec![key],
+            foreign_keys: Vec::new(),
             operation: None,
             inputs: Vec::new(),
             sources: Vec::new(),
@@ -502,6 +510,7 @@ impl NewRun {
         let outputs = self.operation.run(&context, trees).await?;
         Ok(context.services.cache.add(NewResult {
             keys: self.keys,
+            foreign_keys: Vec::new(),
             operation: Some(self.digest),
             inputs: self.inputs,
             sources: self.sources,

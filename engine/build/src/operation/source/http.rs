@@ -346,6 +346,7 @@ impl HttpSource {
         let note = serde_json::to_string(&validators).map_err(|error| Failure::internal(&error))?;
         let _: Found = cache.add(NewResult {
             keys,
+            foreign_keys: Vec::new(),
             operation: None,
             inputs: Vec::new(),
             sources: Vec::new(),
