@@ -45,8 +45,14 @@ pub(crate) async fn push(
             tags = vec![name.clone().with_digest(digest)];
         } else if request.content.is_some() {
             tags = vec![name.clone()];
-        } else if name.tag().is_some() {
+        } else if name.tag().is_some() && !tags.is_empty() {
             tags.retain(|tag| *tag == name);
+            if tags.is_empty() {
+                return Err(Failure::not_found(format!(
+                    "tag does not exist: {}",
+                    name.familiar()
+                )));
+            }
         }
         if tags.is_empty() {
             return Err(Failure::not_found(format!(

@@ -175,6 +175,11 @@ async fn a_broken_upload_is_repeated() {
     server.on_request(|seen| (seen.method == Method::POST).then(|| Reply::error(403, "DENIED")));
     import(&node, &name, b"other").await;
     assert_eq!(node.push(&name).await.unwrap_err(), "denied: denied");
+    let other_tag = format!("{}:other", name.rsplit_once(':').unwrap().0);
+    assert_eq!(
+        node.push(&other_tag).await.unwrap_err(),
+        format!("tag does not exist: {other_tag}")
+    );
     let missing = server.name("missing:1");
     assert_eq!(
         node.push(&missing).await.unwrap_err(),

@@ -155,6 +155,11 @@ fn cache_request<'a>(
 ) -> CacheMountRequest<'a> {
     let options = mount.cache_opt.as_ref();
     let id = options.map_or("", |options| options.id.as_str());
+    // Users prune one cache with a filter for its description.
+    let named = match id.is_empty() || *id == mount.dest {
+        true => String::new(),
+        false => format!(" with id {id:?}"),
+    };
     CacheMountRequest {
         id: if id.is_empty() { &mount.dest } else { id },
         base,
@@ -163,7 +168,10 @@ fn cache_request<'a>(
             Some(pb::CacheSharingOpt::Locked) => Sharing::Locked,
             _ => Sharing::Shared,
         },
-        description: format!("cached mount {} from exec {}", mount.dest, request.command),
+        description: format!(
+            "cached mount {} from exec {}{named}",
+            mount.dest, request.command
+        ),
     }
 }
 
