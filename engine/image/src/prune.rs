@@ -35,11 +35,18 @@ pub(super) fn remove(
     })
 }
 
-/// Removes an image that is to be pruned, unless `name` means another image by now.
-fn prune_one(inner: &Inner, name: &str, id: &Digest) -> Result<Removed, Failure> {
+/// Removes an image that was chosen in the catalog `seen`, unless `name` means another image by now, or the image
+/// has got a name or is about to.
+fn prune_one(inner: &Inner, seen: &Catalog, name: &str, id: &Digest) -> Result<Removed, Failure> {
     let users = |image: &Digest| inner.users(image);
     remove_by(inner, |catalog| {
-        if catalog.find(name)?.id() != *id {
+        let old_names = seen.references_of(id);
+        let is_wanted = inner.arriving.contains(id)
+            || catalog
+                .references_of(id)
+                .iter()
+                .any(|name| !old_names.contains(name));
+        if is_wanted || catalog.find(name)?.id() != *id {
             return Ok(Vec::new());
         }
         remove::remove(catalog, name, ImageRemoveOptions::default(), &users)
@@ -161,7 +168,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
 
     let mut report = ImagesPruneReport::default();
     for (name, id) in names {
-        match prune_one(inner, &name, &id) {
+        match prune_one(inner, &catalog, &name, &id) {
             Ok(removed) => {
                 report.space_reclaimed += removed.bytes;
                 report

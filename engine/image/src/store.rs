@@ -15,6 +15,7 @@ use shoal_model::{
 };
 use shoal_proto::error::Failure;
 
+use crate::arriving::Arriving;
 use crate::catalog::Catalog;
 use crate::compress::{LayerForm, OnLayer};
 use crate::content::{ContentPin, ContentStore, Pause};
@@ -214,6 +215,7 @@ impl ImageStore {
             keep_packed: AtomicBool::new(true),
             syncing: AtomicBool::new(false),
             kept: Mutex::new(kept),
+            arriving: Arriving::default(),
             users: RwLock::default(),
             observer: RwLock::default(),
         };

@@ -84,6 +84,7 @@ pub(crate) fn add(
 ) -> Result<(AddedImage, Option<PackedImage>), Failure> {
     let images = images.into_iter().map(BuiltImage::finish);
     let images = images.collect::<Result<Vec<_>, _>>()?;
+    let _arrivals = Vec::from_iter(images.iter().map(|image| inner.arriving.begin(image.id)));
     let plain = Packing::default();
     let packing = packing.or((images.len() > 1).then_some(&plain));
 

@@ -424,6 +424,37 @@ fn a_built_image_is_added_once() {
 }
 
 #[test]
+fn a_prune_leaves_an_image_that_a_build_is_packing() {
+    let fixture = Fixture::new(SnapshotDriver::Overlay);
+    let layer = fixture.add(base());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let store = &fixture.store;
+    std::thread::scope(|scope| {
+        let builds = scope.spawn(|| {
+            for number in 0..10 {
+                let config = json!({ "os": "linux", "author": number.to_string() });
+                let image = BuiltImage {
+                    config: serde_json::from_value(config).unwrap(),
+                    layers: vec![layer.record().digest],
+                    ..BuiltImage::default()
+                };
+                let name = Reference::parse(&format!("app:{number}")).unwrap();
+                store
+                    .add_built(vec![image], vec![name], Some(&Packing::default()))
+                    .unwrap();
+            }
+        });
+        while !builds.is_finished() {
+            let report = runtime.block_on(store.prune(&Filters::default())).unwrap();
+            assert_eq!(report.images_deleted.unwrap_or_default(), []);
+        }
+    });
+    assert_eq!(store.count(), 10);
+}
+
+#[test]
 fn attestations_stay_as_long_as_their_image() {
     let fixture = Fixture::new(SnapshotDriver::Overlay);
     let layer = fixture.add(base());
