@@ -158,7 +158,10 @@ pub(super) fn roll_back(
             "service {id} does not have a previous spec"
         )));
     };
-    validate::service_update(service, previous, store)?;
+    validate::service_update(service, previous, store).map_err(|failure| {
+        let message = format!("cannot go back to the previous spec: {}", failure.message);
+        Failure::new(failure.kind, message)
+    })?;
     let mut updated = Service::clone(service);
     if changes_tasks(&service.spec, previous) {
         updated.spec_version = next_spec_version(service);
