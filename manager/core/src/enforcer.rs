@@ -11,8 +11,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::id::{NetworkId, NodeId};
-use shoal_proto::object::{Node, Task, TaskStatus};
+use shoal_proto::id::{NetworkId, NodeId, ServiceId};
+use shoal_proto::object::{Node, Task, TaskStatus, UpdateState};
 use shoal_proto::spec::{Availability, ResourceAmount, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
@@ -52,15 +52,25 @@ impl Constraints {
     }
 }
 
-/// Stops tasks whose node no longer satisfies the constraints or has too few resources.
-pub(crate) fn enforce(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
+/// Stops tasks whose node no longer satisfies the constraints or has too few resources. `changed` has the
+/// services for which an update may begin later in this pass.
+pub(crate) fn enforce(
+    draft: &mut Draft<'_>,
+    nodes: &BTreeSet<NodeId>,
+    changed: &BTreeSet<ServiceId>,
+) {
     let mut constraints = Constraints::default();
     for id in nodes {
-        enforce_on(draft, &mut constraints, *id);
+        enforce_on(draft, &mut constraints, changed, *id);
     }
 }
 
-fn enforce_on(draft: &mut Draft<'_>, constraints: &mut Constraints, id: NodeId) {
+fn enforce_on(
+    draft: &mut Draft<'_>,
+    constraints: &mut Constraints,
+    changed: &BTreeSet<ServiceId>,
+    id: NodeId,
+) {
     let Some(node) = draft.store.node(id).cloned() else {
         return;
     };
@@ -84,7 +94,8 @@ fn enforce_on(draft: &mut Draft<'_>, constraints: &mut Constraints, id: NodeId) 
     tasks.sort_unstable_by_key(|task| (task.meta.created_at, task.id));
     let mut free = description.resources.clone();
     for task in tasks {
-        let reason = if !is_welcome(draft, constraints, &node, &task) {
+        let may_begin = changed.contains(&task.service_id);
+        let reason = if !is_welcome(draft, constraints, &node, &task, may_begin) {
             Some("assigned node no longer meets constraints")
         } else if !take(&mut free, &task.spec.resources.reservations) {
             Some("assigned node no longer has the resources that the task reserves")
@@ -111,15 +122,27 @@ fn enforce_on(draft: &mut Draft<'_>, constraints: &mut Constraints, id: NodeId) 
     }
 }
 
-/// Returns whether the node satisfies the constraints of the task or the current constraints of its
-/// service. If the node satisfies only the constraints of the task, the updater replaces the task,
-/// a few tasks at a time.
-fn is_welcome(draft: &Draft<'_>, constraints: &mut Constraints, node: &Node, task: &Task) -> bool {
-    constraints.match_node(&task.spec, node)
-        || draft
-            .store
-            .service(task.service_id)
-            .is_some_and(|service| constraints.match_node(&service.spec.task, node))
+/// Returns whether the node satisfies the current constraints of the task's service. Those of the task are enough as
+/// long as an update is in charge of it, which replaces a few tasks at a time.
+fn is_welcome(
+    draft: &Draft<'_>,
+    constraints: &mut Constraints,
+    node: &Node,
+    task: &Task,
+    may_begin: bool,
+) -> bool {
+    let Some(service) = draft.store.service(task.service_id) else {
+        return constraints.match_node(&task.spec, node);
+    };
+    let is_unfinished = service.update_status.as_ref().is_some_and(|status| {
+        let has_ended = matches!(
+            status.state,
+            UpdateState::Completed | UpdateState::RollbackCompleted
+        );
+        !has_ended || status.failed_slots > 0
+    });
+    constraints.match_node(&service.spec.task, node)
+        || (is_unfinished || may_begin) && constraints.match_node(&task.spec, node)
 }
 
 /// Subtracts a reservation from the free resources. Returns false, without subtracting anything, if

@@ -41,12 +41,17 @@ pub struct Dirty {
     pub groups: BTreeSet<ServiceId>,
     /// Whether addresses, ports or node resources were released, so that waiting tasks may fit now.
     pub capacity: bool,
+    /// Services with a spec that the updater has not seen yet.
+    pub specs: BTreeSet<ServiceId>,
+    /// Whether the changes are unknown, so that every spec may be new.
+    pub all_specs: bool,
 }
 
 impl Dirty {
     pub fn all() -> Self {
         Self {
             everything: true,
+            all_specs: true,
             ..Self::default()
         }
     }
@@ -77,7 +82,7 @@ pub fn plan_all(store: &Store, dirty: &Dirty, now: Timestamp, ids: &mut dyn IdSo
 
     let nodes: Vec<NodeId> = nodes_for_ingress(store, &dirty);
     allocator::allocate_nodes(&mut draft, &nodes);
-    enforcer::enforce(&mut draft, &dirty.nodes);
+    enforcer::enforce(&mut draft, &dirty.nodes, &dirty.specs);
     orchestrate(&mut draft, &mut dirty);
     place(&mut draft, &dirty);
     let removed = networks_to_delete(store, &dirty);
@@ -246,10 +251,11 @@ impl Planner {
 
     fn dirty(&mut self, store: &Store, now: Timestamp) -> Dirty {
         let events = self.seen.and_then(|seen| store.changes_since(seen));
-        let Some(events) = events.filter(|_| now.since(self.full_at) < FULL_PASS_INTERVAL) else {
+        let Some(events) = events else {
             return Dirty::all();
         };
         let mut dirty = Dirty::of(store, &events);
+        dirty.everything |= now.since(self.full_at) >= FULL_PASS_INTERVAL;
         self.timers.retain(|due, at| {
             if *at <= now {
                 dirty.add(*due);

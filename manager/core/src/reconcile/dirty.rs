@@ -90,6 +90,9 @@ impl Dirty {
     /// Replaces the flag `everything` by the lists of all objects.
     pub(super) fn widen(&mut self, store: &Store) {
         self.services = store.services().map(|service| service.id).collect();
+        if self.all_specs {
+            self.specs.clone_from(&self.services);
+        }
         self.nodes = store.nodes().map(|node| node.id).collect();
 
         // Removed nodes may still have tasks, so they have to be checked, too.
@@ -130,6 +133,10 @@ impl Dirty {
     fn service(&mut self, before: Option<&Service>, after: &Service) {
         self.services.insert(after.id);
         self.groups.insert(after.id);
+        // A repeated update clears the status, and then begins again.
+        if after.update_status.is_none() {
+            self.specs.insert(after.id);
+        }
 
         // The service may have released addresses or ports that others are waiting for.
         self.capacity |= before.is_some_and(|before| before.endpoint != after.endpoint);

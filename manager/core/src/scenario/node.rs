@@ -5,7 +5,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::spec::{Availability, NodeRole};
 use shoal_proto::task_state::TaskState;
 
-use crate::testing::{World, replicated, with_task};
+use crate::testing::{World, global, replicated, with_task};
 
 fn remove(id: u128, force: bool) -> ControlRequest {
     ControlRequest::RemoveNode {
@@ -309,6 +309,50 @@ fn a_changed_label_takes_tasks_off_their_node() {
             (TaskState::Shutdown, &task.status.error)
         );
     }
+}
+
+#[test]
+fn a_constraint_that_came_later_takes_all_tasks_off_without_an_update() {
+    for spec in [replicated("web", 3), global("web")] {
+        let mut world = World::new(1);
+        world.label(1, "disk", "ssd");
+        let web = world.create(spec);
+        world.run();
+        world.update(web, |spec| {
+            let task = std::sync::Arc::make_mut(&mut spec.task);
+            task.placement.constraints = vec!["node.labels.disk == ssd".into()];
+        });
+        world.run();
+        let count = world.running(web).len();
+        assert_ne!(count, 0);
+
+        // The next pass checks everything.
+        world.pass(3600);
+        world.label(1, "disk", "none");
+        world.run();
+        assert_eq!(world.running(web).len(), 0);
+        assert_eq!(world.service(web).update_status, None);
+        world.label(1, "disk", "ssd");
+        world.run();
+        world.pass(60);
+        world.run();
+        assert_eq!(world.running(web).len(), count);
+    }
+}
+
+#[test]
+fn a_new_constraint_rolls_even_if_the_node_changes_at_the_same_time() {
+    let mut world = World::new(1);
+    let web = world.create(replicated("web", 3));
+    world.run();
+    world.update(web, |spec| {
+        let task = std::sync::Arc::make_mut(&mut spec.task);
+        task.placement.constraints = vec!["node.labels.disk == typo".into()];
+    });
+    world.label(1, "rack", "1");
+    world.run();
+    assert_eq!(world.update_state(web), "updating");
+    assert!(world.running(web).len() >= 2);
 }
 
 #[test]
