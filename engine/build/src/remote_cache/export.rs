@@ -31,6 +31,9 @@ use crate::{BuildError, Job, Services, Tree};
 /// Contents that are sent at the same time.
 const SEND_AT_ONCE: usize = 4;
 
+/// Maximum number of keys of a changed step that passes from one cache to the next.
+const MOST_KEYS: usize = 8;
+
 /// Name under which clients get the descriptor of a cache in a folder. They add it to the folder's index.
 const RESPONSE: &str = "cache.manifest";
 
@@ -94,7 +97,11 @@ impl Kept {
             return;
         }
         self.step.layers.clone_from(&hit.step.layers);
-        self.set_keys(hit.keys());
+        let keys = hit.keys_of(&self.step.definition).unwrap_or_else(|| {
+            let older = hit.step.keys.iter().take(MOST_KEYS - 1);
+            older.chain([&hit.step.definition]).copied().collect()
+        });
+        self.set_keys(keys);
         self.origin = Some(hit);
     }
 

@@ -160,13 +160,9 @@ impl List {
 }
 
 impl Hit {
-    /// Maximum number of keys of a result that pass from one cache to the next, besides its definition.
-    const MOST_KEYS: usize = 8;
-
-    /// Returns the keys under which the next cache lists the result.
-    pub(crate) fn keys(&self) -> Vec<Digest> {
-        let keys = self.step.keys.iter().take(Self::MOST_KEYS);
-        keys.chain([&self.step.definition]).copied().collect()
+    /// Returns the keys of the result if it has this definition. An unchanged step passes them on as they are.
+    pub(crate) fn keys_of(&self, definition: &Digest) -> Option<Vec<Digest>> {
+        (self.step.definition == *definition).then(|| self.step.keys.clone())
     }
 
     /// Returns the digests of the result's layers.

@@ -74,7 +74,7 @@ impl HitRecord {
         }
         Self {
             keys,
-            foreign_keys: hit.keys(),
+            foreign_keys: hit.keys_of(&work.portable).unwrap_or_default(),
             operation: work.digest(),
             inputs: work.definitions.clone(),
             description: describe(&work.node.vertex),

@@ -160,6 +160,11 @@ fn pack(
     }
     let content = collect(inner, &own, id, &[top.digest])?;
     inner.change(|catalog| {
+        if !catalog.images.contains_key(id) {
+            return Err(Failure::conflict(format!(
+                "the image {name} was removed while its layers were packed"
+            )));
+        }
         for (document, _) in &documents {
             catalog.manifests.read(&inner.content, &document.digest);
         }
