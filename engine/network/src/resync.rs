@@ -44,7 +44,7 @@ impl Findings {
                 tracing::info!(
                     what,
                     count,
-                    "repaired network settings that another program had changed"
+                    "repaired network settings that were missing or changed"
                 );
 
                 self.repaired += count as u64;

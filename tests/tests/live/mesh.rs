@@ -249,6 +249,11 @@ fn a_new_network_waits_for_the_subnet_of_a_removed_one_and_shows_it_at_once() ->
     let service = "service create -d --name slow --network fixed --stop-grace-period 2s";
     lab.ok("m1", &format!("{service} {NAME} sleep 1000"))?;
     converged(&lab, "m1", "slow", "1/1")?;
+    let task = lab.ok("m1", "ps -q")?;
+    let refusal = lab
+        .docker("m1", &["network", "disconnect", "fixed", &task])?
+        .refused()?;
+    ensure!(refusal.contains("is a task"), "{refusal}");
     lab.ok("m1", "service rm slow")?;
     lab.ok("m1", "network rm fixed")?;
     let id = lab.ok("m1", create)?;

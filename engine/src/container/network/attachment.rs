@@ -257,6 +257,20 @@ pub(super) async fn disconnect(
     };
 
     let running = container.phase().has_process();
+    // The managers would go on sending clients to the task's address.
+    let of_task = container
+        .record()
+        .internal
+        .attachments
+        .iter()
+        .any(|one| one.network_name == name);
+    if running && of_task {
+        return Err(Failure::conflict(format!(
+            "container {} is a task, and its service has the network {name}: stop the container to have it replaced, \
+             or use 'docker service update --network-rm'",
+            container.id
+        )));
+    }
     if running && let Err(failure) = inner.networks.detach(&container.id, &name).await {
         // `PermissionDenied` means that the cluster has already removed the endpoint. Only the
         // record still contains the connection, and the next step removes it there. With `force`,
