@@ -176,6 +176,7 @@ mod tests {
                 "A=1B=2",
             ),
             (r#"{{printf "%x %X %+d" .Id 255 1}}"#, "616263 FF +1"),
+            (r#"{{printf "%05d %05s" -1 "-1"}}"#, "-0001 000-1"),
         ];
         for (template, want) in cases {
             assert_eq!(render(template, &data), want, "{template}");

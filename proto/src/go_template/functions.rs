@@ -259,7 +259,10 @@ fn printf(format: &str, arguments: &[Value]) -> String {
             None => output.push_str("%!(NOVERB)"),
             Some('%') => output.push('%'),
             Some(verb) => match arguments.next() {
-                Some(value) => output.push_str(&padded(&flags, &converted(verb, &flags, value))),
+                Some(value) => {
+                    let text = converted(verb, &flags, value);
+                    output.push_str(&padded(&flags, &text, value.is_number()));
+                }
                 None => {
                     let _ = write!(output, "%!{verb}(MISSING)");
                 }
@@ -318,7 +321,7 @@ fn converted(verb: char, flags: &str, value: &Value) -> String {
     }
 }
 
-fn padded(flags: &str, text: &str) -> String {
+fn padded(flags: &str, text: &str, is_number: bool) -> String {
     let left = flags.contains('-');
     let width = flags
         .split('.')
@@ -330,7 +333,7 @@ fn padded(flags: &str, text: &str) -> String {
     match (left, zeros) {
         (true, _) => format!("{text:<width$}"),
         (false, true) => {
-            let has_sign = text.starts_with(['+', '-']) && text.parse::<f64>().is_ok();
+            let has_sign = is_number && text.starts_with(['+', '-']);
             let (sign, digits) = text.split_at(usize::from(has_sign));
             format!(
                 "{sign}{digits:0>width$}",
