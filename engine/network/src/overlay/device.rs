@@ -128,13 +128,18 @@ impl Overlay {
     ///
     /// A link without an endpoint is not removed at the first call, because the kernel usually
     /// removes the link itself, together with the namespace of a container that exited.
+    ///
+    /// Returns the number of attached links. A removal is no repair: the namespace outlives its container
+    /// while another container shares it.
     fn repair_ports(&mut self, links: &[Link], ports: &BTreeSet<String>) -> Result<usize> {
         let mut strays = BTreeSet::new();
         let mut requests = Vec::new();
+        let mut attached = 0;
         for link in links.iter().filter(|link| link.kind == "veth") {
             if ports.contains(&link.name) {
                 if link.master != self.bridge {
                     requests.push(link::set_master(link.index, self.bridge));
+                    attached += 1;
                 }
             } else if self.strays.contains(&link.name) {
                 requests.push(link::delete(link.index));
@@ -156,7 +161,7 @@ impl Overlay {
             .next()
         {
             Some(error) => Err(error),
-            None => Ok(requests.len()),
+            None => Ok(attached),
         }
     }
 
