@@ -17,7 +17,6 @@ use super::failure::failed;
 use super::layer::{LayerPin, LayerStore};
 use super::reference::Reference;
 use super::types::{ImageEvent, ImageObserver, ImageStoreOptions, ImageUser, ImageUsers};
-use crate::arriving::Arriving;
 use crate::reserve;
 use crate::snapshot::Snapshots;
 
@@ -35,7 +34,6 @@ pub(super) struct Inner {
     pub(super) syncing: AtomicBool,
     /// Layers that nothing needs but what the caller of `open_keeping` knows.
     pub(super) kept: Mutex<Vec<LayerPin>>,
-    pub(super) arriving: Arriving,
     pub(super) users: RwLock<Option<Arc<dyn ImageUsers>>>,
     pub(super) observer: RwLock<Option<Arc<dyn ImageObserver>>>,
 }

@@ -32,7 +32,6 @@
 //! - Queries such as `resolve` and `list` read from memory and never block. Methods that change the
 //!   store are `async` and run on blocking threads.
 
-mod arriving;
 pub mod bridge;
 mod catalog;
 mod changes;

@@ -36,16 +36,15 @@ pub(super) fn remove(
 }
 
 /// Removes an image that was chosen in the catalog `seen`, unless `name` means another image by now, or the image
-/// has got a name or is about to.
+/// has got a name.
 fn prune_one(inner: &Inner, seen: &Catalog, name: &str, id: &Digest) -> Result<Removed, Failure> {
     let users = |image: &Digest| inner.users(image);
     remove_by(inner, |catalog| {
         let old_names = seen.references_of(id);
-        let is_wanted = inner.arriving.contains(id)
-            || catalog
-                .references_of(id)
-                .iter()
-                .any(|name| !old_names.contains(name));
+        let is_wanted = catalog
+            .references_of(id)
+            .iter()
+            .any(|name| !old_names.contains(name));
         if is_wanted || catalog.find(name)?.id() != *id {
             return Ok(Vec::new());
         }

@@ -15,7 +15,6 @@ use shoal_model::{
 };
 use shoal_proto::error::Failure;
 
-use crate::arriving::Arriving;
 use crate::catalog::Catalog;
 use crate::compress::{LayerForm, OnLayer};
 use crate::content::{ContentPin, ContentStore, Pause};
@@ -215,7 +214,6 @@ impl ImageStore {
             keep_packed: AtomicBool::new(true),
             syncing: AtomicBool::new(false),
             kept: Mutex::new(kept),
-            arriving: Arriving::default(),
             users: RwLock::default(),
             observer: RwLock::default(),
         };

@@ -5,16 +5,15 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use shoal_proto::error::Failure;
 
-use super::assemble::{Annotations, Assembled, Attestation, Packing, assemble};
+use super::assemble::{Annotations, Attestation, Packing, assemble};
 use super::pin;
-use crate::catalog::Catalog;
 use crate::content::ContentPin;
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::failure::invalid;
 use crate::inner::{Inner, NewImage, Source};
 use crate::oci::Descriptor;
-use crate::packed::{PackedImage, collect};
+use crate::packed::PackedImage;
 use crate::platform::Platform;
 use crate::reference::Reference;
 
@@ -84,7 +83,6 @@ pub(crate) fn add(
 ) -> Result<(AddedImage, Option<PackedImage>), Failure> {
     let images = images.into_iter().map(BuiltImage::finish);
     let images = images.collect::<Result<Vec<_>, _>>()?;
-    let _arrivals = Vec::from_iter(images.iter().map(|image| inner.arriving.begin(image.id)));
     let plain = Packing::default();
     let packing = packing.or((images.len() > 1).then_some(&plain));
 
@@ -94,21 +92,42 @@ pub(crate) fn add(
     let mut ordered: Vec<_> = images.iter().collect();
     ordered.sort_by_key(|image| (host.fits(&image.document.platform()), image.id));
     ordered.dedup_by_key(|image| image.id);
-    let mut last = None;
-    for image in ordered {
-        let names = if packing.is_some() {
-            Vec::new()
-        } else {
-            names.clone()
-        };
-        add_one(inner, image, last, names)?;
-        last = Some(image.id);
+    let Some((own, others)) = ordered.split_last() else {
+        return Err(Failure::invalid("the build has no result"));
+    };
+    let id = own.id;
+    let mut new = Vec::new();
+    let mut parent = None;
+    for image in others {
+        new.push(unnamed(inner, image, parent.replace(image.id))?);
     }
-    let id = last.ok_or_else(|| Failure::invalid("the build has no result"))?;
-    let packed = packing.map(|packing| pack(inner, &id, &images, packing, &names));
-    let (manifest, content) = packed.transpose()?.unzip();
-    let catalog = inner.catalog.load();
-    let image = catalog.images.get(&id).map(AsRef::as_ref);
+    let mut named = NewImage {
+        names: names.clone(),
+        ..unnamed(inner, own, parent)?
+    };
+
+    // The images enter the catalog together with their names, so a prune never sees them without.
+    let (mut manifest, mut content) = (None, None);
+    if let Some(packing) = packing {
+        let name = names
+            .first()
+            .map_or_else(|| id.short(), Reference::familiar);
+        let assembled = assemble(inner, &inner.catalog.load_full(), &name, &images, packing)?;
+        let top = assembled.top.clone();
+        let by_digest = packing.repositories.iter().cloned();
+        named
+            .names
+            .extend(by_digest.map(|name| name.repository().with_digest(top.digest)));
+        named.target = Some(top.digest);
+        let parts = assembled.pins.iter().map(ContentPin::digest);
+        named.packed = parts.filter_map(|part| inner.content.pin(&part)).collect();
+        content = Some(PackedImage::new(inner, id, assembled)?);
+        manifest = Some(top);
+    }
+    new.push(named);
+    let added = inner.add(new, inner.options.clock.now())?;
+
+    let image = added.last().map(AsRef::as_ref);
     for name in &names {
         inner.event("tag", image, &name.familiar());
     }
@@ -116,69 +135,19 @@ pub(crate) fn add(
     Ok((AddedImage { id, manifest }, content))
 }
 
-fn add_one(
+fn unnamed(
     inner: &Arc<Inner>,
     image: &Complete,
     parent: Option<Digest>,
-    names: Vec<Reference>,
-) -> Result<(), Failure> {
-    let new = NewImage {
+) -> Result<NewImage, Failure> {
+    Ok(NewImage {
         pins: pin(inner, image.document.layers())?,
         document: image.document.clone(),
         config: image.config.clone(),
         parent,
-        names,
+        names: Vec::new(),
         target: None,
         source: Source::Here,
         packed: Vec::new(),
-    };
-    inner.add(vec![new], inner.options.clock.now()).map(drop)
-}
-
-/// Packs images for registries, and names the manifest, or the index if there are several.
-fn pack(
-    inner: &Arc<Inner>,
-    id: &Digest,
-    images: &[Complete],
-    packing: &Packing,
-    names: &[Reference],
-) -> Result<(Descriptor, PackedImage), Failure> {
-    let name = names
-        .first()
-        .map_or_else(|| id.short(), Reference::familiar);
-    let catalog = inner.catalog.load_full();
-    let Assembled {
-        top,
-        documents,
-        pins,
-        ..
-    } = assemble(inner, &catalog, &name, images, packing)?;
-    // Another build may take the names at once, and the content would be deleted with them.
-    let mut own = Catalog::clone(&catalog);
-    for (document, _) in &documents {
-        own.manifests.read(&inner.content, &document.digest);
-    }
-    let content = collect(inner, &own, id, &[top.digest])?;
-    inner.change(|catalog| {
-        if !catalog.images.contains_key(id) {
-            return Err(Failure::conflict(format!(
-                "the image {name} was removed while its layers were packed"
-            )));
-        }
-        for (document, _) in &documents {
-            catalog.manifests.read(&inner.content, &document.digest);
-        }
-        catalog.unsynced.extend(pins.iter().map(ContentPin::digest));
-        for name in names {
-            catalog.name(name.clone(), *id, Some(top.digest));
-            catalog.note_given(name.clone(), inner.options.clock.now());
-        }
-        for repository in &packing.repositories {
-            let name = repository.clone().repository().with_digest(top.digest);
-            catalog.name(name, *id, None);
-        }
-        Ok(())
-    })?;
-    inner.sync_later();
-    Ok((top, content))
+    })
 }
