@@ -241,7 +241,8 @@ impl Containers {
     /// # Errors
     /// The container is not running, or is already paused.
     pub async fn pause(&self, id: &str) -> Result<(), Failure> {
-        stop::pause(&self.inner, &self.inner.containers.find(id)?).await
+        let container = self.inner.containers.find(id)?;
+        stop::pause(&self.inner, &container, stop::Pause::ByUser).await
     }
 
     /// Resumes the processes of a paused container.

@@ -457,6 +457,11 @@ impl VolumeStore {
             .push((name.to_owned(), container.to_owned()));
     }
 
+    /// Returns the place beside a volume's data where an image's files are collected before they fill it.
+    pub(crate) fn stage(&self, name: &str) -> PathBuf {
+        self.inner.data_path(name).with_file_name("filling")
+    }
+
     /// Ends the protection of [`Self::hold`].
     pub fn release(&self, container: &str) {
         self.inner.held().retain(|(_, holder)| holder != container);

@@ -37,6 +37,7 @@ use shoal_model::remap::{IdMap, MountNamespace};
 
 mod copy;
 mod diff;
+mod fill;
 mod init;
 mod layer;
 mod mount_id;
@@ -730,37 +731,6 @@ impl Snapshots {
             .directory()
             .open_dir(path)
             .is_ok())
-    }
-
-    /// Copies the image's files at `path` into the empty directory `volume`, including the owner
-    /// and mode of the directory itself. Does nothing if the image has no directory at `path`, or
-    /// if `volume` is not empty.
-    ///
-    /// # Errors
-    /// Fails if the container has no root file system or the disk cannot be written.
-    pub fn copy_up(&self, container: &str, path: &Path, volume: &Path) -> Result<(), Failure> {
-        let failed = failed("copy the image's files into a volume", container);
-        let image = self.open_image(container)?;
-        let source = match image.directory().open_dir(path) {
-            Ok(source) => source,
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
-                return Ok(());
-            }
-            Err(error) => return Err(failed(error).into()),
-        };
-
-        let volume = Directory::open(volume).map_err(&failed)?;
-        if !volume.is_empty().map_err(&failed)? {
-            return Ok(());
-        }
-
-        copy_contents(&source, &volume).map_err(&failed)?;
-        Ok(copy::copy_attributes(&source, &volume).map_err(&failed)?)
     }
 }
 

@@ -125,6 +125,15 @@ impl NetworkController {
         Some((network.id.clone(), network.name.clone()))
     }
 
+    /// Returns whether containers may choose their addresses on a local network.
+    pub fn takes_fixed_addresses(&self, network: &str) -> bool {
+        let state = lock(&self.core.state);
+        state.network(network).is_ok_and(|network| {
+            let mut bridge = network.bridge.iter();
+            !network.is_predefined() && bridge.any(|bridge| bridge.subnet_given)
+        })
+    }
+
     /// Checks that containers may choose the address `wanted` on a local network. Accepts every
     /// address on an unknown network.
     pub fn check_address(&self, network: &str, wanted: Ipv4Addr) -> Result<(), Failure> {

@@ -126,6 +126,9 @@ pub struct SandboxOptions {
 pub struct EndpointOptions {
     /// Requested IPv4 address. `None` selects the lowest free address.
     pub ip: Option<Ipv4Addr>,
+    /// Addresses that other containers will request when they start. They are selected only if no other
+    /// address is free.
+    pub spared: Vec<Ipv4Addr>,
     /// Requested MAC address, such as `02:42:ac:11:00:02`. `None` selects an address that is
     /// derived from the IPv4 address.
     pub mac: Option<String>,

@@ -68,6 +68,7 @@ pub(super) fn record(
         internal: Default::default(),
         files: Vec::new(),
         state: State::default(),
+        paused_for_commit: false,
         health: Default::default(),
     })
 }

@@ -52,7 +52,10 @@ async fn carry_out(
     let new = plan(inner, container, &request)?;
     // As in dockerd, the commit goes on if the container cannot be paused because it is not running
     // or is already paused.
-    let paused = request.pause && stop::pause(inner, container).await.is_ok();
+    let paused = request.pause
+        && stop::pause(inner, container, stop::Pause::ForCommit)
+            .await
+            .is_ok();
     let made = store(inner, container, new).await;
     let told = made.map(|(id, name)| {
         let id_text = id.to_string();

@@ -248,6 +248,7 @@ fn plan(
         internal,
         files: Vec::new(),
         state: State::default(),
+        paused_for_commit: false,
         health: Default::default(),
     };
     network::replace_ids(inner, &mut record);
@@ -425,14 +426,20 @@ fn make_volumes(
         let destination = Path::new(&mount.destination);
         let copies = !mount.no_copy && !super::mounts::is_covered(mount, &record.host_config);
         if copies && (is_local || inner.snapshots.image_has_folder(&id, destination)?) {
-            fill_volume(inner, &id, mount)?;
+            let stage = is_local.then(|| inner.volumes.stage(&mount.volume));
+            fill_volume(inner, &id, mount, stage.as_deref())?;
         }
     }
 
     Ok(())
 }
 
-fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), Failure> {
+fn fill_volume(
+    inner: &Arc<Inner>,
+    id: &str,
+    mount: &MountRecord,
+    stage: Option<&Path>,
+) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
     let fill = |directory: &Path| {
         let _turn = inner.fills.turn(&mount.volume);
@@ -441,7 +448,7 @@ fn fill_volume(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<(), 
         match is_empty {
             true => inner
                 .snapshots
-                .copy_up(id, Path::new(&mount.destination), directory),
+                .copy_up(id, Path::new(&mount.destination), directory, stage),
             false => Ok(()),
         }
     };

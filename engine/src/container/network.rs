@@ -6,6 +6,7 @@ mod attachment;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -434,7 +435,25 @@ pub(crate) async fn attach_one(
     }
     options.hostname.clone_from(&record.config.hostname);
     options.ports = publish;
+    if options.ip.is_none() && inner.networks.takes_fixed_addresses(name) {
+        options.spared = fixed_addresses(inner, name);
+    }
     inner.networks.attach(&record.id, name, options).await
+}
+
+/// Returns the addresses that containers have been given on a network (`--ip`), whether they run or not.
+fn fixed_addresses(inner: &Inner, network: &str) -> Vec<Ipv4Addr> {
+    let of_one = |container: Arc<Container>| {
+        let record = container.record();
+        let asked = record.networks.get(network)?.ipam_config.as_ref()?;
+        asked.ipv4_address.parse().ok()
+    };
+    inner
+        .containers
+        .all()
+        .into_iter()
+        .filter_map(of_one)
+        .collect()
 }
 
 fn overlay(

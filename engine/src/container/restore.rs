@@ -374,13 +374,17 @@ async fn adopt_running(
     container.record().state.pid = status.pid;
     container.set_shim(Some(shim.clone()));
 
-    end::watch(inner, container, shim);
+    end::watch(inner, container, shim.clone());
     health::resume(inner, container);
     crate::oom::watch(inner, container);
 
+    // A commit ends with its daemon.
+    let is_abandoned = status.paused && container.record().paused_for_commit;
+    let is_paused = status.paused && !(is_abandoned && shim.resume().await.is_ok());
+
     // Correct the recorded phase if the previous daemon died between pausing or thawing the
     // container and recording the change.
-    let recorded = match (status.paused, container.phase()) {
+    let recorded = match (is_paused, container.phase()) {
         (true, Phase::Running) => transition::apply(inner, container, Input::Paused).await,
         (false, Phase::Paused) => transition::apply(inner, container, Input::Resumed).await,
         (_, phase) => {

@@ -290,8 +290,19 @@ pub(crate) fn killing(text: Option<&str>) -> Result<i32, Failure> {
         .map_or(Ok(signal::KILL), signal::parse)
 }
 
+/// Why a container is paused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pause {
+    ByUser,
+    ForCommit,
+}
+
 /// Freezes the container's processes.
-pub(crate) async fn pause(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
+pub(crate) async fn pause(
+    inner: &Arc<Inner>,
+    container: &Arc<Container>,
+    reason: Pause,
+) -> Result<(), Failure> {
     let _operation = container.operation.lock().await;
     match container.phase() {
         Phase::Paused => {
@@ -309,6 +320,12 @@ pub(crate) async fn pause(inner: &Arc<Inner>, container: &Arc<Container>) -> Res
         _ => {}
     }
     let shim = container.running_shim()?;
+    // The reason is stored first, because the daemon may end right after the freeze.
+    let for_commit = reason == Pause::ForCommit;
+    let earlier = std::mem::replace(&mut container.record().paused_for_commit, for_commit);
+    if earlier != for_commit {
+        container.store().await;
+    }
     shim.pause()
         .await
         .map_err(|error| Failure::internal(&error))?;

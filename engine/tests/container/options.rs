@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use serde_json::json;
 use shoal_engine::container::{ExtractOptions, StopOptions};
 use shoal_engine::model::network::{Ipam, IpamPool, NetworkCreate};
 use shoal_engine::model::{
@@ -356,6 +357,25 @@ pub(crate) async fn names_of_any_bytes_are_copied(host: Host) -> Host {
     assert!(list.contains("content"), "{list}");
     let missing = containers.path_stat(&id, name(b"/tmp/K\xf6che")).await;
     assert_eq!(missing.unwrap_err().kind, ErrorKind::NotFound);
+    host
+}
+
+pub(crate) async fn fixed_addresses_of_stopped_containers_are_taken_last(host: Host) -> Host {
+    let network = json!({ "Name": "tight", "IPAM": { "Config": [{ "Subnet": "10.79.0.0/24", "IPRange": "10.79.0.0/30" }] } });
+    let network = serde_json::from_value(network).unwrap();
+    host.engine.networks().create(network).await.unwrap();
+    let on_it = || host_config(|host| host.network_mode = "tight".to_owned());
+    let mut fixed = request(&["true"], on_it());
+    let endpoints = json!({ "tight": { "IPAMConfig": { "IPv4Address": "10.79.0.2" } } });
+    fixed.networking_config.endpoints_config = serde_json::from_value(endpoints).unwrap();
+    host.engine.containers().create(None, fixed).await.unwrap();
+
+    for (name, expected) in [("first", "10.79.0.3"), ("second", "10.79.0.2")] {
+        let id = host.create(name, &["sleep", "100"], on_it()).await;
+        host.engine.containers().start(&id).await.unwrap();
+        let networks = host.inspect(&id).await.network_settings.networks;
+        assert_eq!(json!(networks)["tight"]["IPAddress"], expected);
+    }
     host
 }
 

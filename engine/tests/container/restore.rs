@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use shoal_engine::Engine;
-use shoal_engine::container::{LogOptions, OutputKind, RemoveOptions, StopOptions, WaitCondition};
+use shoal_engine::container::{
+    CommitRequest, LogOptions, OutputKind, RemoveOptions, StopOptions, WaitCondition,
+};
 use shoal_engine::model::{ExecCreate, ExecStart, HealthConfig, HostConfig, RestartPolicy};
 use shoal_engine::shim::config::ExitRecord;
 use shoal_proto::error::ErrorKind;
@@ -357,6 +359,30 @@ pub(crate) async fn a_shim_that_does_not_answer_is_waited_for(host: Host) -> Hos
     .await;
     assert_eq!(host.inspect(&id).await.state.exit_code, 137);
 
+    host
+}
+
+pub(crate) async fn the_pause_of_a_commit_ends_with_its_daemon(mut host: Host) -> Host {
+    let id = host.start("committed", &["sleep", "100"]).await;
+    let folder = host.options.data_root.join("containers").join(&id);
+    let request = CommitRequest {
+        pause: true,
+        ..CommitRequest::default()
+    };
+    host.engine.containers().commit(&id, request).await.unwrap();
+    let of_commit = std::fs::read(folder.join("config.json")).unwrap();
+
+    host.engine.containers().pause(&id).await.unwrap();
+    host = host.reopen().await;
+    assert_eq!(host.status(&id).await, "paused", "a user's pause lasts");
+
+    // A frozen container with the commit's record is what a daemon leaves that ends during the commit.
+    host.engine.shutdown().await;
+    std::fs::write(folder.join("config.json"), of_commit).unwrap();
+    host.engine = Engine::open(host.options.clone()).await.unwrap();
+    assert_eq!(host.status(&id).await, "running");
+    let host = host.reopen().await;
+    assert_eq!(host.status(&id).await, "running", "the shim agrees");
     host
 }
 

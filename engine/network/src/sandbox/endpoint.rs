@@ -114,7 +114,7 @@ fn choose_address(
     state: &State,
     network: &LocalNetwork,
     bridge: &Bridge,
-    wanted: Option<Ipv4Addr>,
+    options: &EndpointOptions,
 ) -> Result<Ipv4Addr> {
     let mut used: BTreeSet<Ipv4Addr> = state
         .on_network(&network.id)
@@ -124,8 +124,11 @@ fn choose_address(
     used.insert(bridge.gateway);
     used.extend(bridge.route_via);
     used.extend(bridge.reserved.values());
-    let Some(wanted) = wanted else {
-        return Ok(pick_address(&bridge.subnet, &bridge.range, &used)?);
+    let Some(wanted) = options.ip else {
+        let pick = |taken: &BTreeSet<_>| pick_address(&bridge.subnet, &bridge.range, taken);
+        let lowest = pick(&used)?;
+        used.extend(&options.spared);
+        return Ok(pick(&used).unwrap_or(lowest));
     };
 
     network.check_choice(wanted)?;
@@ -170,7 +173,7 @@ pub(super) fn add_endpoint(
     }
 
     let interface = interface_name(record, options.interface.as_ref())?;
-    let addr = choose_address(state, network, bridge, options.ip)?;
+    let addr = choose_address(state, network, bridge, options)?;
     let others = state.on_network(&network.id).map(|(_, other)| &other.info);
     let mac = super::mac::choose(others, addr, options.mac.as_deref())?;
 

@@ -1,0 +1,91 @@
+//! Fills an empty volume with the files that an image has at the volume's place.
+//!
+//! ## Design notes
+//! A volume with any file in it is never filled again. So the files are copied to a stage beside the volume and
+//! then moved: a full disk or the daemon's end during the copy leaves the volume empty.
+
+use std::io;
+use std::path::Path;
+
+use shoal_engine_sys::fs::{self, Directory};
+use shoal_proto::error::Failure;
+
+use super::copy::{copy_attributes, copy_contents};
+use super::{Snapshots, failed};
+use crate::folders::open_or_make;
+
+impl Snapshots {
+    /// Copies the image's files at `path` into the empty directory `volume`, including the owner and mode of the
+    /// directory itself. Does nothing if the image has no directory at `path`, or if `volume` is not empty.
+    ///
+    /// The directory `stage` is replaced, used and removed. Without one on the volume's file system, the files are
+    /// copied directly.
+    ///
+    /// # Errors
+    /// Fails if the container has no root file system or the disk cannot be written.
+    pub fn copy_up(
+        &self,
+        container: &str,
+        path: &Path,
+        volume: &Path,
+        stage: Option<&Path>,
+    ) -> Result<(), Failure> {
+        let failed = failed("copy the image's files into a volume", container);
+        let image = self.open_image(container)?;
+        let source = match image.directory().open_dir(path) {
+            Ok(source) => source,
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                return Ok(());
+            }
+            Err(error) => return Err(failed(error).into()),
+        };
+        let volume = Directory::open(volume).map_err(&failed)?;
+        Ok(fill(&source, &volume, stage).map_err(&failed)?)
+    }
+}
+
+fn fill(source: &Directory, volume: &Directory, stage: Option<&Path>) -> io::Result<()> {
+    if !volume.is_empty()? {
+        return Ok(());
+    }
+    let is_filled = match stage {
+        _ if source.is_empty()? => true,
+        Some(stage) => {
+            fs::remove_tree(stage)?;
+            let moved = move_in(source, volume, &open_or_make(stage)?);
+            let removed = fs::remove_tree(stage);
+            moved.and_then(|moved| removed.map(|()| moved))?
+        }
+        None => false,
+    };
+    if !is_filled {
+        copy_contents(source, volume)?;
+    }
+    copy_attributes(source, volume)
+}
+
+/// Copies the files to the stage and moves them to the volume. Returns `false` if files cannot be moved between
+/// the two.
+fn move_in(source: &Directory, volume: &Directory, stage: &Directory) -> io::Result<bool> {
+    if fs::metadata(stage)?.device != fs::metadata(volume)?.device {
+        return Ok(false);
+    }
+    copy_contents(source, stage)?;
+    for entry in stage.entries()? {
+        // A running container may have written to the volume meanwhile.
+        if volume.stat(&entry.name)?.is_some() {
+            continue;
+        }
+        match stage.rename(&entry.name, volume, &entry.name) {
+            // Bind mounts and project quotas divide one device.
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => return Ok(false),
+            moved => moved?,
+        }
+    }
+    Ok(true)
+}
