@@ -34,7 +34,7 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{self, Freshness, Slots, is_alive, is_finished, is_runnable, newest};
 use crate::{allocator, validate};
-pub(crate) use replace::{is_going_back, keeps_old_task};
+pub(crate) use replace::keeps_old_task;
 
 /// A task of an update fails if no node begins to prepare it within this time.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);

@@ -8,15 +8,15 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Task, UpdateState};
-use shoal_proto::spec::{UpdateConfig, UpdateOrder};
+use shoal_proto::object::{Service, Task};
+use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
+use crate::slot::{Freshness, fill, is_alive, is_runnable, order, tasks_in};
 
 /// Level of the cluster from which an update may keep the old task until the new one is prepared.
 pub(super) const LEVEL: u32 = 2;
@@ -40,25 +40,6 @@ fn is_image_missing(draft: &Draft<'_>, service: &Service) -> bool {
         .iter()
         .filter(|task| task.spec_version == service.spec_version);
     current.any(|task| task.status.lacks_image()) && !is_image_proven(service, &tasks)
-}
-
-/// Returns whether a rollback is running or has paused.
-pub(crate) fn is_going_back(service: &Service) -> bool {
-    let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(
-        state,
-        Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused)
-    )
-}
-
-/// Returns the order that the slots of a service follow, also after an update or rollback has stopped.
-fn order(service: &Service) -> UpdateOrder {
-    let config = if is_going_back(service) {
-        &service.spec.rollback
-    } else {
-        &service.spec.update
-    };
-    config.as_ref().unwrap_or(&UpdateConfig::default()).order
 }
 
 /// Lets the new task of a slot take over from the old one that a stop-first update has kept: stops the old
