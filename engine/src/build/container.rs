@@ -145,9 +145,31 @@ fn leave_out_missing_devices(inner: &Inner, request: &mut ContainerRequest) {
     }
 }
 
+/// Replaces a failure that the daemon's stop has caused, so that nobody looks for the fault in the step.
+fn blame_stop(stopping: &CancellationToken, failure: Failure) -> Failure {
+    match stopping.is_cancelled() {
+        true => Failure::unavailable("the daemon is shutting down"),
+        false => failure,
+    }
+}
+
 impl Shared {
+    /// Waits until the container is removed, and returns the reason.
+    fn early_end(&self) -> impl Future<Output = Failure> + use<> {
+        let (ending, stopping) = (self.ending.clone(), self.inner.stopping.clone());
+        async move {
+            ending.cancelled().await;
+            blame_stop(&stopping, Failure::unavailable("the step was ended"))
+        }
+    }
+
     /// Starts a process: the first one together with the container, and each other one beside it.
     async fn start(&self, process: ProcessRequest) -> Result<StepProcess, Failure> {
+        let started = self.try_start(process).await;
+        started.map_err(|failure| blame_stop(&self.inner.stopping, failure))
+    }
+
+    async fn try_start(&self, process: ProcessRequest) -> Result<StepProcess, Failure> {
         let mut held = self.held.lock().await;
         if self.ending.is_cancelled() {
             return Err(Failure::conflict(
@@ -177,7 +199,7 @@ impl Shared {
             self.forget(&self.inner.shim_folder(&self.id).join(SPEC_FILE));
         }
 
-        let ending = self.ending.clone();
+        let ending = self.early_end();
         let process = StepProcess::watch(&self.inner.tasks, shim, streams, ending, async {});
         if let Some(main) = &mut held.main {
             main.process = Some(process.clone());
@@ -301,7 +323,7 @@ impl Shared {
             self.forget(&folder.join(EXEC_FILE));
         }
 
-        let ending = self.ending.clone();
+        let ending = self.early_end();
         let owner = Arc::clone(inner);
         let clean_up = async move { remove::remove_folder_soon(&owner, folder).await };
         Ok(StepProcess::watch(

@@ -11,7 +11,6 @@ use shoal_runtime::shim::client::{Attachment, Shim, ShimError};
 use shoal_runtime::shim::config::ExitRecord;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::container::signal;
@@ -54,20 +53,20 @@ impl Streams {
 }
 
 impl StepProcess {
-    /// Passes the streams of a started process on until it ends, or until `removed` is cancelled. `then`
-    /// runs after the end.
+    /// Passes the streams of a started process on until it ends, or until `removed` gives the reason
+    /// for an early end. `then` runs after the end.
     pub(super) fn watch(
         tasks: &TaskTracker,
         shim: Shim,
         streams: Streams,
-        removed: CancellationToken,
+        removed: impl Future<Output = Failure> + Send + 'static,
         then: impl Future<Output = ()> + Send + 'static,
     ) -> Self {
         let (ended, ending) = watch::channel(None);
         let of_shim = shim.clone();
         tasks.spawn(async move {
             let exit = tokio::select! {
-                () = removed.cancelled() => Err(Failure::unavailable("the step was ended")),
+                reason = removed => Err(reason),
                 exit = forward(&of_shim, streams) => exit,
             };
             ended.send_replace(Some(exit));
