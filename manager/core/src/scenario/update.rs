@@ -4,6 +4,7 @@ mod combinations;
 mod crashes;
 mod exits;
 mod platforms;
+mod ports;
 mod rollback;
 
 use std::sync::Arc;
@@ -556,30 +557,6 @@ fn overtaken_start_first_updates_leave_one_old_task() {
 
     world.run();
     assert_eq!(world.show(web).matches("running/running v5").count(), 1);
-}
-
-#[test]
-fn a_start_first_update_over_an_unfinished_one_waits_for_a_free_port() {
-    let mut world = World::new(2);
-    let update = UpdateConfig {
-        order: UpdateOrder::StartFirst,
-        ..config()
-    };
-    let mut spec = with(update, 1);
-    spec.endpoint.ports = vec![PortConfig {
-        mode: PublishMode::Host,
-        ..port(80, 80)
-    }];
-    let web = world.create(spec);
-    world.run();
-    let old_node = world.running(web)[0].node_id;
-    world.fates.insert("web:2".into(), Fate::Hangs);
-    for name in ["web:2", "web:3"] {
-        world.update(web, |spec| image(spec, name));
-        world.run();
-    }
-    assert_eq!(world.update_state(web), "completed", "{}", world.show(web));
-    assert_ne!(world.running(web)[0].node_id, old_node);
 }
 
 #[test]

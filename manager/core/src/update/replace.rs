@@ -17,6 +17,7 @@ use crate::constraint::platform_fits;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, fill, is_alive, is_runnable, order, tasks_in};
+use crate::store::host_ports;
 
 /// Level of the cluster from which an update may keep the old task until the new one is prepared.
 pub(super) const LEVEL: u32 = 2;
@@ -59,7 +60,7 @@ pub(crate) fn keeps_old_task(
     if slot.len() < 2
         || !slot.iter().any(is_waiting)
         || service.update_status.is_none()
-        || order(service) == UpdateOrder::StartFirst
+        || order(service) == UpdateOrder::StartFirst && !has_takeover(slot)
     {
         return false;
     }
@@ -95,6 +96,23 @@ pub(crate) fn keeps_old_task(
         draft.set_desired(task, TaskState::Shutdown);
     }
     false
+}
+
+/// Returns whether a prepared task was placed to take over a port of the running one. That is still needed after
+/// the order has changed to start-first.
+fn has_takeover(slot: &[Arc<Task>]) -> bool {
+    let is_placed = |task: &&Arc<Task>| {
+        is_alive(task)
+            && task.desired_state == TaskState::Ready
+            && task.status.state >= TaskState::Assigned
+    };
+    slot.iter().filter(is_placed).any(|new| {
+        let beside = slot
+            .iter()
+            .filter(|old| is_serving(old) && old.node_id == new.node_id);
+        let mut held = beside.flat_map(|old| host_ports(&old.ports));
+        held.any(|held| host_ports(&new.ports).any(|port| port == held))
+    })
 }
 
 /// Returns whether the service's image is for the platform of a node. Otherwise a stop there makes no room.
