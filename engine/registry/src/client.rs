@@ -128,15 +128,40 @@ impl Repository {
         })
     }
 
-    /// Sends a request. Repeats it after a broken connection, and while the registry is busy, for as
-    /// long as the registry asks for. Mirrors get one attempt, because the registry itself has the
-    /// same images.
+    /// Sends a request, and returns the answer when its head has arrived.
     async fn send(&self, call: Call<'_>) -> Result<Response, RegistryError> {
+        self.repeat(call, |response| std::future::ready(Ok(response)))
+            .await
+    }
+
+    /// Sends a request, and returns the headers and the body of the answer, which has at most `limit` bytes.
+    async fn fetch(
+        &self,
+        call: Call<'_>,
+        limit: usize,
+    ) -> Result<(HeaderMap, Vec<u8>), RegistryError> {
+        let read = |response: Response| async move {
+            let headers = response.headers().clone();
+            Ok((headers, read_whole(response, limit).await?))
+        };
+        self.repeat(call, read).await
+    }
+
+    /// Sends a request and reads the answer. Repeats both after a broken connection, and while the registry is busy,
+    /// for as long as the registry asks for. Mirrors get one attempt, because the registry itself has the same images.
+    async fn repeat<T, F: Future<Output = Result<T, RegistryError>>>(
+        &self,
+        call: Call<'_>,
+        read: impl Fn(Response) -> F,
+    ) -> Result<T, RegistryError> {
         let mut attempt = 1;
         let mut waited = Duration::ZERO;
         loop {
             let error = match self.authenticated(&call).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => match read(response).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => error,
+                },
                 Err(error) => error,
             };
             let wait = match &error {
@@ -301,15 +326,14 @@ impl Repository {
     ) -> Result<Manifest, RegistryError> {
         let mut call = self.call(Method::GET, &format!("manifests/{reference}"), "pull")?;
         accept_manifests(&mut call.headers);
-        let response = self.send(call).await?;
-        let media_type = response.headers().get(CONTENT_TYPE);
+        let (headers, bytes) = self.fetch(call, LONGEST_MANIFEST).await?;
+        let media_type = headers.get(CONTENT_TYPE);
         let media_type = media_type.and_then(|text| text.to_str().ok());
         let media_type = media_type.and_then(|text| text.split(';').next());
         let media_type = media_type.unwrap_or_default().trim().to_owned();
         let is_known =
             [MANIFEST, INDEX, DOCKER_MANIFEST, DOCKER_INDEX].contains(&media_type.as_str());
 
-        let bytes = read_whole(response, LONGEST_MANIFEST).await?;
         let digest = Digest::of(&bytes);
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
             let text = format!("manifest verification failed for digest {expected}");
@@ -370,8 +394,7 @@ impl Repository {
     ) -> Result<Vec<u8>, RegistryError> {
         let limit = usize::try_from(LONGEST_DOCUMENT).unwrap_or(usize::MAX);
         let call = self.call(Method::GET, &format!("blobs/{}", descriptor.digest), "pull")?;
-        let response = self.send(call).await?;
-        let bytes = read_whole(response, limit).await?;
+        let (_, bytes) = self.fetch(call, limit).await?;
         if Digest::of(&bytes) == descriptor.digest {
             return Ok(bytes);
         }

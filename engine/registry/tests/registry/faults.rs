@@ -1,6 +1,7 @@
 //! Pulls from a registry or over a line that fails. What fails leaves nothing behind that a later
 //! pull could stumble over.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -51,6 +52,30 @@ async fn a_broken_line_costs_only_what_was_still_to_come() {
         assert_eq!(sent.load(Ordering::Relaxed), size, "{expected}");
         assert_eq!(node.count("partial"), 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_and_a_configuration_that_break_off_are_asked_for_again() {
+    let server = Server::start().await;
+    let one = layer("a", &noise(1, 100));
+    let digest = one.digest();
+    server.image("app", "1", "amd64", &[one]);
+    let broken = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&broken);
+    let mut known = BTreeSet::new();
+    server.on_request(move |seen| {
+        let is_document =
+            seen.method == "GET" && seen.path.contains("/app/") && !seen.gets(&digest);
+        (is_document && known.insert(seen.path.clone())).then(|| {
+            count.fetch_add(1, Ordering::Relaxed);
+            Reply {
+                cut: Some(10),
+                ..Reply::new(200, noise(2, 100))
+            }
+        })
+    });
+    Node::new().pull(&server.name("app:1")).await.unwrap();
+    assert_eq!(broken.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
