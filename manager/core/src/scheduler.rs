@@ -28,14 +28,14 @@ use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::object::{Task, TaskStatus};
-use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::{ServiceMode, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::change::TaskPatch;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{outgoing, predecessor};
+use crate::slot::{order, outgoing, predecessor};
 use crate::store::Store;
 use node::{Cluster, Needs};
 use tree::Tree;
@@ -171,6 +171,11 @@ fn place_beside(
     needs: &Needs,
     task: &Arc<Task>,
 ) -> bool {
+    // With start-first, a prepared task only waits for a stopping one. It will run beside its predecessor.
+    let service = draft.store.service(task.service_id);
+    if service.is_some_and(|service| order(service) == UpdateOrder::StartFirst) {
+        return false;
+    }
     let found = predecessor(&draft.store, task).and_then(|old| {
         let index = old.node_id.and_then(|node| cluster.index_of(node))?;
         cluster

@@ -82,13 +82,9 @@ pub(crate) fn order(service: &Service) -> UpdateOrder {
     config.as_ref().unwrap_or(&UpdateConfig::default()).order
 }
 
-/// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared. With
-/// start-first, a prepared task only waits for a stopping one, and will run beside the task that it replaces.
+/// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared.
 pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
-    let service = store.service(task.service_id)?;
-    let takes_over =
-        task.desired_state == TaskState::Ready && order(service) == UpdateOrder::StopFirst;
-    takes_over.then(|| outgoing(store, task))?
+    (task.desired_state == TaskState::Ready).then(|| outgoing(store, task))?
 }
 
 /// Returns the running task that `task` will replace, in either order of an update.
