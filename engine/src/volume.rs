@@ -59,6 +59,8 @@ const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Name of the directory that holds a volume's data.
 const DATA: &str = "_data";
+/// Folder beside the data, from which an image's files fill the volume.
+const STAGE: &str = "filling";
 
 /// Name of the file that holds a volume's record.
 const RECORD: &str = "volume.json";
@@ -288,6 +290,9 @@ impl VolumeStore {
                 && let Some(found) = Known::find(&options.root.join(&name))
             {
                 known.insert(name, Arc::new(found));
+                if let Ok(folder) = root.enter(&entry.name) {
+                    remove_leftover(&folder, OsStr::new(STAGE));
+                }
             }
         }
         let inner = Inner {
@@ -459,7 +464,7 @@ impl VolumeStore {
 
     /// Returns the place beside a volume's data where an image's files are collected before they fill it.
     pub(crate) fn stage(&self, name: &str) -> PathBuf {
-        self.inner.data_path(name).with_file_name("filling")
+        self.inner.data_path(name).with_file_name(STAGE)
     }
 
     /// Ends the protection of [`Self::hold`].

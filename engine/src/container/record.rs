@@ -77,7 +77,7 @@ pub struct Record {
     pub files: Vec<PlacedFile>,
     /// State of the container and its process.
     pub state: State,
-    /// Whether the last pause was that of a commit. The next daemon ends such a pause.
+    /// Whether the pause is that of a commit. The next daemon ends such a pause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused_for_commit: bool,
     /// Result of the health checks since the last start; `None` until they have one.

@@ -346,6 +346,7 @@ pub(crate) async fn unpause(inner: &Arc<Inner>, container: &Arc<Container>) -> R
     shim.resume()
         .await
         .map_err(|error| Failure::internal(&error))?;
+    container.record().paused_for_commit = false;
     record_change(inner, container, Input::Resumed, "unpause").await;
     Ok(())
 }

@@ -514,6 +514,13 @@ impl Directory {
         )?)
     }
 
+    /// Like [`Self::rename`], but fails with `AlreadyExists` instead of replacing a file.
+    pub fn rename_new(&self, name: &OsStr, to: &Self, to_name: &OsStr) -> io::Result<()> {
+        let (name, to_name) = (one_name(name)?, one_name(to_name)?);
+        let flags = rustix::fs::RenameFlags::NOREPLACE;
+        Ok(rustix::fs::renameat_with(self, name, to, to_name, flags)?)
+    }
+
     /// Returns the metadata of the file with this name, or `None` if it does not exist. Links are
     /// not followed.
     pub fn stat(&self, name: &OsStr) -> io::Result<Option<Metadata>> {

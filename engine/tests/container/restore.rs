@@ -364,21 +364,26 @@ pub(crate) async fn a_shim_that_does_not_answer_is_waited_for(host: Host) -> Hos
 
 pub(crate) async fn the_pause_of_a_commit_ends_with_its_daemon(mut host: Host) -> Host {
     let id = host.start("committed", &["sleep", "100"]).await;
-    let folder = host.options.data_root.join("containers").join(&id);
+    let record = host
+        .options
+        .data_root
+        .join("containers")
+        .join(&id)
+        .join("config.json");
     let request = CommitRequest {
         pause: true,
         ..CommitRequest::default()
     };
     host.engine.containers().commit(&id, request).await.unwrap();
-    let of_commit = std::fs::read(folder.join("config.json")).unwrap();
-
     host.engine.containers().pause(&id).await.unwrap();
     host = host.reopen().await;
     assert_eq!(host.status(&id).await, "paused", "a user's pause lasts");
 
-    // A frozen container with the commit's record is what a daemon leaves that ends during the commit.
     host.engine.shutdown().await;
-    std::fs::write(folder.join("config.json"), of_commit).unwrap();
+    let mut stored: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&record).unwrap()).unwrap();
+    stored["paused_for_commit"] = true.into();
+    std::fs::write(&record, stored.to_string()).unwrap();
     host.engine = Engine::open(host.options.clone()).await.unwrap();
     assert_eq!(host.status(&id).await, "running");
     let host = host.reopen().await;

@@ -76,16 +76,38 @@ fn move_in(source: &Directory, volume: &Directory, stage: &Directory) -> io::Res
         return Ok(false);
     }
     copy_contents(source, stage)?;
+    // A volume with files must have its owner, also if the daemon ends now.
+    copy_attributes(source, volume)?;
     for entry in stage.entries()? {
-        // A running container may have written to the volume meanwhile.
-        if volume.stat(&entry.name)?.is_some() {
+        let Err(error) = stage.rename_new(&entry.name, volume, &entry.name) else {
             continue;
-        }
-        match stage.rename(&entry.name, volume, &entry.name) {
-            // Bind mounts and project quotas divide one device.
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => return Ok(false),
-            moved => moved?,
+        };
+        match error.kind() {
+            // A running container has written to the volume meanwhile.
+            io::ErrorKind::AlreadyExists => {}
+            // Bind mounts and project quotas divide one device, and some file systems lack this kind of rename.
+            io::ErrorKind::CrossesDevices | io::ErrorKind::InvalidInput => return Ok(false),
+            _ => return Err(error),
         }
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_copy_leaves_the_volume_empty() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        std::fs::create_dir_all(path("source").join("too/deep/".repeat(200))).unwrap();
+        let source = Directory::open(&path("source")).unwrap();
+        let volume = open_or_make(&path("volume")).unwrap();
+
+        let error = fill(&source, &volume, Some(&path("stage"))).unwrap_err();
+        assert!(error.to_string().contains("nested"), "{error}");
+        assert!(volume.is_empty().unwrap());
+        assert!(!path("stage").exists());
+    }
 }
