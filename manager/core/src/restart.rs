@@ -241,7 +241,8 @@ pub(crate) fn restart(
 }
 
 /// Returns the tasks that have to stop before the next task of their slot may start. One that a start-first update
-/// has replaced may finish its work beside later ones. So may one that scaling has removed, unless it has data.
+/// has replaced or abandoned may finish its work beside later ones. So may one that scaling has removed, unless it
+/// has data.
 pub(crate) fn in_the_way<'a>(
     store: &'a Store,
     slot: &'a [Arc<Task>],
@@ -257,7 +258,9 @@ pub(crate) fn in_the_way<'a>(
         let is_stopping = task.desired_state > TaskState::Running
             && task.status.state >= TaskState::Assigned
             && !task.status.state.is_terminal();
+        let is_abandoned = may_overlap && task.running_since == Timestamp::ZERO;
         is_stopping
+            && !is_abandoned
             && last.is_none_or(|last| last <= task.meta.created_at)
             && (task.desired_state != TaskState::Remove || task.spec.container.writes_data())
             && !is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))

@@ -6,7 +6,7 @@ use shoal_proto::spec::{FailureAction, UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use super::{config, started};
-use crate::testing::image;
+use crate::testing::{Fate, image};
 
 /// Updates three replicas to tasks that crash after `life` seconds. Returns the state of the update and the
 /// number of old tasks after five minutes.
@@ -133,4 +133,27 @@ fn a_task_that_start_first_has_replaced_holds_up_no_later_one() {
     world.pass(10);
     world.run();
     assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
+}
+
+#[test]
+fn a_task_that_start_first_has_abandoned_holds_up_no_later_one() {
+    let update = UpdateConfig {
+        order: UpdateOrder::StartFirst,
+        ..config()
+    };
+    let (mut world, web) = started(update, 1);
+    world.stubborn = true;
+    world.fates.insert("web:2".into(), Fate::Hangs);
+    for name in ["web:2", "web:3"] {
+        world.pass(1);
+        world.update(web, |spec| image(spec, name));
+        world.run();
+    }
+    let running = world.running(web);
+    assert_eq!(
+        running[0].spec.container.image,
+        "web:3",
+        "{}",
+        world.show(web)
+    );
 }
