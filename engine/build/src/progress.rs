@@ -50,7 +50,39 @@ struct State {
     journal: Journal,
     /// The last state of each step.
     steps: BTreeMap<String, Vertex>,
+    /// The last state of each unfinished transfer, by its step and its id.
+    transfers: BTreeMap<(String, String), VertexStatus>,
     warnings: usize,
+}
+
+impl State {
+    /// Adds the end of their unfinished transfers to a message that ends steps. Otherwise buildx would wait for
+    /// these, and print neither the error of the step nor the output of the next ones.
+    fn end_transfers(&mut self, message: &mut StatusResponse) {
+        for status in &message.statuses {
+            let key = (status.vertex.clone(), status.id.clone());
+            match status.completed {
+                None => self.transfers.insert(key, status.clone()),
+                Some(_) => self.transfers.remove(&key),
+            };
+        }
+        for step in message
+            .vertexes
+            .iter()
+            .filter(|step| step.completed.is_some())
+        {
+            let open = self
+                .transfers
+                .extract_if(.., |(owner, _), _| *owner == step.digest);
+            message
+                .statuses
+                .extend(open.map(|(_, status)| VertexStatus {
+                    timestamp: step.completed,
+                    completed: step.completed,
+                    ..status
+                }));
+        }
+    }
 }
 
 /// Numbers of steps, for the history.
@@ -77,6 +109,7 @@ impl Progress {
         let state = State {
             journal,
             steps: BTreeMap::new(),
+            transfers: BTreeMap::new(),
             warnings: 0,
         };
         Self {
@@ -96,8 +129,9 @@ impl Progress {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn send(&self, message: StatusResponse) {
+    pub(crate) fn send(&self, mut message: StatusResponse) {
         let mut state = self.state();
+        state.end_transfers(&mut message);
         if let Err(error) = state.journal.append(&message) {
             warn!(%error, "cannot write the progress of a build; its clients miss a part of it");
         }

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt};
-use shoal_buildkit::control::{StatusResponse, Vertex};
+use shoal_buildkit::control::{StatusResponse, Vertex, VertexStatus};
 use shoal_kit::clock::ManualClock;
 use shoal_proto::time::Timestamp;
 
@@ -113,4 +113,29 @@ async fn steps_that_still_work_end_with_the_build() {
         warnings: 0,
     };
     assert_eq!(progress.counts(), counts);
+}
+
+#[tokio::test]
+async fn the_end_of_a_step_ends_its_transfers() {
+    let progress = progress();
+    for (vertex, id, is_done) in [
+        ("a", "open", false),
+        ("a", "done", false),
+        ("a", "done", true),
+        ("b", "other", false),
+    ] {
+        progress.status(VertexStatus {
+            vertex: vertex.to_owned(),
+            id: id.to_owned(),
+            completed: is_done.then(|| progress.now()),
+            ..VertexStatus::default()
+        });
+    }
+    progress.vertex(step(&progress, "a", true));
+    progress.finish();
+
+    let messages: Vec<_> = progress.subscribe().collect().await;
+    let ended = messages.last().unwrap().statuses.iter();
+    let ended = Vec::from_iter(ended.map(|status| (&*status.id, status.completed.is_some())));
+    assert_eq!(ended, [("open", true)]);
 }

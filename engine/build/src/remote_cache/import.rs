@@ -179,8 +179,8 @@ impl Hit {
         pins.collect()
     }
 
-    /// Loads the layers that this node does not have. After a failure, no step finds a result in the same list
-    /// again.
+    /// Loads the layers that this node does not have. After a failure, no step finds or loads a result of the same
+    /// list again, because each failure can take all attempts of a download.
     ///
     /// # Errors
     /// Fails if a layer cannot be loaded.
@@ -189,6 +189,10 @@ impl Hit {
         images: &ImageStore,
         report: &(dyn Fn(LayerProgress) + Send + Sync),
     ) -> Result<Tree, BuildError> {
+        if self.list.is_lost() {
+            let lost = || Failure::unavailable("one of its layers could not be loaded").into();
+            return self.present(images).ok_or_else(lost);
+        }
         let layers = self.step.layers.iter();
         let layers = layers.map(|layer| self.list.layer(images, layer, report));
         let fetched = try_join_all(layers).await;
