@@ -277,7 +277,9 @@ fn service_changes(before: &Service, after: &Service) -> Option<Attributes> {
             .as_ref()
             .map_or("", |status| status.state.as_str())
     };
-    differ(&mut attributes, "updatestate", state(before), state(after));
+    if after.update_status.is_some() {
+        differ(&mut attributes, "updatestate", state(before), state(after));
+    }
     let is_changed = !attributes.is_empty() || old != new;
     attributes.retain(|_, value| !value.is_empty());
     is_changed.then_some(attributes)
