@@ -21,6 +21,7 @@ mod allocator;
 pub mod change;
 pub mod constraint;
 pub mod control;
+mod direction;
 pub mod dispatch;
 mod draft;
 mod enforcer;

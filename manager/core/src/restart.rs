@@ -18,6 +18,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::change::NewTask;
+use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::store::Store;
@@ -250,6 +251,7 @@ pub(crate) fn in_the_way<'a>(
     let service = slot.first().and_then(|task| store.service(task.service_id));
     let update = service.and_then(|service| service.spec.update.as_ref());
     let may_overlap = update.is_some_and(|update| update.order == UpdateOrder::StartFirst);
+    let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
     let ran = slot
         .iter()
         .filter(|task| may_overlap && task.running_since != Timestamp::ZERO);
@@ -258,13 +260,25 @@ pub(crate) fn in_the_way<'a>(
         let is_stopping = task.desired_state > TaskState::Running
             && task.status.state >= TaskState::Assigned
             && !task.status.state.is_terminal();
-        let is_abandoned = may_overlap && task.running_since == Timestamp::ZERO;
         is_stopping
-            && !is_abandoned
+            && !(starts_first && is_abandoned(task, slot))
             && last.is_none_or(|last| last <= task.meta.created_at)
             && (task.desired_state != TaskState::Remove || task.spec.container.writes_data())
             && !is_gone(task.node_id.and_then(|id| store.node(id)).map(Arc::as_ref))
     })
+}
+
+/// Returns whether an update has created the task beside a running one, and it was stopped before it was running.
+fn is_abandoned(task: &Task, slot: &[Arc<Task>]) -> bool {
+    let created = task.meta.created_at;
+    let ran_beside = |other: &Arc<Task>| {
+        let has_ended = other.status.state.is_terminal() && other.ended_at <= created;
+        other.running_since != Timestamp::ZERO && other.running_since <= created && !has_ended
+    };
+    task.by_update
+        && task.desired_state == TaskState::Shutdown
+        && task.running_since == Timestamp::ZERO
+        && slot.iter().any(ran_beside)
 }
 
 /// Returns the time that the container of a task gets for its stop.

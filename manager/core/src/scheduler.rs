@@ -33,9 +33,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::change::TaskPatch;
+use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{order, outgoing, predecessor};
+use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
 use node::{Cluster, Needs};
 use tree::Tree;

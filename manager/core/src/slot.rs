@@ -7,8 +7,7 @@ mod slots;
 use std::sync::Arc;
 
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Service, Task, UpdateState};
-use shoal_proto::spec::{UpdateConfig, UpdateOrder};
+use shoal_proto::object::{Service, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -61,25 +60,6 @@ pub(crate) fn began(task: &Task) -> Timestamp {
 pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
     slot.iter()
         .max_by_key(|task| (task.meta.created_at, task.meta.version, task.id))
-}
-
-/// Returns whether a rollback is running or has paused.
-pub(crate) fn is_going_back(service: &Service) -> bool {
-    let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(
-        state,
-        Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused)
-    )
-}
-
-/// Returns the order that the slots of a service follow, also after an update or rollback has stopped.
-pub(crate) fn order(service: &Service) -> UpdateOrder {
-    let config = if is_going_back(service) {
-        &service.spec.rollback
-    } else {
-        &service.spec.update
-    };
-    config.as_ref().unwrap_or(&UpdateConfig::default()).order
 }
 
 /// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared.

@@ -9,10 +9,11 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::constraint::platform_fits;
+use crate::direction::is_going_back;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, fill, is_finished, is_going_back, is_runnable, tasks_in};
+use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.

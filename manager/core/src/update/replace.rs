@@ -14,9 +14,10 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::constraint::platform_fits;
+use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, fill, is_alive, is_runnable, order, tasks_in};
+use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
 use crate::store::host_ports;
 
 /// Level of the cluster from which an update may keep the old task until the new one is prepared.

@@ -157,3 +157,25 @@ fn a_task_that_start_first_has_abandoned_holds_up_no_later_one() {
         world.show(web)
     );
 }
+
+#[test]
+fn a_starting_task_that_ran_beside_no_other_holds_up_its_slot() {
+    let update = UpdateConfig {
+        order: UpdateOrder::StartFirst,
+        ..config()
+    };
+    let (mut world, web) = started(update, 1);
+    world.fates.insert("web:1".into(), Fate::Hangs);
+    world.report(world.running(web)[0].id, TaskState::Failed);
+    for _ in 0..2 {
+        world.run();
+        world.pass(10);
+    }
+    world.stubborn = true;
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    assert!(world.running(web).is_empty(), "{}", world.show(web));
+    world.stubborn = false;
+    world.run();
+    assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
+}

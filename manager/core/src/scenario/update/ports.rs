@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::select;
 use shoal_proto::id::ServiceId;
-use shoal_proto::spec::{FailureAction, PortConfig, PublishMode, UpdateConfig, UpdateOrder};
+use shoal_proto::spec::{
+    Availability, FailureAction, PortConfig, PublishMode, UpdateConfig, UpdateOrder,
+};
 use shoal_proto::task_state::TaskState;
 
 use super::{config, with};
@@ -53,6 +55,22 @@ fn a_start_first_update_over_an_unfinished_one_waits_for_a_free_port() {
     }
     assert_eq!(world.update_state(web), "completed", "{}", world.show(web));
     assert_ne!(world.running(web)[0].node_id, old_node);
+}
+
+#[test]
+fn a_start_first_task_that_loses_its_node_takes_over_no_port() {
+    let (mut world, web) = start(ordered(UpdateOrder::StartFirst, FailureAction::Continue), 1);
+    let old_node = world.running(web)[0].node_id.unwrap().bits();
+    world.fates.insert("web:2".into(), Fate::Hangs);
+    world.update(web, |spec| image(spec, "web:2"));
+    world.run();
+    world.availability(3 - old_node, Availability::Drain);
+    for _ in 0..3 {
+        world.run();
+        assert!(!has_clash(&world, web), "{}", world.show(web));
+        world.pass(10);
+    }
+    assert_eq!(world.running(web).len(), 1, "{}", world.show(web));
 }
 
 #[test]
