@@ -9,7 +9,7 @@ use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
 use shoal_image::tar::write::END;
 use shoal_image::{Digest, ImageStore};
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_registry::remote::LayerProgress;
 use tokio::sync::OnceCell;
 
@@ -47,6 +47,8 @@ pub(crate) struct List {
     pub(super) packed: HashMap<Digest, Descriptor>,
     /// Whether a layer could not be loaded. The other results may be lost, too.
     is_lost: AtomicBool,
+    /// Whether the reason was more than a missing layer. Each further load could then take all attempts of a download.
+    is_broken: AtomicBool,
 }
 
 /// A result in a cache. Its files need not be on this node.
@@ -142,6 +144,7 @@ impl List {
             steps,
             packed,
             is_lost: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
         }
     }
 
@@ -179,8 +182,8 @@ impl Hit {
         pins.collect()
     }
 
-    /// Loads the layers that this node does not have. After a failure, no step finds or loads a result of the same
-    /// list again, because each failure can take all attempts of a download.
+    /// Loads the layers that this node does not have. After a failure, no step finds a result in the same list
+    /// again. Steps that have found one still load it, unless the cache is out of order.
     ///
     /// # Errors
     /// Fails if a layer cannot be loaded.
@@ -189,15 +192,17 @@ impl Hit {
         images: &ImageStore,
         report: &(dyn Fn(LayerProgress) + Send + Sync),
     ) -> Result<Tree, BuildError> {
-        if self.list.is_lost() {
+        if self.list.is_broken.load(Ordering::Relaxed) {
             let lost = || Failure::unavailable("one of its layers could not be loaded").into();
             return self.present(images).ok_or_else(lost);
         }
         let layers = self.step.layers.iter();
         let layers = layers.map(|layer| self.list.layer(images, layer, report));
         let fetched = try_join_all(layers).await;
-        if fetched.is_err() {
+        if let Err(error) = &fetched {
             self.list.is_lost.store(true, Ordering::Relaxed);
+            let is_broken = error.failure.kind != ErrorKind::NotFound;
+            self.list.is_broken.fetch_or(is_broken, Ordering::Relaxed);
         }
         Ok(fetched?.into_iter().map(Arc::new).collect())
     }
