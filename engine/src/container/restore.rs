@@ -379,8 +379,9 @@ async fn adopt_running(
     crate::oom::watch(inner, container);
 
     // A commit ends with its daemon.
-    let is_abandoned = std::mem::take(&mut container.record().paused_for_commit);
+    let is_abandoned = container.record().paused_for_commit;
     let is_paused = status.paused && !(is_abandoned && shim.resume().await.is_ok());
+    container.record().paused_for_commit &= is_paused;
 
     // Correct the recorded phase if the previous daemon died between pausing or thawing the
     // container and recording the change.

@@ -4,6 +4,7 @@
 //! A volume with any file in it is never filled again. So the files are copied to a stage beside the volume and
 //! then moved: a full disk or the daemon's end during the copy leaves the volume empty.
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 
@@ -79,18 +80,30 @@ fn move_in(source: &Directory, volume: &Directory, stage: &Directory) -> io::Res
     // A volume with files must have its owner, also if the daemon ends now.
     copy_attributes(source, volume)?;
     for entry in stage.entries()? {
-        let Err(error) = stage.rename_new(&entry.name, volume, &entry.name) else {
+        let Err(error) = move_one(&entry.name, stage, volume) else {
             continue;
         };
         match error.kind() {
             // A running container has written to the volume meanwhile.
             io::ErrorKind::AlreadyExists => {}
-            // Bind mounts and project quotas divide one device, and some file systems lack this kind of rename.
-            io::ErrorKind::CrossesDevices | io::ErrorKind::InvalidInput => return Ok(false),
+            // Bind mounts and project quotas divide one device.
+            io::ErrorKind::CrossesDevices => return Ok(false),
             _ => return Err(error),
         }
     }
     Ok(true)
+}
+
+/// Moves a file without replacing one.
+fn move_one(name: &OsStr, from: &Directory, to: &Directory) -> io::Result<()> {
+    match from.rename_new(name, to, name) {
+        // NFS and older versions of ZFS cannot check and rename in one step.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => match to.stat(name)? {
+            Some(_) => Err(io::ErrorKind::AlreadyExists.into()),
+            None => from.rename(name, to, name),
+        },
+        moved => moved,
+    }
 }
 
 #[cfg(test)]
