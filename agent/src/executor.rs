@@ -83,6 +83,8 @@ pub enum Observed {
     Created(ContainerStatus),
     Running(ContainerStatus),
     Exited(Exit),
+    /// The container has exited because somebody asked it to stop.
+    Stopped(Exit),
 }
 
 /// The result of a container that exited.

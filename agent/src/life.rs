@@ -202,12 +202,20 @@ impl Life {
                 self.enter(TaskState::Starting, "starting")
             }
             // Whoever ended the container, the task was to stop.
-            Observed::Exited(exit) if self.desired > TaskState::Running => {
-                self.container = Some(exit.container);
-                self.enter(TaskState::Shutdown, "shutdown")
+            Observed::Exited(exit) | Observed::Stopped(exit)
+                if self.desired > TaskState::Running =>
+            {
+                self.shut_down(exit)
             }
-            Observed::Exited(exit) => self.exited(exit),
+            // A restored cluster has forgotten that it stopped the task, which has neither completed nor failed.
+            Observed::Stopped(exit) if !self.is_unhealthy => self.shut_down(exit),
+            Observed::Exited(exit) | Observed::Stopped(exit) => self.exited(exit),
         }
+    }
+
+    fn shut_down(&mut self, exit: Exit) -> bool {
+        self.container = Some(exit.container);
+        self.enter(TaskState::Shutdown, "shutdown")
     }
 
     fn exited(&mut self, exit: Exit) -> bool {
@@ -346,6 +354,20 @@ mod tests {
         step(&mut life, Operation::Healthy, Outcome::Healthy);
         assert_eq!(life.state, TaskState::Running);
         life
+    }
+
+    #[test]
+    fn a_task_that_an_earlier_agent_has_stopped_is_not_complete() {
+        let mut life = Life::assigned(TaskState::Running, TaskState::Running, None);
+        let exit = Exit {
+            container: container(Some(0)),
+            reason: String::new(),
+        };
+        life.finish(
+            Operation::Observe,
+            Outcome::Observed(Observed::Stopped(exit)),
+        );
+        assert_eq!(life.state, TaskState::Shutdown);
     }
 
     #[test]

@@ -2,12 +2,13 @@
 //! submodules implement them.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use shoal_proto::error::Failure;
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::time::Timestamp;
 
 use crate::checkpoint::{self, CheckpointCreate, CheckpointSummary};
@@ -613,6 +614,30 @@ pub(crate) fn find_task_container(
     task_container(&found)
 }
 
+/// Returns the running containers of tasks that have one of the addresses, or publish one of the host ports.
+pub(crate) fn tasks_holding(
+    inner: &Inner,
+    addresses: &[(NetworkId, Ipv4Addr)],
+    ports: &[u16],
+) -> Vec<TaskContainer> {
+    let holds = |container: &Arc<instance::Container>| {
+        let record = container.record();
+        let mut attachments = record.internal.attachments.iter();
+        let mut bindings = record.ports.values().flatten().flatten();
+        record.state.phase.is_running()
+            && (attachments.any(|held| addresses.contains(&(held.network, held.addr)))
+                || bindings.any(|held| {
+                    held.host_port
+                        .parse()
+                        .is_ok_and(|port| ports.contains(&port))
+                }))
+    };
+    let holders = inner.containers.all().into_iter().filter(holds);
+    holders
+        .filter_map(|container| task_container(&container))
+        .collect()
+}
+
 fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer> {
     let record = container.record();
     let state = &record.state;
@@ -628,6 +653,7 @@ fn task_container(container: &Arc<instance::Container>) -> Option<TaskContainer>
         exit_code: (ended || !state.error.is_empty()).then_some(state.exit_code),
         oom_killed: state.oom_killed,
         interrupted: state.interrupted,
+        was_stopped: state.stopped_by_user,
         error: state.error.clone(),
     })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use rustix::fs::FlockOperation;
 use shoal_engine_sys::user_namespace::UserNamespace;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{ErrorKind, Failure, chain};
-use shoal_proto::id::TaskId;
+use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -439,6 +440,15 @@ impl Engine {
     /// Finds the container that was created for a cluster task under the name `name`.
     pub fn find_task_container(&self, task: TaskId, name: &str) -> Option<TaskContainer> {
         crate::container::find_task_container(&self.inner, task, name)
+    }
+
+    /// Returns the running containers of tasks that have one of the addresses, or publish one of the host ports.
+    pub fn tasks_holding(
+        &self,
+        addresses: &[(NetworkId, Ipv4Addr)],
+        ports: &[u16],
+    ) -> Vec<TaskContainer> {
+        crate::container::tasks_holding(&self.inner, addresses, ports)
     }
 
     /// The engine's part of `docker info`.

@@ -494,7 +494,13 @@ impl Controller for TaskController {
                 self.read_ports().await?;
                 Observed::Running(status(&found))
             }
-            Phase::Removing | Phase::Exited | Phase::Dead => Observed::Exited(self.exit(&found)),
+            Phase::Removing | Phase::Exited | Phase::Dead => {
+                let exit = self.exit(&found);
+                match found.was_stopped && exit.reason.is_empty() {
+                    true => Observed::Stopped(exit),
+                    false => Observed::Exited(exit),
+                }
+            }
         })
     }
 

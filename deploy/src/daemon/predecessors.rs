@@ -1,31 +1,33 @@
 //! Keeps a task from running on the same data as the task that it replaces. The managers do not wait for the old
 //! task if its node was down, or if its service was removed and created again, as by `stack rm` and `stack deploy`.
+//! After the restore of a backup, they also give out the addresses and ports of tasks that they do not know.
 
 use shoal_engine::Engine;
 use shoal_engine::container::WaitCondition;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
+use shoal_proto::spec::PublishMode;
 
-/// If the task writes to a volume or a bind mount, waits until its predecessors on this node have stopped.
+/// Waits until the unwanted tasks on this node have stopped that have the task's data, addresses or host ports.
 pub(super) async fn wait(
     engine: &Engine,
     task: &Task,
     is_wanted: &(dyn Fn(TaskId) -> bool + Sync),
 ) {
-    if !task.spec.container.writes_data() {
-        return;
-    }
-
     let name = task.name();
-    let mut others = engine.list_task_containers();
-    others.retain(|other| other.phase.is_running() && other.task != task.id);
-    let tasks: Vec<_> = others
-        .iter()
-        .map(|other| (other.name.as_str(), is_wanted(other.task)))
-        .collect();
+    let mut in_the_way = holders(engine, task, is_wanted);
+    if task.spec.container.writes_data() {
+        let mut others = engine.list_task_containers();
+        others.retain(|other| other.phase.is_running() && other.task != task.id);
+        let tasks: Vec<_> = others
+            .iter()
+            .map(|other| (other.name.as_str(), is_wanted(other.task)))
+            .collect();
+        in_the_way.extend(predecessors(&name, &tasks).into_iter().map(str::to_owned));
+    }
     let containers = engine.containers();
-    for old in predecessors(&name, &tasks) {
-        if let Ok(exit) = containers.begin_wait(old, WaitCondition::NotRunning) {
+    for old in in_the_way {
+        if let Ok(exit) = containers.begin_wait(&old, WaitCondition::NotRunning) {
             tracing::info!(
                 task = name,
                 old,
@@ -34,6 +36,28 @@ pub(super) async fn wait(
             drop(exit.await);
         }
     }
+}
+
+/// Returns the names of the unwanted tasks that have an address or a host port of the task.
+fn holders(
+    engine: &Engine,
+    task: &Task,
+    is_wanted: &(dyn Fn(TaskId) -> bool + Sync),
+) -> Vec<String> {
+    let addresses = task
+        .networks
+        .iter()
+        .filter_map(|one| Some((one.network, one.addr?.addr())));
+    let ports = task
+        .ports
+        .iter()
+        .filter(|port| port.mode == PublishMode::Host);
+    let ports = Vec::from_iter(ports.map(|port| port.published));
+    let holders = engine
+        .tasks_holding(&Vec::from_iter(addresses), &ports)
+        .into_iter();
+    let unwanted = holders.filter(|other| other.task != task.id && !is_wanted(other.task));
+    unwanted.map(|other| other.name).collect()
 }
 
 /// Selects the unwanted tasks with the same service name. `running` has the names of the other tasks on the node,

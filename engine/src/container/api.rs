@@ -264,6 +264,8 @@ pub struct TaskContainer {
     pub oom_killed: bool,
     /// Whether the daemon stopped the container because the daemon or the machine stopped.
     pub interrupted: bool,
+    /// Whether a user or the executor has asked the container to stop.
+    pub was_stopped: bool,
     /// Reason why the container could not start; empty if there was no such failure.
     pub error: String,
 }
