@@ -76,6 +76,8 @@ fn move_in(source: &Directory, volume: &Directory, stage: &Directory) -> io::Res
     if fs::metadata(stage)?.device != fs::metadata(volume)?.device {
         return Ok(false);
     }
+    // The files inherit a default ACL as they would in the volume.
+    copy_attributes(volume, stage)?;
     copy_contents(source, stage)?;
     // A volume with files must have its owner, also if the daemon ends now.
     copy_attributes(source, volume)?;
@@ -109,6 +111,30 @@ fn move_one(name: &OsStr, from: &Directory, to: &Directory) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn folders_inherit_the_default_acl_of_the_volume() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = |name: &str| open_or_make(&folder.path().join(name)).unwrap();
+        let (source, volume) = (open("source"), open("volume"));
+        open("source/sub");
+        // Version 2, and then all rights for the owner, the group and the others.
+        let mut acl = 2_u32.to_le_bytes().to_vec();
+        for tag in [0x01, 0x04, 0x20] {
+            acl.extend([tag, 0, 7, 0, 255, 255, 255, 255]);
+        }
+        let name = OsStr::new("system.posix_acl_default");
+        fs::set_attribute(&volume, name, &acl).unwrap();
+
+        fill(&source, &volume, Some(&folder.path().join("stage"))).unwrap();
+        let copied = volume.enter(OsStr::new("sub")).unwrap();
+        assert!(
+            fs::attributes(&copied)
+                .unwrap()
+                .iter()
+                .any(|known| known == name)
+        );
+    }
 
     #[test]
     fn a_failed_copy_leaves_the_volume_empty() {
