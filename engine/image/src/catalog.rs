@@ -211,21 +211,22 @@ impl Catalog {
     }
 
     /// Returns the manifest or index of the image `id`, which the user has called `text`. Prefers
-    /// that of the reference that `text` names. An image without references may still be in the
-    /// index of another image, which was pulled for another platform.
+    /// that of the reference or digest that `text` names. An image without references may still be in
+    /// the index of another image, which was pulled for another platform.
     pub(super) fn target_of(&self, text: &str, id: &Digest) -> Option<Digest> {
-        let named = match AnyReference::parse(text) {
-            Ok(AnyReference::Named(reference)) => Some(reference.for_lookup()),
-            _ => None,
+        let (named, digest) = match AnyReference::parse(text) {
+            Ok(AnyReference::Named(reference)) => (Some(reference.for_lookup()), None),
+            Ok(AnyReference::Id(digest)) => (None, Some(digest)),
+            _ => (None, None),
         };
         let candidates: Vec<_> = self
             .targets()
             .filter(|(reference, _)| self.references.get(*reference) == Some(id))
             .filter(|(_, target)| self.manifests.get(target).is_some())
             .collect();
-        let exact = candidates
-            .iter()
-            .find(|(reference, _)| Some(*reference) == named.as_ref());
+        let exact = candidates.iter().find(|(reference, target)| {
+            Some(*reference) == named.as_ref() || Some(*target) == digest
+        });
         // An index that another build has made holds that build's platforms and provenance, with its
         // arguments. A push of this tag must not publish them.
         let is_own_tag = named
@@ -478,6 +479,21 @@ impl Catalog {
             .filter(|(_, target)| *target == id)
             .map(|(reference, _)| reference)
             .collect()
+    }
+
+    /// Returns the images for further platforms that the index of a name lists. They have no names of their own, but
+    /// are not dangling.
+    pub(super) fn variants(&self) -> BTreeSet<Digest> {
+        let mut variants = BTreeSet::new();
+        for (reference, target) in self.targets() {
+            if matches!(self.manifests.get(&target), Some(Node::Index(_))) {
+                let listed = self.manifests.images(&target).into_iter();
+                let ids = listed.map(|(_, config, _)| config.digest);
+                let own = self.references.get(reference);
+                variants.extend(ids.filter(|id| own != Some(id) && self.images.contains_key(id)));
+            }
+        }
+        variants
     }
 
     /// Returns whether another image was built or committed from this image on this host.

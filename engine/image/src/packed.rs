@@ -234,6 +234,8 @@ pub struct PackedImage {
     pub manifests: Vec<(Descriptor, Vec<u8>)>,
     /// Configurations and layers, each once.
     pub blobs: Vec<PackedBlob>,
+    /// Whether this is only one platform of the image's index.
+    pub is_excerpt: bool,
     content_pins: Vec<ContentPin>,
     layer_pins: Vec<LayerPin>,
 }
@@ -261,7 +263,10 @@ pub(super) fn packed(
         if collected.is_err() && has_moved() {
             return packed(inner, reference, platform, scope, on_layer);
         }
-        return collected;
+        return collected.map(|packed| PackedImage {
+            is_excerpt: top != target,
+            ..packed
+        });
     }
 
     if let Some(platform) = platform.filter(|wanted| !wanted.fits(&image.document.platform())) {
@@ -358,6 +363,7 @@ pub(super) fn collect(
         id: *id,
         manifests: Vec::new(),
         blobs: Vec::new(),
+        is_excerpt: false,
         content_pins: Vec::new(),
         layer_pins: Vec::new(),
     };
@@ -379,6 +385,7 @@ impl PackedImage {
             id,
             manifests: documents,
             blobs: Vec::new(),
+            is_excerpt: false,
             content_pins: image.pins,
             layer_pins: Vec::new(),
         };

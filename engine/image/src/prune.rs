@@ -45,7 +45,8 @@ fn prune_one(inner: &Inner, seen: &Catalog, name: &str, id: &Digest) -> Result<R
             .references_of(id)
             .iter()
             .any(|name| !old_names.contains(name));
-        if is_wanted || catalog.find(name)?.id() != *id {
+        let is_variant = || old_names.is_empty() && catalog.variants().contains(id);
+        if is_wanted || is_variant() || catalog.find(name)?.id() != *id {
             return Ok(Vec::new());
         }
         remove::remove(catalog, name, ImageRemoveOptions::default(), &users)
@@ -136,6 +137,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let unused_since = filters.instant("unused-for", now)?;
     let catalog = inner.catalog.load_full();
 
+    let variants = catalog.variants();
     let mut names = Vec::new();
     for (id, image) in &catalog.images {
         let labels = image.record.config.labels.clone().unwrap_or_default();
@@ -157,7 +159,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
             }
         }
         if references.is_empty() {
-            if !by_name && !catalog.has_children(id) {
+            if !by_name && !catalog.has_children(id) && !variants.contains(id) {
                 names.push((id.hex(), *id));
             }
         } else if is_chosen {

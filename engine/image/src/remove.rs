@@ -37,6 +37,31 @@ pub(super) fn remove(
     options: ImageRemoveOptions,
     users: Users<'_>,
 ) -> Result<Vec<Step>, Failure> {
+    let variants = catalog.variants();
+    let steps = remove_named(catalog, name, options, users)?;
+    let mut removal = Removal {
+        catalog,
+        steps,
+        users,
+        force: false,
+    };
+    // The images for other platforms go with the last name of their index.
+    if !options.no_prune && !variants.is_empty() {
+        for id in variants.difference(&removal.catalog.variants()) {
+            if removal.references(id).is_empty() {
+                removal.delete(id, true, true)?;
+            }
+        }
+    }
+    Ok(removal.steps)
+}
+
+fn remove_named(
+    catalog: &mut Catalog,
+    name: &str,
+    options: ImageRemoveOptions,
+    users: Users<'_>,
+) -> Result<Vec<Step>, Failure> {
     let image = Arc::clone(catalog.find(name)?);
     let id = image.id();
     let mut removal = Removal {
@@ -299,6 +324,9 @@ impl Removal<'_> {
         let mut id = *id;
         let mut quiet = quiet;
         loop {
+            if quiet && self.catalog.variants().contains(&id) {
+                return Ok(());
+            }
             if let Some(in_use) = self.in_use(&id, self.force, true) {
                 let dangling = self.references(&id).is_empty() && !self.catalog.has_children(&id);
                 if quiet && (!dangling || in_use.used) {

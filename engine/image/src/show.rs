@@ -57,6 +57,7 @@ pub(super) fn list(
         .images
         .values()
         .filter_map(|image| image.parent)
+        .chain(catalog.variants())
         .collect();
     let targets = catalog.targets_by_image();
     let sizes = Sizes::new(inner, catalog, options);

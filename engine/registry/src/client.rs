@@ -479,7 +479,19 @@ impl Repository {
         call.body = Some(body);
         call.is_upload = true;
         call.is_single = true;
-        self.send(call).await.map(drop)
+        let Err(error) = self.send(call).await else {
+            return Ok(());
+        };
+        // Registries with several replicas or a slow storage lose uploads now and then.
+        match error.status() {
+            Some(
+                StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::RANGE_NOT_SATISFIABLE,
+            ) => Err(RegistryError::UploadLost {
+                digest: *digest,
+                message: error.to_string(),
+            }),
+            _ => Err(error),
+        }
     }
 
     /// Stores a manifest or an index under a tag or its digest.

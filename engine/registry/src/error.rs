@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use rustls::{AlertDescription, InvalidMessage};
 use serde::Deserialize;
+use shoal_image::Digest;
 use shoal_kit::call_format::FormatError;
 use shoal_kit::tls::trust::{self, Refusal, tls_error};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -35,6 +36,9 @@ pub(crate) enum RegistryError {
         /// Time after which the registry wants the next request.
         retry_after: Option<Duration>,
     },
+    /// The registry has begun an upload, and then has not known it or has refused its bytes. A new one may work.
+    #[error("cannot upload {digest}: {message}")]
+    UploadLost { digest: Digest, message: String },
     #[error("the registry {0} has stopped answering")]
     Silent(String),
     #[error("the registry's answer has more than {0} bytes")]
@@ -121,7 +125,10 @@ impl RegistryError {
     /// Returns whether the same request may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Broken { .. } | Self::Silent(_) => true,
+            Self::Unreachable { .. }
+            | Self::Broken { .. }
+            | Self::UploadLost { .. }
+            | Self::Silent(_) => true,
             Self::Refused { status, .. } => {
                 *status == StatusCode::TOO_MANY_REQUESTS
                     || *status == StatusCode::REQUEST_TIMEOUT

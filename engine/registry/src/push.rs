@@ -132,9 +132,17 @@ impl Push<'_> {
         let images = self.operation.shared.images.clone();
         let (digest, id) = (descriptor.digest, packed.id);
         let pushed = self.tag.clone().with_digest(digest);
-        tokio::task::spawn_blocking(move || images.add_reference(&pushed, &id))
-            .await
-            .map_err(|error| Failure::internal(&error))??;
+        if packed.is_excerpt && self.platform.is_none() {
+            let note =
+                "Pushed one platform, because this node lacks other parts of the image's index";
+            self.reporter.line(ProgressMessage::status(note)).await;
+        }
+        // A platform that the user has picked may be another image than the one that has the name.
+        if !(packed.is_excerpt && self.platform.is_some()) {
+            tokio::task::spawn_blocking(move || images.add_reference(&pushed, &id))
+                .await
+                .map_err(|error| Failure::internal(&error))??;
+        }
         self.operation.shared.images.tell_transfer("push", self.tag);
         let size = bytes.len() as u64;
         let line = format!("{name}: digest: {digest} size: {size}");

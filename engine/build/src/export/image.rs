@@ -94,7 +94,8 @@ async fn write(
     let (images, trees) = prepare(services, &result.targets, options.limits_times).await?;
     // An index for the default provenance alone would put the image at risk: `garbage-collect --delete-untagged` of
     // registry 2 deletes the manifests of an index.
-    let pushes_several = push.is_wanted && images.len() > 1;
+    let has_several = images.len() > 1;
+    let pushes_several = push.is_wanted && has_several;
     let with_inline = pushes_several || push.is_wanted && options.annotates_index();
     let mut images = options.describe(images, &result.targets, with_inline)?;
     for warning in &images.warnings {
@@ -127,8 +128,9 @@ async fn write(
     drop(trees);
     steps.part(format!("writing image {}", added.id)).end();
     let mut response = response(&added, &options.given_names)?;
-    if pushes_several {
-        // `--iidfile` then has the digest of the index, which scripts sign and deploy.
+    if pushes_several || has_several && !options.names.is_empty() {
+        // `--iidfile` then has the digest of the index, which scripts sign and deploy. The ID stands for one platform
+        // only, and builds that differ in another one share it.
         response.remove(shoal_buildkit::IMAGE_ID);
     }
     let target = added.manifest.as_ref().map(|manifest| manifest.digest);

@@ -554,3 +554,44 @@ fn list_of(path: &Path) -> Vec<u8> {
         .unwrap()
         .unwrap()
 }
+
+#[tokio::test]
+async fn builds_that_differ_in_another_platform_each_keep_theirs() {
+    let fixture = Fixture::new(SnapshotDriver::Overlay);
+    let store = &fixture.store;
+    let host = shoal_image::platform::Platform::host().architecture;
+    let image = |architecture: &str, author: &str| BuiltImage {
+        config: serde_json::from_value(
+            json!({ "os": "linux", "architecture": architecture, "author": author }),
+        )
+        .unwrap(),
+        ..BuiltImage::default()
+    };
+    let indexes = ["one", "two", "three"].map(|tag| {
+        let images = vec![image(&host, ""), image("s390x", tag)];
+        let name = Reference::parse(&format!("app:{tag}")).unwrap();
+        let (added, _) = store.add_built(images, vec![name], None).unwrap();
+        added.manifest.unwrap().digest
+    });
+    let report = store.prune(&Filters::default()).await.unwrap();
+    assert_eq!(report.images_deleted.unwrap_or_default(), []);
+    assert_eq!(store.list(&ImageListOptions::default()).unwrap().len(), 1);
+
+    for (number, index) in indexes.iter().enumerate() {
+        let tag = number.to_string();
+        store.tag(&index.to_string(), "copy", &tag).await.unwrap();
+        let name = Reference::parse(&format!("copy:{tag}")).unwrap();
+        let packed = store
+            .packed_with(&name, None, shoal_image::packed::Scope::Stored, &|_, _| {})
+            .unwrap();
+        assert_eq!(packed.manifests.last().unwrap().0.digest, *index);
+    }
+
+    for (name, left) in [("app:two", 4), ("copy:1", 3)] {
+        store
+            .remove(name, ImageRemoveOptions::default())
+            .await
+            .unwrap();
+        assert_eq!(store.count(), left, "after {name}");
+    }
+}

@@ -198,11 +198,11 @@ async fn an_archive_carries_all_stored_platforms() {
         assert_eq!(available(&one.images, &name), [architecture]);
     }
 
-    // The image that was pulled first has lost its name, so that a prune deletes it.
-    let [_, own] = layers("arm64v8");
-    let report = all.images.prune(&Filters::default()).await.unwrap();
-    assert_eq!(report.space_reclaimed, 1000 + own.packed.len() as u64);
-    assert_eq!(available(&all.images, &name), ["amd64"]);
+    // The name points to one image, and keeps both.
+    all.images.prune(&Filters::default()).await.unwrap();
+    assert_eq!(available(&all.images, &name), ["amd64", "arm64"]);
+    all.images.remove(&name, Default::default()).await.unwrap();
+    assert_eq!(all.images.count(), 0);
     let error = load(&archive, Some("linux/s390x")).await.err().unwrap();
     assert_eq!(error, "the archive contains no image for linux/s390x");
 }

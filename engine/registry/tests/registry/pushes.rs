@@ -157,6 +157,36 @@ async fn a_build_pushes_its_own_image_although_another_has_taken_the_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_digest_of_one_pushed_platform_names_no_other() {
+    let server = Server::start().await;
+    let node = Node::new();
+    let name = server.name("app:1");
+    let architectures = ["amd64", "arm64"];
+    let images = architectures.map(|architecture| BuiltImage {
+        config: serde_json::from_value(json!({"architecture": architecture, "os": "linux"}))
+            .unwrap(),
+        ..BuiltImage::default()
+    });
+    let names = vec![Reference::parse(&name).unwrap()];
+    tokio::task::block_in_place(|| node.images.add_built(images.into(), names, None)).unwrap();
+
+    for architecture in architectures {
+        let request = PushRequest {
+            name: name.clone(),
+            platform: Some(shoal_image::platform::Platform::parse(&format!(
+                "linux/{architecture}"
+            ))),
+            ..PushRequest::default()
+        };
+        messages(node.registry.push(request).await).await.unwrap();
+        let (_, manifest) = server.stored("app", "1").unwrap();
+        let by_digest = server.name(&format!("app@{}", shoal_image::Digest::of(&manifest)));
+        let found = node.images.resolve(&by_digest);
+        assert!(found.is_err() || found.unwrap().architecture == architecture);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broken_upload_is_repeated() {
     let server = Server::start().await;
     let node = Node::new();
@@ -170,6 +200,16 @@ async fn a_broken_upload_is_repeated() {
             Reply::error(502, "UNAVAILABLE").header("retry-after", 0)
         })
     });
+    node.push(&name).await.unwrap();
+
+    let mut is_first = true;
+    server.on_request(move |seen| {
+        let is_lost = seen.method == Method::PUT
+            && seen.path.contains("uploads")
+            && std::mem::take(&mut is_first);
+        is_lost.then(|| Reply::error(404, "BLOB_UPLOAD_UNKNOWN"))
+    });
+    import(&node, &name, b"lost once").await;
     node.push(&name).await.unwrap();
 
     server.on_request(|seen| (seen.method == Method::POST).then(|| Reply::error(403, "DENIED")));
