@@ -233,9 +233,7 @@ impl Catalog {
             .as_ref()
             .is_some_and(|name| name.is_tag() && self.references.contains_key(name));
         let is_shared = |target: &Digest| {
-            !is_own_tag
-                || self.origins.contains(target)
-                || !matches!(self.manifests.get(target), Some(Node::Index(_)))
+            !is_own_tag || self.origins.contains(target) || !self.is_index(target)
         };
         let other = || candidates.iter().find(|(_, target)| is_shared(target));
         let target = exact.or_else(other).map(|(_, target)| *target);
@@ -481,19 +479,39 @@ impl Catalog {
             .collect()
     }
 
+    /// Returns the image that a name means, and those for the other platforms of the same name.
+    pub(super) fn platforms_of(&self, name: &str) -> BTreeSet<Digest> {
+        let Ok(id) = self.find(name).map(|image| image.id()) else {
+            return BTreeSet::new();
+        };
+        let targets = self.target_of(name, &id).into_iter();
+        let listed = targets.flat_map(|target| self.manifests.images(&target));
+        let ids = listed.map(|(_, config, _)| config.digest).chain([id]);
+        ids.filter(|id| self.images.contains_key(id)).collect()
+    }
+
     /// Returns the images for further platforms that the index of a name lists. They have no names of their own, but
     /// are not dangling.
     pub(super) fn variants(&self) -> BTreeSet<Digest> {
-        let mut variants = BTreeSet::new();
-        for (reference, target) in self.targets() {
-            if matches!(self.manifests.get(&target), Some(Node::Index(_))) {
-                let listed = self.manifests.images(&target).into_iter();
-                let ids = listed.map(|(_, config, _)| config.digest);
-                let own = self.references.get(reference);
-                variants.extend(ids.filter(|id| own != Some(id) && self.images.contains_key(id)));
-            }
-        }
-        variants
+        self.owners_and_variants()
+            .map(|(_, variant)| variant)
+            .collect()
+    }
+
+    /// Returns each variant behind the image that has the name.
+    pub(super) fn owners_and_variants(&self) -> impl Iterator<Item = (Digest, Digest)> {
+        let indexes = self.targets().filter(|(_, target)| self.is_index(target));
+        let owners =
+            indexes.filter_map(|(name, target)| Some((*self.references.get(name)?, target)));
+        let pairs = owners.flat_map(|(owner, target)| {
+            let listed = self.manifests.images(&target).into_iter();
+            listed.map(move |(_, config, _)| (owner, config.digest))
+        });
+        pairs.filter(|(owner, id)| owner != id && self.images.contains_key(id))
+    }
+
+    pub(super) fn is_index(&self, digest: &Digest) -> bool {
+        matches!(self.manifests.get(digest), Some(Node::Index(_)))
     }
 
     /// Returns whether another image was built or committed from this image on this host.

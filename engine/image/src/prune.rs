@@ -1,5 +1,6 @@
 //! Removes images (`docker rmi`) and prunes unused images (`docker image prune`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -137,15 +138,29 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let unused_since = filters.instant("unused-for", now)?;
     let catalog = inner.catalog.load_full();
 
+    let is_spared = |id: &Digest| {
+        catalog.images.get(id).is_some_and(|image| {
+            let labels = image.record.config.labels.clone().unwrap_or_default();
+            until.is_some_and(|until| !image.is_made_by(until))
+                || unused_since.is_some_and(|since| image.last_use() > since)
+                || !filters.prunes_labels(&labels)
+        })
+    };
     let variants = catalog.variants();
+    // The images for other platforms would go with the name.
+    let pairs = catalog.owners_and_variants();
+    let kept = BTreeSet::from_iter(
+        pairs
+            .filter(|(_, variant)| is_spared(variant))
+            .map(|(owner, _)| owner),
+    );
+
     let mut names = Vec::new();
-    for (id, image) in &catalog.images {
-        let labels = image.record.config.labels.clone().unwrap_or_default();
-        let too_young = until.is_some_and(|until| !image.is_made_by(until))
-            || unused_since.is_some_and(|since| image.last_use() > since);
-        if too_young || !filters.prunes_labels(&labels) {
-            continue;
-        }
+    for id in catalog
+        .images
+        .keys()
+        .filter(|id| !is_spared(id) && !kept.contains(id))
+    {
         let references = catalog.references_of(id);
         let is_chosen = !dangling_only || references.iter().all(|name| name.tag().is_none());
         // An image that stays for its containers keeps its digests. They say where it came from.

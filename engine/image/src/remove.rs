@@ -78,6 +78,9 @@ fn remove_named(
     let mut quiet = false;
 
     if by_id {
+        if removal.untag_index(name, &references) {
+            return Ok(removal.steps);
+        }
         // If the image has only one tag, removing the image by its ID also removes the tag.
         if is_single(&references) {
             removal.check(&id, false)?;
@@ -86,7 +89,7 @@ fn remove_named(
     } else {
         if !options.force
             && is_single(&references)
-            && let Some(user) = (removal.users)(&id).first()
+            && let Some((id, user)) = removal.user_of(name, &id)
         {
             return Err(Failure::conflict(format!(
                 "conflict: unable to remove repository reference {name:?} (must force) - \
@@ -255,6 +258,35 @@ impl Removal<'_> {
         if let Some(id) = self.catalog.unname(reference) {
             self.steps.push(Step::Untag(id, reference.familiar()));
         }
+    }
+
+    /// Removes the names of one build, if `name` is the digest of its index and other builds share its image.
+    /// Returns whether it has.
+    fn untag_index(&mut self, name: &str, references: &[Reference]) -> bool {
+        let Ok(AnyReference::Id(index)) = AnyReference::parse(name) else {
+            return false;
+        };
+        let own = self
+            .catalog
+            .targets()
+            .filter(|(_, target)| *target == index);
+        let own = Vec::from_iter(own.map(|(reference, _)| reference.clone()));
+        let is_one_build = self.catalog.is_index(&index)
+            && !own.is_empty()
+            && references.iter().any(|reference| !own.contains(reference))
+            && (self.force || is_single(&own));
+        if is_one_build {
+            own.iter().for_each(|reference| self.untag(reference));
+        }
+        is_one_build
+    }
+
+    /// Returns a container of the image `id`, or of another platform that has only this name, with its image.
+    fn user_of(&self, name: &str, id: &Digest) -> Option<(Digest, ImageUser)> {
+        let platforms = self.catalog.platforms_of(name).into_iter();
+        platforms
+            .filter(|other| other == id || self.references(other).is_empty())
+            .find_map(|image| Some((image, (self.users)(&image).into_iter().next()?)))
     }
 
     fn untag_all(&mut self, id: &Digest) {

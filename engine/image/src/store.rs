@@ -269,8 +269,16 @@ impl ImageStore {
     /// name has none.
     pub fn family(&self, name: &str) -> BTreeSet<Digest> {
         let catalog = self.inner.catalog.load();
-        let image = catalog.find(name);
-        image.map_or_else(|_| BTreeSet::new(), |image| catalog.family(image.id()))
+        let images = catalog.platforms_of(name).into_iter();
+        images.flat_map(|image| catalog.family(image)).collect()
+    }
+
+    /// Returns whether a name means the image, for any platform.
+    pub fn is_name_of(&self, name: &str, image: &Digest) -> bool {
+        let catalog = self.inner.catalog.load();
+        // The usual case needs no look at the other names.
+        catalog.find(name).is_ok_and(|found| found.id() == *image)
+            || catalog.platforms_of(name).contains(image)
     }
 
     /// Returns the names of an image in the short form that `docker ps` shows.

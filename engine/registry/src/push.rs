@@ -138,7 +138,7 @@ impl Push<'_> {
             self.reporter.line(ProgressMessage::status(note)).await;
         }
         // A platform that the user has picked may be another image than the one that has the name.
-        if !(packed.is_excerpt && self.platform.is_some()) {
+        if packed.blobs.iter().any(|blob| blob.descriptor.digest == id) {
             tokio::task::spawn_blocking(move || images.add_reference(&pushed, &id))
                 .await
                 .map_err(|error| Failure::internal(&error))??;

@@ -172,12 +172,9 @@ pub(crate) fn image_name(
 ) -> String {
     let name = record.image_name();
     let key = format!("{name} {}", record.image);
-    let still = *seen.entry(key).or_insert_with(|| {
-        inner
-            .images
-            .resolve(&name)
-            .is_ok_and(|image| image.id == record.image)
-    });
+    let still = *seen
+        .entry(key)
+        .or_insert_with(|| inner.images.is_name_of(&name, &record.image));
     if still {
         name
     } else {

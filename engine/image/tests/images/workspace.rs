@@ -560,12 +560,14 @@ async fn builds_that_differ_in_another_platform_each_keep_theirs() {
     let fixture = Fixture::new(SnapshotDriver::Overlay);
     let store = &fixture.store;
     let host = shoal_image::platform::Platform::host().architecture;
-    let image = |architecture: &str, author: &str| BuiltImage {
+    let image = |architecture: &str, author: &str| {
+        BuiltImage {
         config: serde_json::from_value(
-            json!({ "os": "linux", "architecture": architecture, "author": author }),
+            json!({ "os": "linux", "architecture": architecture, "author": author, "config": { "Labels": { architecture: "" } } }),
         )
         .unwrap(),
         ..BuiltImage::default()
+    }
     };
     let indexes = ["one", "two", "three"].map(|tag| {
         let images = vec![image(&host, ""), image("s390x", tag)];
@@ -587,11 +589,24 @@ async fn builds_that_differ_in_another_platform_each_keep_theirs() {
         assert_eq!(packed.manifests.last().unwrap().0.digest, *index);
     }
 
-    for (name, left) in [("app:two", 4), ("copy:1", 3)] {
+    for (name, left) in [("app:two", 4), (&indexes[1].to_string(), 3)] {
         store
             .remove(name, ImageRemoveOptions::default())
             .await
             .unwrap();
         assert_eq!(store.count(), left, "after {name}");
     }
+
+    let platforms = store.family("app:three");
+    assert_eq!(platforms.len(), 2);
+    assert!(platforms.iter().all(|id| store.is_name_of("app:three", id)));
+    let others = Filters::default()
+        .with("dangling", "false")
+        .with("label!", "s390x");
+    let report = store.prune(&others).await.unwrap();
+    assert_eq!(
+        report.images_deleted.unwrap_or_default(),
+        [],
+        "one platform is spared"
+    );
 }
