@@ -257,7 +257,7 @@ impl<E: Executor> Worker<E> {
         {
             tracing::warn!(
                 tasks = self.tracker.len(),
-                "some tasks are still busy; stopping without waiting for them"
+                "the agent ends while some tasks are still starting or stopping"
             );
             self.abandon.cancel();
         }
