@@ -88,7 +88,8 @@ impl Archive {
     }
 
     /// Stores the original manifest of an image, so that the image keeps its digest. Manifests with
-    /// uncompressed layers are not kept: a push would send the layers uncompressed.
+    /// uncompressed layers are kept only in an index of several platforms, because a push then sends the
+    /// layers uncompressed.
     ///
     /// Adds the other images of the same index to `images`, without names, as pulls for several
     /// platforms do.
@@ -172,13 +173,16 @@ impl Archive {
         }
         match Node::parse(bytes, &descriptor.media_type) {
             Ok(Node::Manifest { config, layers }) => {
-                let Some(pins) = self.packed_layers(&config, &layers, content) else {
+                let Some(pins) = self.packed_layers(&config, &layers, content, kept.has_platforms)
+                else {
                     return Ok(false);
                 };
                 kept.pins.extend(pins);
                 kept.images.insert(config.digest, layers);
             }
             Ok(Node::Index(children)) if depth < DEEPEST => {
+                let images = children.iter().filter(|child| !child.is_attestation());
+                kept.has_platforms |= self.platform.is_none() && images.count() > 1;
                 let mut any = false;
                 for child in children.iter().filter(|child| self.wants(child)) {
                     any |= self.keep(child, content, depth + 1, kept)?;
@@ -195,28 +199,29 @@ impl Archive {
     }
 
     /// Returns the packed layers of a manifest. Returns `None` if one of them is missing or does not
-    /// contain what the configuration says.
+    /// contain what the configuration says. Uncompressed layers count as missing without `takes_plain`.
     fn packed_layers(
         &self,
         config: &Descriptor,
         layers: &[Descriptor],
         content: &Arc<ContentStore>,
+        takes_plain: bool,
     ) -> Option<Vec<ContentPin>> {
         let document = Document::parse(self.blob(config).ok()?).ok()?;
         if document.layers().len() != layers.len() {
             return None;
         }
-        let pairs = layers.iter().zip(document.layers());
-        pairs
-            .map(
-                |(layer, unpacked)| match self.item(blob_path(layer).as_bytes()) {
-                    Some(Item::Layer(pin, Some(_))) if pin.record().digest == *unpacked => {
-                        content.pin(&layer.digest)
-                    }
-                    _ => None,
-                },
-            )
-            .collect()
+        let mut pins = Vec::new();
+        for (layer, unpacked) in layers.iter().zip(document.layers()) {
+            match self.item(blob_path(layer).as_bytes()) {
+                Some(Item::Layer(pin, _)) if pin.record().digest != *unpacked => return None,
+                Some(Item::Layer(_, Some(_))) => pins.push(content.pin(&layer.digest)?),
+                // The image keeps such a layer.
+                Some(Item::Layer(_, None)) if takes_plain && layer.digest == *unpacked => {}
+                _ => return None,
+            }
+        }
+        Some(pins)
     }
 
     fn docker(&self, manifest: &[u8], layers: &Arc<LayerStore>) -> Result<Vec<NewImage>, Failure> {
@@ -416,6 +421,8 @@ impl Archive {
 /// Content that an original manifest needs.
 #[derive(Default)]
 struct Kept {
+    /// Whether an index lists several platforms, which would be lost without their manifests.
+    has_platforms: bool,
     /// Documents that have been looked at, and whether they were stored.
     seen: BTreeMap<Digest, bool>,
     /// Packed layers of each image by the digest of its configuration.

@@ -2,14 +2,14 @@
 
 use futures::StreamExt;
 use serde_json::{Value, json};
-use shoal_image::oci::INDEX;
+use shoal_image::oci::{self, INDEX};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{ByteStream, ImageRemoveOptions, ImageStore};
 use shoal_model::{Filters, ImageListOptions, ManifestKind, ManifestSummary};
 use shoal_registry::PullRequest;
 
-use super::node::{Node, layer, messages, noise};
+use super::node::{Node, layer, messages, noise, tar};
 use super::server::{Server, TestLayer};
 
 pub(super) fn layers(architecture: &str) -> [TestLayer; 2] {
@@ -301,4 +301,44 @@ async fn the_image_of_a_past_task_is_dangling() {
     assert_eq!(node.images.list(&options).unwrap().len(), 1);
     node.images.prune(&Filters::default()).await.unwrap();
     node.assert_empty().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_with_uncompressed_layers_brings_all_platforms() {
+    let mut files = Vec::new();
+    let mut add = |media_type: &str, bytes: Vec<u8>| {
+        let digest = shoal_image::Digest::of(&bytes);
+        let descriptor = json!({ "mediaType": media_type, "digest": digest, "size": bytes.len() });
+        files.push((format!("blobs/sha256/{}", digest.hex()), bytes));
+        descriptor
+    };
+    let manifests = ["amd64", "arm64"].map(|architecture| {
+        let layer = add(oci::LAYER, tar(&[("file", architecture.as_bytes())]));
+        let platform = json!({ "os": "linux", "architecture": architecture });
+        let mut config = platform.clone();
+        config["rootfs"] = json!({ "type": "layers", "diff_ids": [layer["digest"]] });
+        let config = add(oci::CONFIG, config.to_string().into());
+        let manifest = json!({ "schemaVersion": 2, "mediaType": oci::MANIFEST, "config": config, "layers": [layer] });
+        let mut descriptor = add(oci::MANIFEST, manifest.to_string().into());
+        descriptor["platform"] = platform;
+        descriptor
+    });
+    let index =
+        |listed| json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": listed }).to_string();
+    let server = Server::start().await;
+    let name = server.name("app:1");
+    let mut top = add(INDEX, index(json!(manifests)).into());
+    top["annotations"] = json!({ "io.containerd.image.name": name });
+    files.push(("index.json".to_owned(), index(json!([top])).into()));
+    let files = Vec::from_iter(
+        files
+            .iter()
+            .map(|(path, bytes)| (path.as_str(), bytes.as_slice())),
+    );
+
+    let node = load(&tar(&files), None).await.unwrap().restart().await;
+    assert_eq!(available(&node.images, &name), ["amd64", "arm64"]);
+    node.push(&name).await.unwrap();
+    let (_, pushed) = server.stored("app", "1").unwrap();
+    assert_eq!(json!(shoal_image::Digest::of(&pushed)), top["digest"]);
 }
