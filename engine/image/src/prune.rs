@@ -156,11 +156,8 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     );
 
     let mut names = Vec::new();
-    for id in catalog
-        .images
-        .keys()
-        .filter(|id| !is_spared(id) && !kept.contains(id))
-    {
+    let ids = catalog.images.keys();
+    for id in ids.filter(|id| !is_spared(id) && !kept.contains(id)) {
         let references = catalog.references_of(id);
         let is_chosen = !dangling_only || references.iter().all(|name| name.tag().is_none());
         // An image that stays for its containers keeps its digests. They say where it came from.
@@ -203,20 +200,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
         .iter()
         .any(|name| filters.contains(name))
     {
-        match inner.content.drop_partial(Duration::ZERO) {
-            Ok(freed) => {
-                for (content, bytes) in freed {
-                    report.space_reclaimed += bytes;
-                    // Clients print the reclaimed space only if the report has deleted something.
-                    let deleted = report.images_deleted.get_or_insert_default();
-                    deleted.push(ImageDeleteItem {
-                        untagged: None,
-                        deleted: Some(content.to_string()),
-                    });
-                }
-            }
-            Err(error) => tracing::warn!(%error, "cannot remove interrupted transfers"),
-        }
+        drop_interrupted(inner, &mut report);
     }
 
     let attributes = [("reclaimed".to_owned(), report.space_reclaimed.to_string())].into();
@@ -227,4 +211,22 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     });
 
     Ok(report)
+}
+
+/// Deletes what interrupted pulls have received, and adds it to the report.
+fn drop_interrupted(inner: &Inner, report: &mut ImagesPruneReport) {
+    match inner.content.drop_partial(Duration::ZERO) {
+        Ok(freed) => {
+            for (content, bytes) in freed {
+                report.space_reclaimed += bytes;
+                // Clients print the reclaimed space only if the report has deleted something.
+                let deleted = report.images_deleted.get_or_insert_default();
+                deleted.push(ImageDeleteItem {
+                    untagged: None,
+                    deleted: Some(content.to_string()),
+                });
+            }
+        }
+        Err(error) => tracing::warn!(%error, "cannot remove interrupted transfers"),
+    }
 }
