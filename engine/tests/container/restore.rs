@@ -1,5 +1,6 @@
 //! Tests of restarts of the daemon while containers run.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use shoal_engine::Engine;
@@ -14,6 +15,11 @@ use futures::StreamExt;
 
 use super::checks::read_all;
 use super::harness::{Host, patience, request};
+
+fn record_file(host: &Host, id: &str) -> PathBuf {
+    let containers = host.options.data_root.join("containers");
+    containers.join(id).join("config.json")
+}
 
 pub(crate) async fn running_containers_survive(host: Host) -> Host {
     let script = "i=0; while :; do echo $i; i=$((i+1)); sleep 0.02; done";
@@ -168,12 +174,7 @@ pub(crate) async fn an_end_that_cannot_be_recorded_is_not_lost(mut host: Host) -
     let id = host
         .start("brief", &["sh", "-c", "sleep 0.5; exit 6"])
         .await;
-    let record = host
-        .options
-        .data_root
-        .join("containers")
-        .join(&id)
-        .join("config.json");
+    let record = record_file(&host, &id);
     let aside = record.with_extension("aside");
     std::fs::rename(&record, &aside).unwrap();
     std::fs::create_dir(&record).unwrap();
@@ -364,12 +365,7 @@ pub(crate) async fn a_shim_that_does_not_answer_is_waited_for(host: Host) -> Hos
 
 pub(crate) async fn the_pause_of_a_commit_ends_with_its_daemon(mut host: Host) -> Host {
     let id = host.start("committed", &["sleep", "100"]).await;
-    let record = host
-        .options
-        .data_root
-        .join("containers")
-        .join(&id)
-        .join("config.json");
+    let record = record_file(&host, &id);
     let request = CommitRequest {
         pause: true,
         ..CommitRequest::default()
@@ -396,12 +392,7 @@ pub(crate) async fn an_unrecorded_start_keeps_its_addresses(mut host: Host) -> H
         serde_json::json!({ "NetworkMode": "bridge", "PortBindings": { "80/tcp": [{}] } });
     let wanted = serde_json::from_value(bindings).unwrap();
     let id = host.create("unrecorded", &["sleep", "100"], wanted).await;
-    let record = host
-        .options
-        .data_root
-        .join("containers")
-        .join(&id)
-        .join("config.json");
+    let record = record_file(&host, &id);
     let created = std::fs::read(&record).unwrap();
     host.engine.containers().start(&id).await.unwrap();
     let before = host.inspect(&id).await.network_settings;
@@ -430,14 +421,7 @@ pub(crate) async fn a_stopped_container_stays_stopped(mut host: Host) -> Host {
     host.engine.containers().start(&id).await.unwrap();
     host.engine.containers().kill(&id, None).await.unwrap();
     host.engine.shutdown().await;
-    let record = std::fs::read(
-        host.options
-            .data_root
-            .join("containers")
-            .join(&id)
-            .join("config.json"),
-    )
-    .unwrap();
+    let record = std::fs::read(record_file(&host, &id)).unwrap();
     let record: serde_json::Value = serde_json::from_slice(&record).unwrap();
     let finished_at = serde_json::from_value(record["state"]["finished_at"].clone()).unwrap();
     let exit = ExitRecord {
@@ -463,12 +447,7 @@ pub(crate) async fn a_removal_that_was_begun_is_finished(mut host: Host) -> Host
         .create("leaving", &["true"], HostConfig::default())
         .await;
     host.engine.shutdown().await;
-    let file = host
-        .options
-        .data_root
-        .join("containers")
-        .join(&id)
-        .join("config.json");
+    let file = record_file(&host, &id);
     let mut record: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     record["state"]["phase"] = "removing".into();
