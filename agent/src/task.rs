@@ -6,6 +6,7 @@ use std::time::Duration;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
+use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Task, TaskStatus, UNHEALTHY};
 use shoal_proto::task_state::TaskState;
@@ -29,6 +30,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    fn backoff(&self) -> Backoff {
+        let (first, longest) = (Duration::from_millis(100), Duration::from_secs(10));
+        Backoff::new(first, longest, self.entropy.clone())
+    }
+
     fn is_wanted(&self, task: TaskId) -> bool {
         let assignments = self
             .assignments
@@ -62,11 +68,7 @@ pub(crate) async fn run<C: Controller>(
 ) {
     let mut networks = shared.networks.clone();
     let mut life = first_life(&task, wanted.borrow().desired);
-    let mut retry = Backoff::new(
-        Duration::from_millis(100),
-        Duration::from_secs(10),
-        shared.entropy.clone(),
-    );
+    let mut retry = shared.backoff();
     loop {
         let now_wanted = *wanted.borrow_and_update();
         life.desired = if now_wanted.forgotten {
@@ -75,7 +77,7 @@ pub(crate) async fn run<C: Controller>(
             now_wanted.desired
         };
         if now_wanted.forgotten && life.state.is_terminal() {
-            remove(&mut controller, task.id, &mut retry, &shared).await;
+            remove(&mut controller, task.id, &shared).await;
             return;
         }
         // After the restore of a backup, the cluster knows even less than this actor was told at its start.
@@ -195,20 +197,43 @@ async fn carry_out<C: Controller>(
     result.unwrap_or_else(Outcome::Failed)
 }
 
-async fn remove<C: Controller>(
-    controller: &mut C,
-    task: TaskId,
-    retry: &mut Backoff,
-    shared: &Shared,
-) {
+async fn remove<C: Controller>(controller: &mut C, task: TaskId, shared: &Shared) {
     shared.reporter.forget(task);
-    while let Err(failure) = controller.remove().await {
-        tracing::warn!(%task, error = failure.message, "cannot remove the container of a task; \
-         trying again");
-        tokio::select! {
-            () = shared.shutdown.cancelled() => return,
-            () = tokio::time::sleep(retry.next_delay()) => {}
+    let mut removal = Removal::new(task, shared);
+    while removal.is_repeated(controller.remove().await).await {}
+}
+
+/// The attempts to remove a task's container. They go on until the agent ends: other tasks may wait for its address.
+pub(crate) struct Removal<'a> {
+    task: TaskId,
+    retry: Backoff,
+    shared: &'a Shared,
+}
+
+impl<'a> Removal<'a> {
+    pub(crate) fn new(task: TaskId, shared: &'a Shared) -> Self {
+        let retry = shared.backoff();
+        Self {
+            task,
+            retry,
+            shared,
         }
+    }
+
+    /// Takes the result of an attempt. Returns whether to try again, once it is time for that.
+    pub(crate) async fn is_repeated(&mut self, result: Result<(), Failure>) -> bool {
+        let Err(failure) = result else { return false };
+        tracing::warn!(
+            task = %self.task,
+            error = failure.message,
+            "cannot remove the container of a task; trying again"
+        );
+        let pause = tokio::time::sleep(self.retry.next_delay());
+        self.shared
+            .shutdown
+            .run_until_cancelled(pause)
+            .await
+            .is_some()
     }
 }
 

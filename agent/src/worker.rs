@@ -20,7 +20,7 @@ use crate::assignments::{Assignments, Changed, Unusable};
 use crate::executor::Executor;
 use crate::networks::{self, Since};
 use crate::reporter::Reporter;
-use crate::task::{self, Shared, Wanted};
+use crate::task::{self, Removal, Shared, Wanted};
 
 /// Maximum time that a stopping agent waits for the actors of its tasks to end. The recovery of a cluster
 /// waits for the agent, and has to be done in ten seconds.
@@ -217,6 +217,7 @@ impl<E: Executor> Worker<E> {
         let assigned: std::collections::HashSet<TaskId> =
             self.assignments().tasks().map(|task| task.id).collect();
         let executor = Arc::clone(&self.executor);
+        let shared = self.shared.clone();
         let sweep = async move {
             let known = match executor.known_tasks().await {
                 Ok(known) => known,
@@ -233,10 +234,11 @@ impl<E: Executor> Worker<E> {
             // Each container may take its whole grace period.
             let removals = deleted.map(async |task| {
                 tracing::info!(%task, "removing the container of a deleted task");
-                if let Err(failure) = executor.remove_leftover(task).await {
-                    tracing::warn!(%task, error = failure.message, "cannot remove the container of \
-                     a deleted task");
-                }
+                let mut removal = Removal::new(task, &shared);
+                while removal
+                    .is_repeated(executor.remove_leftover(task).await)
+                    .await
+                {}
             });
             futures::future::join_all(removals).await;
         };

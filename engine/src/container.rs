@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{NetworkId, TaskId};
+use shoal_proto::spec::Protocol;
 use shoal_proto::time::Timestamp;
 
 use crate::checkpoint::{self, CheckpointCreate, CheckpointSummary};
@@ -19,8 +20,8 @@ use shoal_image::snapshot::Change;
 use shoal_image::{ByteStream, Digest};
 use shoal_model::{
     ContainerInspect, ContainerSummary, ContainersPruneReport, CreateRequest, CreateResponse,
-    ExecCreate, ExecInspect, ExecStart, Filters, Stats, Top, UpdateRequest, UpdateResponse,
-    WaitResponse,
+    ExecCreate, ExecInspect, ExecStart, Filters, PortBinding, Stats, Top, UpdateRequest,
+    UpdateResponse, WaitResponse,
 };
 use shoal_runtime::cgroup::Cgroup;
 
@@ -618,18 +619,28 @@ pub(crate) fn find_task_container(
 pub(crate) fn tasks_holding(
     inner: &Inner,
     addresses: &[(NetworkId, Ipv4Addr)],
-    ports: &[u16],
+    ports: &[(u16, Protocol)],
 ) -> Vec<TaskContainer> {
+    if addresses.is_empty() && ports.is_empty() {
+        return Vec::new();
+    }
+    let is_asked = |exposed: &str, held: &PortBinding| {
+        let same = |(port, protocol): &(u16, Protocol)| {
+            exposed.ends_with(protocol.as_str()) && held.host_port.parse() == Ok(*port)
+        };
+        ports.iter().any(same)
+    };
     let holds = |container: &Arc<instance::Container>| {
         let record = container.record();
         let mut attachments = record.internal.attachments.iter();
-        let mut bindings = record.ports.values().flatten().flatten();
+        let mut published = record.ports.iter();
         record.state.phase.is_running()
             && (attachments.any(|held| addresses.contains(&(held.network, held.addr)))
-                || bindings.any(|held| {
-                    held.host_port
-                        .parse()
-                        .is_ok_and(|port| ports.contains(&port))
+                || published.any(|(exposed, bindings)| {
+                    bindings
+                        .iter()
+                        .flatten()
+                        .any(|held| is_asked(exposed, held))
                 }))
     };
     let holders = inner.containers.all().into_iter().filter(holds);

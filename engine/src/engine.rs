@@ -13,6 +13,7 @@ use shoal_engine_sys::user_namespace::UserNamespace;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::{NetworkId, TaskId};
+use shoal_proto::spec::Protocol;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -446,7 +447,7 @@ impl Engine {
     pub fn tasks_holding(
         &self,
         addresses: &[(NetworkId, Ipv4Addr)],
-        ports: &[u16],
+        ports: &[(u16, Protocol)],
     ) -> Vec<TaskContainer> {
         crate::container::tasks_holding(&self.inner, addresses, ports)
     }

@@ -34,6 +34,16 @@ struct Pretended {
 }
 
 impl Pretended {
+    fn remove(&self, task: TaskId) -> Result<(), Failure> {
+        let mut failures = self.removal_failures.lock().expect("failures");
+        if *failures > 0 {
+            *failures -= 1;
+            return Err(Failure::unavailable("busy"));
+        }
+        self.containers.lock().expect("containers").remove(&task);
+        Ok(())
+    }
+
     fn holds(&self, task: TaskId) -> Option<Observed> {
         self.containers
             .lock()
@@ -119,18 +129,7 @@ impl Controller for PretendedController {
         }
     }
     async fn remove(&mut self) -> Result<(), Failure> {
-        let mut failures = self.engine.removal_failures.lock().expect("failures");
-        if *failures > 0 {
-            *failures -= 1;
-            return Err(Failure::unavailable("busy"));
-        }
-
-        self.engine
-            .containers
-            .lock()
-            .expect("containers")
-            .remove(&self.task);
-        Ok(())
+        self.engine.remove(self.task)
     }
     fn ports(&self) -> Vec<PortConfig> {
         Vec::new()
@@ -167,8 +166,7 @@ impl Executor for Engine {
             .collect())
     }
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        self.0.containers.lock().expect("containers").remove(&task);
-        Ok(())
+        self.0.remove(task)
     }
     async fn logs(&self, _task: TaskId, _options: LogOptions) -> Result<LogItems, Failure> {
         Ok(Box::pin(futures::stream::empty()))
@@ -347,6 +345,7 @@ async fn after_a_restart_what_runs_is_adopted_and_what_is_unknown_goes() {
     };
     bench.engine.set(ONE, Observed::Running(running.clone()));
     bench.engine.set(stale, Observed::Running(running));
+    *bench.engine.removal_failures.lock().expect("failures") = 2;
     bench.send(
         true,
         vec![task(TaskState::Starting, TaskState::Running)],

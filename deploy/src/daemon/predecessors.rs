@@ -52,7 +52,7 @@ fn holders(
         .ports
         .iter()
         .filter(|port| port.mode == PublishMode::Host);
-    let ports = Vec::from_iter(ports.map(|port| port.published));
+    let ports = Vec::from_iter(ports.map(|port| (port.published, port.protocol)));
     let holders = engine
         .tasks_holding(&Vec::from_iter(addresses), &ports)
         .into_iter();

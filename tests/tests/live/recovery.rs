@@ -259,6 +259,32 @@ fn a_restore_also_dismisses_managers_that_the_backup_does_not_know() -> anyhow::
 }
 
 #[test]
+fn after_a_restore_a_task_waits_for_the_port_of_an_unknown_one() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("unknown", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let path = |name: &str| format!("{}/{name}", lab.dir());
+    let (key, file) = (path("key"), path("swarm.backup"));
+    std::fs::write(&key, "correct horse\n")?;
+    let with_key = ["--passphrase-file", &key, &file];
+    shoal(&lab, "m1", &[&["swarm", "backup"], &with_key[..]].concat())?.ok()?;
+
+    // A task that fails is not replaced.
+    let create = "service create -d --restart-condition none -p mode=host,published=8080,target=80";
+    let slow = "--name old --stop-grace-period 3s";
+    lab.ok("m1", &format!("{create} {slow} {NAME} sleep 1000"))?;
+    converged(&lab, "m1", "old", "1/1")?;
+    let restore = [&["swarm", "restore", "--force"], &with_key[..]].concat();
+    shoal(&lab, "m1", &restore)?.ok()?;
+    let new = "--name new --stop-signal KILL";
+    lab.ok("m1", &format!("{create} {new} {NAME} sleep 1000"))?;
+    converged(&lab, "m1", "new", "1/1")?;
+    lab.down()
+}
+
+#[test]
 fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
