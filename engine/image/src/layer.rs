@@ -151,6 +151,8 @@ pub struct LayerStore {
 pub struct LayerPin {
     store: Arc<LayerStore>,
     record: Arc<LayerRecord>,
+    /// Whether the reference outlasts the pin.
+    is_kept: bool,
 }
 
 impl LayerPin {
@@ -169,14 +171,16 @@ impl LayerPin {
 
     /// Turns the pin into a permanent reference of an image or snapshot. The owner must later call
     /// [`LayerStore::release`].
-    pub fn keep(self) {
-        std::mem::forget(self);
+    pub fn keep(mut self) {
+        self.is_kept = true;
     }
 }
 
 impl Drop for LayerPin {
     fn drop(&mut self) {
-        if let Err(error) = self.store.release(&self.record.digest) {
+        if !self.is_kept
+            && let Err(error) = self.store.release(&self.record.digest)
+        {
             let layer = &self.record.digest;
             tracing::warn!(%layer, "cannot remove an unused layer: {}", chain(&error));
         }
@@ -359,6 +363,7 @@ impl LayerStore {
         let layer = known.get_mut(layer).filter(|known| fits(known))?;
         layer.count += 1;
         Some(LayerPin {
+            is_kept: false,
             store: Arc::clone(self),
             record: Arc::clone(&layer.record),
         })
@@ -560,6 +565,7 @@ impl LayerStore {
         if let Some(layer) = known.get_mut(&record.digest) {
             layer.count += 1;
             let pin = LayerPin {
+                is_kept: false,
                 store: Arc::clone(self),
                 record: Arc::clone(&layer.record),
             };
@@ -601,6 +607,7 @@ impl LayerStore {
         known.insert(record.digest, layer);
 
         Ok(LayerPin {
+            is_kept: false,
             store: Arc::clone(self),
             record,
         })
