@@ -203,7 +203,7 @@ impl Pulls {
             let reason = &failure.message;
             tracing::info!(image, reason, "no other node has sent the image");
         }
-        if from_peers.is_some() || self.check(&image).is_err() {
+        if from_peers.is_some() || self.check(&image).is_err() || self.is_foreign(&image) {
             let request = PullRequest {
                 name: image,
                 credentials,

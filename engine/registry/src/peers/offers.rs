@@ -204,7 +204,10 @@ impl Offers {
             Some(offer) => (offer.stage.subscribe(), Arc::clone(&offer.packing)),
             None => return Answer::NotOffered,
         };
-        let known = stage.wait_for(|stage| !matches!(stage, Stage::Sought));
+        // A node that has another platform of the image counts as a holder, so the node that it asks may ask it in
+        // turn. If it made that node wait for its search, each would wait for the other.
+        let is_holder = images.can_offer(&reference.to_string());
+        let known = stage.wait_for(|stage| is_holder || !matches!(stage, Stage::Sought));
         let stage = match timeout(PATIENCE, known).await {
             Ok(Ok(stage)) => stage.clone(),
             // The search has failed.
