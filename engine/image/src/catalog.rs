@@ -26,7 +26,7 @@ mod disk;
 use disk::Log;
 
 /// An image in the catalog.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct ImageEntry {
     pub(super) record: Arc<ImageRecord>,
     pub(super) document: Document,
@@ -428,12 +428,18 @@ impl Catalog {
 
     pub(super) fn note_use(&mut self, image: &Digest, now: Timestamp) {
         if let Some(known) = self.images.get_mut(image) {
-            *known = Arc::new(ImageEntry {
-                record: Arc::clone(&known.record),
-                document: known.document.clone(),
-                last_used: now,
-                ..**known
-            });
+            Arc::make_mut(known).last_used = now;
+        }
+    }
+
+    /// Gives the children of `image` that are among `relatives` the parent of `image`.
+    pub(super) fn skip_parent(&mut self, image: &Digest, relatives: &BTreeSet<Digest>) {
+        let parent = self.images.get(image).and_then(|image| image.parent);
+        for id in relatives {
+            let child = self.images.get_mut(id);
+            if let Some(child) = child.filter(|child| child.parent == Some(*image)) {
+                Arc::make_mut(child).parent = parent;
+            }
         }
     }
 
@@ -508,6 +514,16 @@ impl Catalog {
             listed.map(move |(_, config, _)| (owner, config.digest))
         });
         pairs.filter(|(owner, id)| owner != id && self.images.contains_key(id))
+    }
+
+    /// Returns whether the tags of an index mean different platforms of it. A script makes such tags when it pulls and
+    /// tags one platform after the other. It expects each tag to stand for its platform alone.
+    pub(super) fn has_tags_per_platform(&self, index: &Digest) -> bool {
+        let tags = self.targets.iter().filter(|(_, target)| *target == index);
+        let mut images = tags.filter_map(|(tag, _)| self.references.get(tag));
+        images
+            .next()
+            .is_some_and(|first| images.any(|other| other != first))
     }
 
     pub(super) fn is_index(&self, digest: &Digest) -> bool {

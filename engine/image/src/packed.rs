@@ -223,6 +223,15 @@ impl PackedBlob {
     }
 }
 
+/// The reason for which an image is packed without the other platforms of its index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Excerpt {
+    /// This node lacks parts of the index.
+    Incomplete,
+    /// Other tags mean the other platforms.
+    TagsPerPlatform,
+}
+
 /// An image in the form in which registries store it. Its content cannot be deleted while this
 /// value exists.
 #[derive(Debug)]
@@ -234,8 +243,8 @@ pub struct PackedImage {
     pub manifests: Vec<(Descriptor, Vec<u8>)>,
     /// Configurations and layers, each once.
     pub blobs: Vec<PackedBlob>,
-    /// Whether this is only one platform of the image's index.
-    pub is_excerpt: bool,
+    /// Why this is only one platform of the image's index, although nobody has asked for that.
+    pub excerpt: Option<Excerpt>,
     content_pins: Vec<ContentPin>,
     layer_pins: Vec<LayerPin>,
 }
@@ -251,8 +260,16 @@ pub(super) fn packed(
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
     let target = catalog.target_of(&reference.to_string(), &image.id());
+    let is_alone =
+        reference.is_tag() && target.is_some_and(|index| catalog.has_tags_per_platform(&index));
+    let is_taken_whole = |target: &Digest| {
+        platform.is_none() && !is_alone && is_whole(inner, &catalog, scope, target)
+    };
+    let part = |target| choose(inner, &catalog, scope, &target, image, platform);
     if let Some(target) = target
-        && let Some(top) = choose(inner, &catalog, scope, &target, image, platform)
+        && let Some(top) = is_taken_whole(&target)
+            .then_some(target)
+            .or_else(|| part(target))
     {
         let collected = collect(inner, &catalog, &image.id(), &[top]);
         // A build that takes the name deletes the manifests that it had.
@@ -263,10 +280,13 @@ pub(super) fn packed(
         if collected.is_err() && has_moved() {
             return packed(inner, reference, platform, scope, on_layer);
         }
-        return collected.map(|packed| PackedImage {
-            is_excerpt: top != target,
-            ..packed
-        });
+        let reason = if is_alone {
+            Excerpt::TagsPerPlatform
+        } else {
+            Excerpt::Incomplete
+        };
+        let excerpt = (top != target && platform.is_none()).then_some(reason);
+        return collected.map(|packed| PackedImage { excerpt, ..packed });
     }
 
     if let Some(platform) = platform.filter(|wanted| !wanted.fits(&image.document.platform())) {
@@ -314,8 +334,8 @@ pub(super) fn complete_images<'a>(
     images
 }
 
-/// Selects the document to push: the whole index if all its content is here, or else the manifest
-/// for the wanted platform. Returns `None` if a new manifest must be created.
+/// Selects the manifest for the wanted platform, or else that of `image`. Returns `None` if a new manifest must be
+/// created.
 fn choose(
     inner: &Inner,
     catalog: &Catalog,
@@ -324,9 +344,6 @@ fn choose(
     image: &ImageEntry,
     platform: Option<&Platform>,
 ) -> Option<Digest> {
-    if platform.is_none() && is_whole(inner, catalog, scope, target) {
-        return Some(*target);
-    }
     let fits = |config: &Descriptor| match platform {
         Some(platform) => catalog
             .images
@@ -363,7 +380,7 @@ pub(super) fn collect(
         id: *id,
         manifests: Vec::new(),
         blobs: Vec::new(),
-        is_excerpt: false,
+        excerpt: None,
         content_pins: Vec::new(),
         layer_pins: Vec::new(),
     };
@@ -385,7 +402,7 @@ impl PackedImage {
             id,
             manifests: documents,
             blobs: Vec::new(),
-            is_excerpt: false,
+            excerpt: None,
             content_pins: image.pins,
             layer_pins: Vec::new(),
         };

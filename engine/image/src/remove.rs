@@ -181,11 +181,27 @@ pub(super) fn remove_platforms(
         force: options.force,
     };
     for id in selected {
+        // The platforms of a build are each other's parents only to stay together.
+        removal.catalog.skip_parent(&id, &stored);
         removal.check(&id, false)?;
         for reference in removal.references(&id) {
             let known = reference
                 .digest()
                 .or_else(|| removal.catalog.targets.get(&reference));
+            // The push of one platform has added the digest of its manifest.
+            let is_part = |digest| {
+                target.is_some_and(|index| {
+                    removal
+                        .catalog
+                        .manifests
+                        .config_in(&index, digest)
+                        .is_some()
+                })
+            };
+            if reference.digest().is_some_and(is_part) {
+                removal.untag(&reference);
+                continue;
+            }
             if known != target.as_ref() {
                 let message = "image is referenced in multiple repositories".to_owned();
                 let in_use = InUse {

@@ -343,6 +343,8 @@ fn original(
     let Some(target) = chosen.target else {
         return Ok(None);
     };
+    let has_only_tags = !chosen.names.is_empty() && chosen.names.iter().all(Reference::is_tag);
+    let alone = alone || has_only_tags && catalog.has_tags_per_platform(&target);
     check_packed(inner, catalog, &target);
     let here = packed::complete_images(inner, catalog, Scope::Stored, &target);
     let own = here.iter().find(|(_, config, _)| config.digest == id);

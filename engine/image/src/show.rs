@@ -53,11 +53,12 @@ pub(super) fn list(
     let since = created("since")?.into_iter().max();
 
     let names = catalog.references_by_image();
+    let variants = catalog.variants();
     let parents: BTreeSet<Digest> = catalog
         .images
         .values()
         .filter_map(|image| image.parent)
-        .chain(catalog.variants())
+        .chain(variants.iter().copied())
         .collect();
     let targets = catalog.targets_by_image();
     let sizes = Sizes::new(inner, catalog, options);
@@ -82,7 +83,8 @@ pub(super) fn list(
 
         let is_parent = parents.contains(id);
         let keep = if shown.is_empty() {
-            (options.all || !is_parent) && dangling != Some(false) && !filters.contains("reference")
+            let is_listed = options.all && !(options.folds_platforms && variants.contains(id));
+            (is_listed || !is_parent) && dangling != Some(false) && !filters.contains("reference")
         } else {
             dangling != Some(true)
                 || (!is_parent && shown.iter().all(|reference| reference.tag().is_none()))
@@ -98,10 +100,7 @@ pub(super) fn list(
             .map(|descriptor| describe::manifests(inner, catalog, image, descriptor));
         summaries.push(ImageSummary {
             id: id.to_string(),
-            parent_id: image
-                .parent
-                .map(|parent| parent.to_string())
-                .unwrap_or_default(),
+            parent_id: shown_parent(catalog, image),
             repo_tags: tags(&shown),
             repo_digests: digests(&shown),
             created: made.0.div_euclid(1_000_000_000),
@@ -121,6 +120,18 @@ pub(super) fn list(
     });
 
     Ok(summaries)
+}
+
+/// Returns the image from which `image` was made. The other platforms of a build are parents only in the catalog.
+fn made_from(catalog: &Catalog, image: &ImageEntry) -> Option<Digest> {
+    let parent = catalog.images.get(&image.parent?)?;
+    (parent.document.platform() == image.document.platform()).then(|| parent.id())
+}
+
+fn shown_parent(catalog: &Catalog, image: &ImageEntry) -> String {
+    made_from(catalog, image)
+        .map(|parent| parent.to_string())
+        .unwrap_or_default()
 }
 
 fn tags(references: &[&Reference]) -> Vec<String> {
@@ -254,10 +265,7 @@ pub(super) fn inspect(
         id: image.id().to_string(),
         repo_tags: tags(&references),
         repo_digests: digests(&references),
-        parent: image
-            .parent
-            .map(|parent| parent.to_string())
-            .unwrap_or_default(),
+        parent: shown_parent(catalog, image),
         comment: if document.comment.is_empty() {
             document
                 .history
@@ -370,11 +378,7 @@ pub(super) fn history(
         let tags = tags(&catalog.references_of(&tagged));
         item.tags = (!tags.is_empty()).then_some(tags);
         // A variant for another platform is no earlier step.
-        let is_earlier = |parent: &Digest| {
-            let parent = catalog.images.get(parent);
-            parent.is_some_and(|parent| parent.document.platform() == known.document.platform())
-        };
-        current = known.parent.filter(is_earlier);
+        current = made_from(catalog, known);
     }
 
     Ok(items)

@@ -371,6 +371,13 @@ impl ImageStore {
         })
     }
 
+    /// Returns the index that a tag had in its registry when it was pulled.
+    pub fn pulled_index(&self, tag: &Reference) -> Option<Digest> {
+        let catalog = self.inner.catalog.load();
+        let target = catalog.targets.get(tag).copied();
+        target.filter(|target| catalog.origins.contains(target) && catalog.is_index(target))
+    }
+
     /// Returns whether a name with a digest is that of an own image, see [`Self::pin_digest`].
     pub fn is_pinned(&self, reference: &Reference) -> bool {
         self.inner.catalog.load().pinned.contains(reference)

@@ -205,6 +205,8 @@ model! {
 pub struct ImageListOptions {
     /// Whether the list includes untagged intermediate images.
     pub all: bool,
+    /// Whether even such a list leaves out the further platforms of a name.
+    pub folds_platforms: bool,
     /// Supported filters: `dangling`, `label`, `reference`, `before`, `since` and `until`.
     pub filters: super::Filters,
     /// Whether to compute `ImageSummary::shared_size`.

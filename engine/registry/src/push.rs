@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use shoal_image::packed::{PackedBlob, PackedImage, Scope};
+use shoal_image::packed::{Excerpt, PackedBlob, PackedImage, Scope};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ProgressStream};
@@ -132,9 +132,12 @@ impl Push<'_> {
         let images = self.operation.shared.images.clone();
         let (digest, id) = (descriptor.digest, packed.id);
         let pushed = self.tag.clone().with_digest(digest);
-        if packed.is_excerpt && self.platform.is_none() {
-            let note =
-                "Pushed one platform, because this node lacks other parts of the image's index";
+        if let Some(excerpt) = packed.excerpt {
+            let cause = match excerpt {
+                Excerpt::Incomplete => "this node lacks other parts of the image's index",
+                Excerpt::TagsPerPlatform => "other tags of this image mean other platforms",
+            };
+            let note = format!("Pushed one platform, because {cause}");
             self.reporter.line(ProgressMessage::status(note)).await;
         }
         // A platform that the user has picked may be another image than the one that has the name.

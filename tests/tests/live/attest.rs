@@ -192,31 +192,5 @@ fn images_carry_true_attestations() -> anyhow::Result<()> {
         "{annotated}"
     );
     client.ok(&format!("rmi {name}"))?;
-    containers_use_the_built_platforms(&client, &name)?;
     lab.down()
-}
-
-/// Clients would pull an older image over the name if the daemon did not find the platform.
-fn containers_use_the_built_platforms(client: &BuildClient, remote: &str) -> anyhow::Result<()> {
-    let context = tempfile::tempdir()?;
-    let file = "FROM scratch\nARG TARGETARCH\nLABEL for=$TARGETARCH\nCMD [\"x\"]\n";
-    std::fs::write(context.path().join("Dockerfile"), file)?;
-    let context = context.path().display();
-    client.ok(&format!(
-        "build --platform linux/amd64,linux/arm64 -t both {context}"
-    ))?;
-    for processor in ["amd64", "arm64"] {
-        let id = client.ok(&format!(
-            "create --pull never --platform linux/{processor} both"
-        ))?;
-        let label = client.ok(&format!("inspect -f {{{{.Config.Labels.for}}}} {id}"))?;
-        ensure!(label == processor, "{label}");
-    }
-
-    let digest = client.ok(&format!(
-        "build -q --platform linux/amd64,linux/arm64 --push -t {remote} {context}"
-    ))?;
-    client.ok(&format!("rmi -f both {remote}"))?;
-    client.ok(&format!("pull --platform linux/arm64 {remote}@{digest}"))?;
-    Ok(())
 }

@@ -28,6 +28,7 @@ mod mesh;
 mod moved;
 mod package;
 mod parity;
+mod platforms;
 mod recovery;
 mod refuse;
 mod registry;

@@ -40,6 +40,7 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     }
     let options = ImageListOptions {
         all: query.flag("all"),
+        folds_platforms: true,
         filters,
         shared_size: query.flag("shared-size") && request.version.at_least(42),
         packed_size: false,

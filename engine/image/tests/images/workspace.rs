@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use shoal_engine_sys::fs::{self, Directory, attribute, handle_path, set_attribute};
 use shoal_image::layer::LayerPin;
 use shoal_image::layer::stream::Limits;
+use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::snapshot::SnapshotDriver;
 use shoal_image::{
@@ -555,22 +556,22 @@ fn list_of(path: &Path) -> Vec<u8> {
         .unwrap()
 }
 
+fn built_for(architecture: &str, author: &str) -> BuiltImage {
+    let settings = json!({ "Labels": { architecture: "" } });
+    let config = json!({ "os": "linux", "architecture": architecture, "author": author, "config": settings });
+    BuiltImage {
+        config: serde_json::from_value(config).unwrap(),
+        ..BuiltImage::default()
+    }
+}
+
 #[tokio::test]
 async fn builds_that_differ_in_another_platform_each_keep_theirs() {
     let fixture = Fixture::new(SnapshotDriver::Overlay);
     let store = &fixture.store;
-    let host = shoal_image::platform::Platform::host().architecture;
-    let image = |architecture: &str, author: &str| {
-        BuiltImage {
-        config: serde_json::from_value(
-            json!({ "os": "linux", "architecture": architecture, "author": author, "config": { "Labels": { architecture: "" } } }),
-        )
-        .unwrap(),
-        ..BuiltImage::default()
-    }
-    };
+    let host = Platform::host().architecture;
     let indexes = ["one", "two", "three"].map(|tag| {
-        let images = vec![image(&host, ""), image("s390x", tag)];
+        let images = vec![built_for(&host, ""), built_for("s390x", tag)];
         let name = Reference::parse(&format!("app:{tag}")).unwrap();
         let (added, _) = store.add_built(images, vec![name], None).unwrap();
         added.manifest.unwrap().digest
@@ -609,4 +610,34 @@ async fn builds_that_differ_in_another_platform_each_keep_theirs() {
         [],
         "one platform is spared"
     );
+}
+
+#[tokio::test]
+async fn each_platform_of_a_build_can_be_removed() {
+    let host = Platform::host().architecture;
+    let all = [host.as_str(), "s390x", "ppc64le"];
+    for removed in all {
+        let fixture = Fixture::new(SnapshotDriver::Overlay);
+        let store = &fixture.store;
+        let images = Vec::from(all.map(|architecture| built_for(architecture, "")));
+        let name = Reference::parse("app:one").unwrap();
+        store.add_built(images, vec![name], None).unwrap();
+        let all = ImageListOptions {
+            all: true,
+            folds_platforms: true,
+            ..ImageListOptions::default()
+        };
+        let listed = store.list(&all).unwrap();
+        assert_eq!((listed.len(), listed[0].parent_id.as_str()), (1, ""));
+
+        let options = ImageRemoveOptions::default();
+        let platforms = [Platform::parse(&format!("linux/{removed}"))];
+        store
+            .remove_platforms("app:one", options, &platforms)
+            .await
+            .unwrap();
+        assert_eq!(store.count(), 2, "without {removed}");
+        store.remove("app:one", options).await.unwrap();
+        assert_eq!(store.count(), 0, "without {removed}");
+    }
 }

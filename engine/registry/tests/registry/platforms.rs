@@ -9,7 +9,8 @@ use shoal_image::{ByteStream, ImageRemoveOptions, ImageStore};
 use shoal_model::{Filters, ImageListOptions, ManifestKind, ManifestSummary};
 use shoal_registry::PullRequest;
 
-use super::node::{Node, layer, messages, noise, tar};
+use super::node::{Node, layer, lines, messages, noise, tar};
+use super::peers;
 use super::server::{Server, TestLayer};
 
 pub(super) fn layers(architecture: &str) -> [TestLayer; 2] {
@@ -262,6 +263,79 @@ async fn one_platform_can_be_deleted() {
     remove("linux/arm64").await.unwrap();
     remove("linux/amd64").await.unwrap();
     node.assert_empty().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_platform_can_be_deleted_after_its_push() {
+    let server = Server::start().await;
+    publish(&server);
+    let (node, name) = with_two(&server).await;
+    let said = lines(&node.push(&name).await.unwrap()).join("\n");
+    assert!(
+        said.contains("one platform, because this node lacks"),
+        "{said}"
+    );
+    let platforms = [Platform::parse("linux/amd64")];
+    let options = ImageRemoveOptions::default();
+    node.images
+        .remove_platforms(&name, options, &platforms)
+        .await
+        .unwrap();
+    assert_eq!(available(&node.images, &name), ["arm64"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tags_for_single_platforms_are_pushed_and_saved_alone() {
+    let server = Server::start().await;
+    let architectures = ["amd64", "s390x"];
+    let entries = architectures.map(|name| {
+        let mut entry = server.image("app", "", name, &layers(name));
+        entry["platform"] = json!({ "os": "linux", "architecture": name });
+        entry
+    });
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries });
+    let index = server.manifest("app", "1", INDEX, index.to_string());
+    let (node, name, copy) = (Node::new(), server.name("app:1"), server.name("copy"));
+    let push = async |tag: &str| {
+        node.push(&format!("{copy}:{tag}")).await.unwrap();
+        json!(shoal_image::Digest::of(
+            &server.stored("copy", tag).unwrap().1
+        ))
+    };
+    for tag in architectures {
+        pull(&node, &name, &format!("linux/{tag}")).await;
+        node.images.tag(&name, &copy, tag).await.unwrap();
+    }
+    for (tag, entry) in architectures.into_iter().zip(&entries) {
+        assert_eq!(push(tag).await, entry["digest"]);
+        let name = format!("{copy}:{tag}");
+        let archive = node
+            .images
+            .save(std::slice::from_ref(&name), None)
+            .await
+            .unwrap();
+        let other = load(&collect(archive).await, None).await.unwrap();
+        assert_eq!(available(&other.images, &name), [tag]);
+    }
+
+    node.images.tag(&name, &copy, "amd64").await.unwrap();
+    assert_eq!(push("amd64").await, index["digest"], "all tags agree");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_another_platform_keeps_nobody_waiting_for_its_search() {
+    let server = Server::start().await;
+    let digest = publish(&server)["digest"].as_str().unwrap().to_owned();
+    let (holder, name) = (Node::new(), server.name("app:1"));
+    pull(&holder, &name, "linux/s390x").await;
+    let exact = format!("{name}@{digest}");
+    assert!(holder.registry.offer(&exact));
+    let _search = holder.registry.search_for_task(&exact);
+    let peer = peers::serve(&holder).await;
+    let refusal = peers::pull(&Node::new(), &exact, vec![peer])
+        .await
+        .unwrap_err();
+    assert!(refusal.contains("another version"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageRecord};
-use shoal_proto::error::Failure;
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_registry::remote::LayerProgress;
 use shoal_registry::{Credentials, FindRequest, Located, PullRequest, RemoteImage};
 
@@ -234,11 +234,28 @@ async fn look_for(
             return Ok(found?);
         }
     }
-    if mode == ResolveMode::PreferLocal
-        && let Ok(image) = find_here(services, reference.clone(), Some(platform))
-    {
-        return Ok(image);
+    if mode == ResolveMode::PreferLocal {
+        if let Ok(image) = find_here(services, reference.clone(), Some(platform)) {
+            return Ok(image);
+        }
+        // All platforms must have the same version, although the tag may have moved in the registry.
+        if let Some(index) = services.images.pulled_index(&reference) {
+            let version = reference.clone().with_digest(index);
+            match ask_registry(services, job, version, platform).await {
+                Err(failure) if failure.kind == ErrorKind::NotFound => {}
+                found => return Ok(found?),
+            }
+        }
     }
+    Ok(ask_registry(services, job, reference, platform).await?)
+}
+
+async fn ask_registry(
+    services: &Services,
+    job: &Job,
+    reference: Reference,
+    platform: &Platform,
+) -> Result<FoundImage, Failure> {
     let located = services.registry.find(FindRequest {
         name: reference.to_string(),
         credentials: credentials(services, job, reference.domain()).await,
