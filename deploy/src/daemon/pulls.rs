@@ -100,13 +100,9 @@ impl Pulls {
         let Ok(found) = images.resolve(image) else {
             return false;
         };
-        let actual = Platform {
-            architecture: found.architecture.clone(),
-            os: found.os.clone(),
-            ..Platform::default()
-        };
+        let best = images.resolve_for(image, &Platform::host());
         let is_own = Reference::parse(image).is_ok_and(|name| images.is_own(&name.or_latest()));
-        !Platform::host().fits(&actual) && !is_own
+        !best.is_ok_and(|best| best.id == found.id) && !is_own
     }
 
     /// Updates an image that has come from a registry or another node, and is named without a digest. A failure only

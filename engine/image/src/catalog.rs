@@ -49,6 +49,7 @@ impl ImageEntry {
             config: document.config.clone(),
             layers: document.layers().to_vec(),
             architecture: document.architecture.clone(),
+            variant: document.variant.clone(),
             os: if document.os.is_empty() {
                 "linux".to_owned()
             } else {

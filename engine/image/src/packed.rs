@@ -21,7 +21,7 @@ use crate::oci::{Descriptor, Node, media_type_of};
 use crate::platform::Platform;
 use crate::reference::Reference;
 use crate::types::{ByteStream, ImageEvent};
-use crate::variant::no_platform;
+use crate::variant::{lists_better, no_platform};
 use crate::verify::{self, Depth};
 use crate::workspace::Assembled;
 
@@ -157,11 +157,9 @@ pub(super) fn is_current(
     };
     // A registry that has only one image has it for every platform.
     let fits = match (catalog.manifests.get(target), image) {
-        (Some(Node::Index(children)), Some(image)) => {
+        (Some(Node::Index(_)), Some(image)) => {
             let present = image.document.platform();
-            let mut offered = children.iter().filter_map(|child| child.platform.as_ref());
-            let is_newer = present.generation() < platform.generation();
-            platform.fits(&present) && !(is_newer && offered.any(|other| platform.equals(other)))
+            platform.fits(&present) && !lists_better(&catalog, target, platform, &present)
         }
         _ => true,
     };
@@ -344,17 +342,14 @@ fn choose(
     image: &ImageEntry,
     platform: Option<&Platform>,
 ) -> Option<Digest> {
-    let fits = |config: &Descriptor| match platform {
-        Some(platform) => catalog
-            .images
-            .get(&config.digest)
-            .is_some_and(|image| platform.fits(&image.document.platform())),
-        None => config.digest == image.id(),
+    let mut here = complete_images(inner, catalog, scope, target).into_iter();
+    let chosen = match platform {
+        Some(platform) => platform.best(here, |(_, config, _)| {
+            Some(catalog.images.get(&config.digest)?.document.platform())
+        }),
+        None => here.find(|(_, config, _)| config.digest == image.id()),
     };
-    complete_images(inner, catalog, scope, target)
-        .into_iter()
-        .find(|(_, config, _)| fits(config))
-        .map(|(digest, ..)| digest)
+    chosen.map(|(digest, ..)| digest)
 }
 
 /// Returns whether the store has all documents at and below a manifest or an index, and their

@@ -1,5 +1,6 @@
 //! The platform that an image was built for, such as `linux/amd64`.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -111,6 +112,34 @@ impl Platform {
             && (self.variant.is_empty() || actual.generation() <= self.generation())
     }
 
+    /// Returns whether a processor of this platform runs `actual`. Without a variant, it has the usual one.
+    pub fn runs(&self, actual: &Self) -> bool {
+        self.fits(actual)
+            && (self.architecture.is_empty() || actual.generation() <= self.generation())
+    }
+
+    /// Returns how well `actual` suits this request; greater is better, and `None` does not fit. The exact variant
+    /// comes first, then the older ones, and last those that the processor may not run.
+    pub fn preference(&self, actual: &Self) -> Option<(bool, Reverse<u32>)> {
+        let distance = self.generation().abs_diff(actual.generation());
+        self.fits(actual)
+            .then(|| (self.runs(actual), Reverse(distance)))
+    }
+
+    /// Returns the candidate that suits this request best. The first of equal ones counts, as in containerd.
+    pub fn best<T>(
+        &self,
+        candidates: impl IntoIterator<Item = T>,
+        platform_of: impl Fn(&T) -> Option<Self>,
+    ) -> Option<T> {
+        let ranked = candidates
+            .into_iter()
+            .filter_map(|one| Some((self.preference(&platform_of(&one)?)?, one)));
+        ranked
+            .min_by_key(|(rank, _)| Reverse(*rank))
+            .map(|(_, one)| one)
+    }
+
     /// Returns whether this request means exactly `actual`, and not only a platform that can run the same
     /// images.
     pub fn equals(&self, actual: &Self) -> bool {
@@ -179,6 +208,21 @@ mod tests {
             assert_eq!(Platform::parse_request(text), Ok(Platform::parse(text)));
         }
         assert!(Platform::parse_request("nonsense").is_err());
+    }
+
+    #[test]
+    fn the_nearest_variant_that_runs_is_best() {
+        for (wanted, offered, expected) in [
+            ("amd64", "amd64/v3 amd64 amd64/v2", Some("amd64")),
+            ("amd64", "amd64/v4 amd64/v2", Some("amd64/v2")),
+            ("amd64/v3", "amd64 amd64/v4 amd64/v2", Some("amd64/v2")),
+            ("arm", "arm/v6 arm/v8 arm/v7", Some("arm/v7")),
+            ("arm/v6", "arm/v7 amd64", None),
+        ] {
+            let parse = |text: &str| Platform::parse(&format!("linux/{text}"));
+            let best = parse(wanted).best(offered.split(' '), |one| Some(parse(one)));
+            assert_eq!(best, expected, "{wanted} of {offered}");
+        }
     }
 
     #[test]

@@ -89,9 +89,8 @@ pub(super) fn pack_built(
     let images = images.into_iter().map(BuiltImage::finish);
     let images = images.collect::<Result<Vec<_>, _>>()?;
     let host = Platform::host();
-    let own = images
-        .iter()
-        .find(|image| host.fits(&image.document.platform()))
+    let own = host
+        .best(&images, |image| Some(image.document.platform()))
         .or(images.first())
         .ok_or_else(|| Failure::invalid("the build has no result"))?;
     let catalog = inner.catalog.load_full();

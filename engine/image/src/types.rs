@@ -12,6 +12,7 @@ use shoal_kit::clock::Clock;
 use shoal_proto::time::Timestamp;
 
 use super::digest::Digest;
+use super::platform::Platform;
 use shoal_model::{ImageConfig, ProgressMessage};
 
 /// Content of an archive as an async stream of bytes.
@@ -71,8 +72,21 @@ pub struct ImageRecord {
     pub layers: Vec<Digest>,
     /// Processor architecture as Go names it, such as `amd64`.
     pub architecture: String,
+    /// Variant of the architecture, such as `v7`; empty if the image names none.
+    pub variant: String,
     pub os: String,
     pub created: Timestamp,
+}
+
+impl ImageRecord {
+    pub fn platform(&self) -> Platform {
+        Platform {
+            architecture: self.architecture.clone(),
+            os: self.os.clone(),
+            variant: self.variant.clone(),
+            ..Platform::default()
+        }
+    }
 }
 
 /// Options of `docker import`.

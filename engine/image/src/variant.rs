@@ -6,7 +6,9 @@ use std::sync::Arc;
 use shoal_proto::error::Failure;
 
 use crate::catalog::{Catalog, ImageEntry};
+use crate::digest::Digest;
 use crate::inner::Inner;
+use crate::oci::Node;
 use crate::packed::{Scope, complete_images};
 use crate::platform::Platform;
 
@@ -25,19 +27,40 @@ pub(super) fn select(
     let Some(platform) = platform else {
         return Ok(Arc::clone(image));
     };
-    let fits = |image: &Arc<ImageEntry>| platform.fits(&image.document.platform());
-    if fits(image) {
+    if platform.equals(&image.document.platform()) {
         return Ok(Arc::clone(image));
     }
     let target = catalog.target_of(name, &image.id());
     let listed = target.map(|target| complete_images(inner, catalog, Scope::Loadable, &target));
-    listed
+    let others = listed
         .into_iter()
         .flatten()
-        .filter_map(|(_, config, _)| catalog.images.get(&config.digest))
-        .find(|image| fits(image))
-        .map(Arc::clone)
+        .filter_map(|(_, config, _)| catalog.images.get(&config.digest));
+    let here = std::iter::once(image).chain(others);
+    // A variant that may be too new does not stand in for one that the registry has.
+    let is_usable = |best: &&Arc<ImageEntry>| {
+        let present = best.document.platform();
+        platform.runs(&present)
+            || !target.is_some_and(|index| lists_better(catalog, &index, platform, &present))
+    };
+    let best = platform.best(here, |image| Some(image.document.platform()));
+    best.filter(is_usable)
+        .cloned()
         .ok_or_else(|| no_platform(name, platform))
+}
+
+/// Returns whether an index lists an image that runs on `wanted` and suits it better than `present`.
+pub(super) fn lists_better(
+    catalog: &Catalog,
+    index: &Digest,
+    wanted: &Platform,
+    present: &Platform,
+) -> bool {
+    let Some(Node::Index(children)) = catalog.manifests.get(index) else {
+        return false;
+    };
+    let mut offered = children.iter().filter_map(|child| child.platform.as_ref());
+    offered.any(|other| wanted.runs(other) && wanted.preference(other) > wanted.preference(present))
 }
 
 pub(super) fn no_platform(name: &str, platform: &Platform) -> Failure {

@@ -209,14 +209,13 @@ async fn choose(
 /// variant of the processor that the platform supports.
 pub fn best<'a>(children: &'a [Descriptor], platform: &Platform) -> Option<&'a Descriptor> {
     let images = || children.iter().filter(|child| !child.is_attestation());
-    let generation = |child: &&Descriptor| {
-        let actual = child.platform.as_ref()?;
-        let fits = platform.fits(actual) && actual.generation() <= platform.generation();
-        fits.then(|| actual.generation())
+    let runnable = |child: &&Descriptor| {
+        child
+            .platform
+            .clone()
+            .filter(|actual| platform.runs(actual))
     };
-    let fitting = images().filter(|child| generation(child).is_some());
-    // The first of several equal images counts, as in containerd.
-    fitting.rev().max_by_key(generation).or_else(|| {
+    platform.best(images(), runnable).or_else(|| {
         let only = images().next()?;
         (images().count() == 1 && only.platform.is_none()).then_some(only)
     })

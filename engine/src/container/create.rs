@@ -74,13 +74,17 @@ pub(crate) async fn create(
 fn find_image(inner: &Inner, request: &CreateRequest) -> Result<Arc<ImageRecord>, Failure> {
     let name = &request.config.image;
     let image = inner.images.resolve(name)?;
-    match check_platform(request, &image) {
-        Err(failure) if failure.kind == ErrorKind::NotFound => {
-            let platform = Platform::parse(&request.platform);
-            inner.images.resolve_for(name, &platform).or(Err(failure))
-        }
-        checked => checked.map(|()| image),
+    let checked = check_platform(request, &image);
+    let is_invalid = checked
+        .as_ref()
+        .is_err_and(|failure| failure.kind != ErrorKind::NotFound);
+    if request.platform.is_empty() || is_invalid {
+        return checked.map(|()| image);
     }
+    let best = inner
+        .images
+        .resolve_for(name, &Platform::parse(&request.platform));
+    best.or_else(|_| checked.map(|()| image))
 }
 
 /// Returns whether `text` has the form `os[/architecture[/variant]]`.
@@ -103,21 +107,19 @@ fn check_platform(request: &CreateRequest, image: &ImageRecord) -> Result<(), Fa
         )));
     }
 
-    let actual = Platform {
-        os: image.os.clone(),
-        architecture: image.architecture.clone(),
-        ..Platform::default()
-    };
+    let actual = image.platform();
     let mut needed = Platform::parse(wanted);
-    // The record of an image does not name the variant.
-    needed.variant.clear();
-    if needed.fits(&actual) {
+    // As in dockerd, an image that names no variant serves for all.
+    if actual.variant.is_empty() {
+        needed.variant.clear();
+    }
+    if needed.runs(&actual) {
         return Ok(());
     }
     Err(Failure::not_found(format!(
         "image with reference {} was found but does not match the specified platform: wanted \
-         {wanted}, actual: {}/{}",
-        request.config.image, image.os, image.architecture
+         {wanted}, actual: {actual}",
+        request.config.image
     )))
 }
 

@@ -391,10 +391,7 @@ impl Archive {
                 let host = Platform::host();
                 let wanted = self.platform.as_ref().unwrap_or(&host);
                 let candidates: Vec<_> = descriptors.iter().filter(here).collect();
-                let ours = candidates.iter().find(|descriptor| {
-                    let platform = descriptor.platform.as_ref();
-                    platform.is_some_and(|platform| wanted.fits(platform))
-                });
+                let ours = wanted.best(&candidates, |descriptor| descriptor.platform.clone());
                 match (ours, candidates.as_slice()) {
                     (Some(one), _) | (None, [one]) => self.manifest(one, depth + 1),
                     _ if self.platform.is_some() => Ok(None),

@@ -90,7 +90,7 @@ pub(crate) fn add(
     // not as images that nobody needs. The order is the same for all builds, which rules out circles.
     let host = Platform::host();
     let mut ordered: Vec<_> = images.iter().collect();
-    ordered.sort_by_key(|image| (host.fits(&image.document.platform()), image.id));
+    ordered.sort_by_key(|image| (host.preference(&image.document.platform()), image.id));
     ordered.dedup_by_key(|image| image.id);
     let Some((own, others)) = ordered.split_last() else {
         return Err(Failure::invalid("the build has no result"));

@@ -339,6 +339,49 @@ async fn a_node_with_another_platform_keeps_nobody_waiting_for_its_search() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_variant_of_a_processor_means_its_own_image() {
+    let server = Server::start().await;
+    let variants = ["v3", "v1", "v2"];
+    let entries = variants.map(|variant| {
+        let platform = json!({ "os": "linux", "architecture": "amd64", "variant": variant });
+        let mut config = platform.clone();
+        config["rootfs"] = json!({ "type": "layers", "diff_ids": [] });
+        let mut config = server.blob(config.to_string());
+        config["mediaType"] = json!(oci::CONFIG);
+        let manifest = json!({ "schemaVersion": 2, "mediaType": oci::MANIFEST, "config": config, "layers": [] });
+        let mut entry = server.manifest("app", "", oci::MANIFEST, manifest.to_string());
+        entry["platform"] = platform;
+        entry
+    });
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries });
+    server.manifest("app", "1", INDEX, index.to_string());
+    let (node, name) = (Node::new(), server.name("app:1"));
+    let plain = Platform::parse("linux/amd64");
+
+    pull(&node, &name, "linux/amd64/v3").await;
+    assert!(
+        node.images.resolve_for(&name, &plain).is_err(),
+        "v3 is too new"
+    );
+    pull(&node, &name, "linux/amd64").await;
+    pull(&node, &name, "linux/amd64/v2").await;
+    assert_eq!(
+        node.images.resolve_for(&name, &plain).unwrap().variant,
+        "v1"
+    );
+    let reference = Reference::parse(&name).unwrap();
+    for (variant, entry) in variants.into_iter().zip(&entries) {
+        let platform = Platform::parse(&format!("linux/amd64/{variant}"));
+        assert_eq!(
+            node.images.resolve_for(&name, &platform).unwrap().variant,
+            variant
+        );
+        let packed = node.images.packed(&reference, Some(&platform)).unwrap();
+        assert_eq!(json!(packed.manifests[0].0.digest), entry["digest"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_task_finds_its_image_after_a_pull_for_another_platform() {
     let server = Server::start().await;
     let digest = publish(&server)["digest"].as_str().unwrap().to_owned();
