@@ -531,6 +531,15 @@ impl Catalog {
         matches!(self.manifests.get(digest), Some(Node::Index(_)))
     }
 
+    /// Returns the image from which `image` was made. The other platforms of its last build are parents only here.
+    pub(super) fn made_from(&self, image: &ImageEntry) -> Option<Digest> {
+        let is_other_platform = |id: &Digest| {
+            let parent = self.images.get(id);
+            parent.is_some_and(|parent| parent.document.platform() != image.document.platform())
+        };
+        image.parent.filter(|parent| !is_other_platform(parent))
+    }
+
     /// Returns whether another image was built or committed from this image on this host.
     pub(super) fn has_children(&self, id: &Digest) -> bool {
         self.images.values().any(|image| image.parent == Some(*id))

@@ -194,7 +194,7 @@ impl Inner {
                     Some(existing) => Arc::new(ImageEntry {
                         record: Arc::clone(&existing.record),
                         document: existing.document.clone(),
-                        parent: existing.parent.or(image.parent),
+                        parent: catalog.made_from(existing).or(image.parent),
                         last_tag: if image.names.is_empty() {
                             existing.last_tag
                         } else {

@@ -122,14 +122,9 @@ pub(super) fn list(
     Ok(summaries)
 }
 
-/// Returns the image from which `image` was made. The other platforms of a build are parents only in the catalog.
-fn made_from(catalog: &Catalog, image: &ImageEntry) -> Option<Digest> {
-    let parent = catalog.images.get(&image.parent?)?;
-    (parent.document.platform() == image.document.platform()).then(|| parent.id())
-}
-
 fn shown_parent(catalog: &Catalog, image: &ImageEntry) -> String {
-    made_from(catalog, image)
+    catalog
+        .made_from(image)
         .map(|parent| parent.to_string())
         .unwrap_or_default()
 }
@@ -378,7 +373,7 @@ pub(super) fn history(
         let tags = tags(&catalog.references_of(&tagged));
         item.tags = (!tags.is_empty()).then_some(tags);
         // A variant for another platform is no earlier step.
-        current = made_from(catalog, known);
+        current = catalog.made_from(known);
     }
 
     Ok(items)

@@ -53,10 +53,15 @@ impl Archive {
             && let Ok(Node::Index(descriptors)) = Node::parse(index, "")
         {
             // An image with several names has one descriptor for each name.
+            let named = descriptors
+                .iter()
+                .filter_map(|one| Some((name(one)?, one.digest)));
+            let named = Named::from_iter(named);
+            planned = split_by_manifest(planned, &named, layers);
             let mut seen = BTreeSet::new();
             let is_new = |descriptor: &&Descriptor| seen.insert(descriptor.digest);
             for descriptor in descriptors.iter().filter(is_new) {
-                self.keep_manifest(descriptor, &mut planned, layers, content)?;
+                self.keep_manifest(descriptor, &named, &mut planned, layers, content)?;
             }
             Self::add_digests(&descriptors, &mut planned);
         }
@@ -96,6 +101,7 @@ impl Archive {
     fn keep_manifest(
         &self,
         descriptor: &Descriptor,
+        named: &Named,
         images: &mut Vec<NewImage>,
         layers: &Arc<LayerStore>,
         content: &Arc<ContentStore>,
@@ -110,10 +116,14 @@ impl Archive {
             let pins = kept.pins.iter();
             pins.filter_map(|pin| content.pin(&pin.digest())).collect()
         };
-        let mut others = kept.images;
+        let mut others = kept.images.clone();
         for image in images.iter_mut() {
-            let known = others.remove(&Digest::of(&image.config));
-            if known.is_some() && image.target.is_none() {
+            let id = Digest::of(&image.config);
+            others.remove(&id);
+            // Several indexes can list the same image, so its name decides.
+            let meant = image.names.iter().find_map(|name| named.get(name));
+            let is_meant = meant.is_none_or(|meant| *meant == descriptor.digest);
+            if is_meant && kept.images.contains_key(&id) && image.target.is_none() {
                 image.target = Some(top.digest);
                 image.packed = pins();
             }
@@ -413,6 +423,42 @@ impl Archive {
         }
         Ok(bytes)
     }
+}
+
+/// The manifest or index that the archive gives each name.
+type Named = BTreeMap<Reference, Digest>;
+
+/// Repeats each image whose names mean different manifests, with the names of one manifest each.
+fn split_by_manifest(
+    images: Vec<NewImage>,
+    named: &Named,
+    layers: &Arc<LayerStore>,
+) -> Vec<NewImage> {
+    let mut split = Vec::new();
+    for mut image in images {
+        let first = image.names.first().and_then(|name| named.get(name));
+        let mut others: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for name in image.names.extract_if(.., |name| named.get(name) != first) {
+            others.entry(named.get(&name)).or_default().push(name);
+        }
+        let copies = Vec::from_iter(others.into_values().map(|names| {
+            NewImage {
+                config: image.config.clone(),
+                document: image.document.clone(),
+                pins: image
+                    .pins
+                    .iter()
+                    .filter_map(|pin| layers.pin(&pin.record().digest))
+                    .collect(),
+                names,
+                packed: Vec::new(),
+                ..image
+            }
+        }));
+        split.push(image);
+        split.extend(copies);
+    }
+    split
 }
 
 /// Content that an original manifest needs.

@@ -87,7 +87,7 @@ pub(crate) fn add(
     let packing = packing.or((images.len() > 1).then_some(&plain));
 
     // The variant for this host gets the names. The others count as its parents, so they are deleted with it, and
-    // not as images that nobody needs. The order is the same for all builds, which rules out circles.
+    // not as images that nobody needs. Each build replaces these links, which rules out circles.
     let host = Platform::host();
     let mut ordered: Vec<_> = images.iter().collect();
     ordered.sort_by_key(|image| (host.preference(&image.document.platform()), image.id));

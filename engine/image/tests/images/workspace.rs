@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, symlink
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::StreamExt;
 use serde_json::json;
 use serde_json::value::RawValue;
 use shoal_engine_sys::fs::{self, Directory, attribute, handle_path, set_attribute};
@@ -639,5 +640,43 @@ async fn each_platform_of_a_build_can_be_removed() {
         assert_eq!(store.count(), 2, "without {removed}");
         store.remove("app:one", options).await.unwrap();
         assert_eq!(store.count(), 0, "without {removed}");
+    }
+}
+
+#[tokio::test]
+async fn a_prune_deletes_the_replaced_platform_of_a_rebuilt_image() {
+    let fixture = Fixture::new(SnapshotDriver::Overlay);
+    let store = &fixture.store;
+    let host = Platform::host().architecture;
+    for version in ["one", "two"] {
+        let images = vec![built_for(&host, ""), built_for("s390x", version)];
+        let name = Reference::parse("app:1").unwrap();
+        store.add_built(images, vec![name], None).unwrap();
+    }
+    store.prune(&Filters::default()).await.unwrap();
+    assert_eq!((store.count(), store.family("app:1").len()), (2, 2));
+}
+
+#[tokio::test]
+async fn names_that_share_one_platform_keep_their_others_in_an_archive() {
+    let [source, copy] = [(); 2].map(|()| Fixture::new(SnapshotDriver::Overlay));
+    let host = Platform::host().architecture;
+    let names = ["app:single", "app:one", "app:two"].map(str::to_owned);
+    for (number, name) in names.iter().enumerate() {
+        let mut images = vec![built_for(&host, "")];
+        images.extend((number > 0).then(|| built_for("s390x", name)));
+        let name = Reference::parse(name).unwrap();
+        source
+            .store
+            .add_built(images, vec![name], Some(&Packing::default()))
+            .unwrap();
+    }
+    let archive = source.store.save(&names, None).await.unwrap();
+    let mut progress = copy.store.load(archive, true, None);
+    while let Some(message) = progress.next().await {
+        assert_eq!(message.error, None);
+    }
+    for name in &names {
+        assert_eq!(copy.store.family(name), source.store.family(name), "{name}");
     }
 }
