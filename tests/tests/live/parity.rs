@@ -278,6 +278,9 @@ fn logs_are_followed_through_a_restart_of_the_nodes_daemon() -> anyhow::Result<(
         .filter_map(|line| line.strip_prefix("line ")?.trim().parse().ok())
         .max()
         .context("no last line")?;
+    let typo = ["service", "logs", "--tail", "1k", "talk"];
+    let refusal = lab.docker("m1", &typo)?.refused()?;
+    ensure!(refusal.contains("tail value must be"), "{refusal}");
     pause(Duration::from_secs(1));
     following.kill()?;
     let mut text = String::new();

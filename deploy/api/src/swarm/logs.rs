@@ -115,6 +115,13 @@ fn answer(
     tty: bool,
 ) -> Answer {
     let options = log_options(&request.query)?;
+    // dockerd is stricter here than with containers. A negative number has always meant all lines.
+    let tail = request.query.text("tail");
+    if !["", "all"].contains(&tail) && tail.parse::<i128>().is_err() {
+        return Err(ApiError::invalid(
+            "tail value must be a positive integer or \"all\"",
+        ));
+    }
     let (lines, body) = mpsc::channel(QUEUE);
     let render = Render {
         tty,
