@@ -199,7 +199,8 @@ impl Pulls {
             let reason = &failure.message;
             tracing::info!(image, reason, "no other node has sent the image");
         }
-        if from_peers.is_some() || self.check(&image).is_err() || self.is_foreign(&image) {
+        let lacks_platform = self.engine.images().lists_better_for_host(&image);
+        if from_peers.is_some() || self.check(&image).is_err() || lacks_platform {
             let request = PullRequest {
                 name: image,
                 credentials,

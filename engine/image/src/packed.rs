@@ -158,8 +158,8 @@ pub(super) fn is_current(
     // A registry that has only one image has it for every platform.
     let fits = match (catalog.manifests.get(target), image) {
         (Some(Node::Index(_)), Some(image)) => {
-            let present = image.document.platform();
-            platform.fits(&present) && !lists_better(&catalog, target, platform, &present)
+            platform.fits(&image.document.platform())
+                && !lists_better(&catalog, target, platform, image)
         }
         _ => true,
     };

@@ -188,17 +188,7 @@ pub(super) fn remove_platforms(
             let known = reference
                 .digest()
                 .or_else(|| removal.catalog.targets.get(&reference));
-            // The push of one platform has added the digest of its manifest.
-            let is_part = |digest| {
-                target.is_some_and(|index| {
-                    removal
-                        .catalog
-                        .manifests
-                        .config_in(&index, digest)
-                        .is_some()
-                })
-            };
-            if reference.digest().is_some_and(is_part) {
+            if target.is_some_and(|index| names_part(removal.catalog, &reference, &index)) {
                 removal.untag(&reference);
                 continue;
             }
@@ -218,6 +208,15 @@ pub(super) fn remove_platforms(
             .extend(removal.catalog.images.remove(&id).map(Step::Delete));
     }
     Ok(removal.steps)
+}
+
+/// Returns whether a reference has the digest of one platform of an index that its repository has, too. The push of
+/// one platform adds such a name.
+fn names_part(catalog: &Catalog, reference: &Reference, index: &Digest) -> bool {
+    let is_listed = |manifest| catalog.manifests.config_in(index, manifest).is_some();
+    let mut names = catalog.targets();
+    reference.digest().is_some_and(is_listed)
+        && names.any(|(name, target)| target == *index && name.name() == reference.name())
 }
 
 /// Returns the first 12 characters of an ID.

@@ -330,8 +330,8 @@ pub(super) fn find(catalog: &Catalog, name: &str) -> Result<Vec<Found>, Failure>
     Ok(tagged)
 }
 
-/// Returns the image with its original manifest, if the store has it and all its content. If
-/// `alone` is false, the archive also gets the images for other platforms.
+/// Returns the image with its original manifest, if the store has it and all its content. The archive also gets the
+/// images for other platforms, unless `alone` is true or they have tags of their own.
 fn original(
     inner: &Inner,
     catalog: &Catalog,
@@ -342,8 +342,8 @@ fn original(
     let Some(target) = chosen.target else {
         return Ok(None);
     };
-    let has_only_tags = !chosen.names.is_empty() && chosen.names.iter().all(Reference::is_tag);
-    let alone = alone || has_only_tags && catalog.has_tags_per_platform(&target);
+    let is_tagged = chosen.names.iter().any(Reference::is_tag);
+    let alone = alone || is_tagged && catalog.has_tags_per_platform(&target);
     check_packed(inner, catalog, &target);
     let here = packed::complete_images(inner, catalog, Scope::Stored, &target);
     let own = here.iter().find(|(_, config, _)| config.digest == id);

@@ -371,6 +371,17 @@ impl ImageStore {
         })
     }
 
+    /// Returns whether the index of an image lists one that suits this host better than the one that `name` means.
+    pub fn lists_better_for_host(&self, name: &str) -> bool {
+        let catalog = self.inner.catalog.load();
+        catalog.find(name).is_ok_and(|image| {
+            let index = catalog.target_of(name, &image.id());
+            index.is_some_and(|index| {
+                variant::lists_better(&catalog, &index, &Platform::host(), image)
+            })
+        })
+    }
+
     /// Returns the index that a tag had in its registry when it was pulled.
     pub fn pulled_index(&self, tag: &Reference) -> Option<Digest> {
         let catalog = self.inner.catalog.load();

@@ -39,9 +39,8 @@ pub(super) fn select(
     let here = std::iter::once(image).chain(others);
     // A variant that may be too new does not stand in for one that the registry has.
     let is_usable = |best: &&Arc<ImageEntry>| {
-        let present = best.document.platform();
-        platform.runs(&present)
-            || !target.is_some_and(|index| lists_better(catalog, &index, platform, &present))
+        platform.runs(&best.document.platform())
+            || !target.is_some_and(|index| lists_better(catalog, &index, platform, best))
     };
     let best = platform.best(here, |image| Some(image.document.platform()));
     best.filter(is_usable)
@@ -49,18 +48,23 @@ pub(super) fn select(
         .ok_or_else(|| no_platform(name, platform))
 }
 
-/// Returns whether an index lists an image that runs on `wanted` and suits it better than `present`.
+/// Returns whether an index lists another image that runs on `wanted` and suits it better than `present`.
 pub(super) fn lists_better(
     catalog: &Catalog,
     index: &Digest,
     wanted: &Platform,
-    present: &Platform,
+    present: &ImageEntry,
 ) -> bool {
     let Some(Node::Index(children)) = catalog.manifests.get(index) else {
         return false;
     };
-    let mut offered = children.iter().filter_map(|child| child.platform.as_ref());
-    offered.any(|other| wanted.runs(other) && wanted.preference(other) > wanted.preference(present))
+    // An index may give the present image another variant than its configuration does.
+    let is_present =
+        |manifest| catalog.manifests.config_in(manifest, manifest) == Some(present.id());
+    let others = children.iter().filter(|child| !is_present(&child.digest));
+    let least = wanted.preference(&present.document.platform());
+    let mut offered = others.filter_map(|child| child.platform.as_ref());
+    offered.any(|other| wanted.runs(other) && wanted.preference(other) > least)
 }
 
 pub(super) fn no_platform(name: &str, platform: &Platform) -> Failure {

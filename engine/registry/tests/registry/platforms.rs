@@ -369,6 +369,16 @@ async fn each_variant_of_a_processor_means_its_own_image() {
         node.images.resolve_for(&name, &plain).unwrap().variant,
         "v1"
     );
+    // This index names no variant, although the configuration does.
+    let mut entry = entries[0].clone();
+    entry["platform"]["variant"] = json!("");
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": [entry] });
+    server.manifest("app", "2", INDEX, index.to_string());
+    pull(&node, &server.name("app:2"), "linux/amd64").await;
+    node.images
+        .resolve_for(&server.name("app:2"), &plain)
+        .unwrap();
+
     let reference = Reference::parse(&name).unwrap();
     for (variant, entry) in variants.into_iter().zip(&entries) {
         let platform = Platform::parse(&format!("linux/amd64/{variant}"));
