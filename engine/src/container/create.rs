@@ -40,7 +40,7 @@ pub(crate) async fn create(
     let is_any_platform = request.platform.is_empty();
     let (record, mut warnings) = plan(inner, &id, request, &image)?;
     if is_any_platform {
-        warnings.extend(foreign_platform(&image.os, &image.architecture));
+        warnings.extend(foreign_platform(&image.platform()));
     }
     let name = reserve(inner, name.filter(|name| !name.is_empty()), &id)?;
     let record = Record {
@@ -125,16 +125,11 @@ fn check_platform(request: &CreateRequest, image: &ImageRecord) -> Result<(), Fa
 
 /// Returns dockerd's warning about an image for another processor. Its programs start only if the kernel has
 /// an emulator for them (binfmt_misc).
-fn foreign_platform(os: &str, architecture: &str) -> Option<String> {
+fn foreign_platform(actual: &Platform) -> Option<String> {
     let host = Platform::host();
-    let actual = Platform {
-        os: os.to_owned(),
-        architecture: architecture.to_owned(),
-        ..Platform::default()
-    };
     // These processors also run programs with 32 bits.
     let runs_too = [("amd64", "386"), ("arm64", "arm")];
-    if host.fits(&actual) || runs_too.contains(&(&host.architecture, architecture)) {
+    if host.fits(actual) || runs_too.contains(&(&host.architecture, &actual.architecture)) {
         return None;
     }
     Some(format!(
@@ -477,11 +472,14 @@ mod tests {
     fn images_for_other_processors_get_a_warning() {
         let host = Platform::host();
         for architecture in [&*host.architecture, ""] {
-            assert_eq!(foreign_platform("linux", architecture), None);
+            assert_eq!(
+                foreign_platform(&Platform::parse(&format!("linux/{architecture}"))),
+                None
+            );
         }
-        let warning = foreign_platform("linux", "s390x").expect("a warning");
+        let warning = foreign_platform(&Platform::parse("linux/s390x/z15")).expect("a warning");
         let expected = format!(
-            "The requested image's platform (linux/s390x) does not match the detected host platform \
+            "The requested image's platform (linux/s390x/z15) does not match the detected host platform \
              ({host}) and no specific platform was requested"
         );
         assert_eq!(warning, expected);
