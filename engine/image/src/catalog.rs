@@ -236,7 +236,11 @@ impl Catalog {
         let is_shared = |target: &Digest| {
             !is_own_tag || self.origins.contains(target) || !self.is_index(target)
         };
-        let other = || candidates.iter().find(|(_, target)| is_shared(target));
+        // The push of one platform adds a name for its manifest, but the image still has its index.
+        let other = || {
+            let shared = candidates.iter().filter(|(_, target)| is_shared(target));
+            shared.min_by_key(|(_, target)| !is_own_tag && !self.is_index(target))
+        };
         let target = exact.or_else(other).map(|(_, target)| *target);
         target.or_else(|| {
             let mut manifests = self.manifests.all();
@@ -253,7 +257,10 @@ impl Catalog {
             if let Some(id) = self.references.get(reference)
                 && self.manifests.get(&target).is_some()
             {
-                named.entry(*id).or_insert(target);
+                let first = named.entry(*id).or_insert(target);
+                if !self.is_index(first) && self.is_index(&target) {
+                    *first = target;
+                }
             }
         }
         for (digest, config, _) in self.manifests.all() {
@@ -517,14 +524,21 @@ impl Catalog {
         pairs.filter(|(owner, id)| owner != id && self.images.contains_key(id))
     }
 
-    /// Returns whether the tags of an index mean different platforms of it. A script makes such tags when it pulls and
-    /// tags one platform after the other. It expects each tag to stand for its platform alone.
-    pub(super) fn has_tags_per_platform(&self, index: &Digest) -> bool {
-        let tags = self.targets.iter().filter(|(_, target)| *target == index);
-        let mut images = tags.filter_map(|(tag, _)| self.references.get(tag));
-        images
-            .next()
-            .is_some_and(|first| images.any(|other| other != first))
+    /// Returns whether a tag stands for one platform of its index alone. Scripts for dockerd make such tags: they
+    /// pull and tag one platform after the other. Either another tag of the index means another platform, or the
+    /// index was pulled and the name has the architecture in it, as `app:1-armv7` does.
+    pub(super) fn is_platform_tag(&self, tag: &Reference) -> bool {
+        let index = self.targets.get(tag).filter(|index| self.is_index(index));
+        let (Some(index), Some(image)) = (index, self.get(tag)) else {
+            return false;
+        };
+        let architecture = image.record.architecture.as_str();
+        let name = format!("{}:{}", tag.path(), tag.tag().unwrap_or_default());
+        let mut words = name.split(['/', ':', '-', '.', '_']);
+        let is_named = !architecture.is_empty() && words.any(|word| word.starts_with(architecture));
+        let mut tags = self.targets.iter().filter(|(_, target)| *target == index);
+        is_named && self.origins.contains(index)
+            || tags.any(|(other, _)| self.references.get(other) != Some(&image.id()))
     }
 
     pub(super) fn is_index(&self, digest: &Digest) -> bool {

@@ -38,7 +38,8 @@ pub(super) fn offer(inner: &Arc<Inner>, reference: &Reference) -> Result<PackedI
     let catalog = inner.catalog.load_full();
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
-    if let Some(target) = catalog.target_of(&reference.to_string(), &image.id()) {
+    let target = catalog.target_of(&reference.to_string(), &image.id());
+    if let Some(target) = target.filter(|_| !catalog.is_platform_tag(reference)) {
         // The manifest may belong to another name of the image. Tasks ask for it under this name.
         if reference.is_tag() && !catalog.targets.contains_key(reference) {
             inner.change_soon(|catalog| {

@@ -226,8 +226,8 @@ impl PackedBlob {
 pub enum Excerpt {
     /// This node lacks parts of the index.
     Incomplete,
-    /// Other tags mean the other platforms.
-    TagsPerPlatform,
+    /// The tag stands for one platform.
+    PlatformTag,
 }
 
 /// An image in the form in which registries store it. Its content cannot be deleted while this
@@ -258,8 +258,7 @@ pub(super) fn packed(
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
     let target = catalog.target_of(&reference.to_string(), &image.id());
-    let is_alone =
-        reference.is_tag() && target.is_some_and(|index| catalog.has_tags_per_platform(&index));
+    let is_alone = catalog.is_platform_tag(reference);
     let is_taken_whole = |target: &Digest| {
         platform.is_none() && !is_alone && is_whole(inner, &catalog, scope, target)
     };
@@ -279,7 +278,7 @@ pub(super) fn packed(
             return packed(inner, reference, platform, scope, on_layer);
         }
         let reason = if is_alone {
-            Excerpt::TagsPerPlatform
+            Excerpt::PlatformTag
         } else {
             Excerpt::Incomplete
         };

@@ -331,7 +331,7 @@ pub(super) fn find(catalog: &Catalog, name: &str) -> Result<Vec<Found>, Failure>
 }
 
 /// Returns the image with its original manifest, if the store has it and all its content. The archive also gets the
-/// images for other platforms, unless `alone` is true or they have tags of their own.
+/// images for other platforms, unless `alone` is true or its tags stand for one platform.
 fn original(
     inner: &Inner,
     catalog: &Catalog,
@@ -342,8 +342,8 @@ fn original(
     let Some(target) = chosen.target else {
         return Ok(None);
     };
-    let is_tagged = chosen.names.iter().any(Reference::is_tag);
-    let alone = alone || is_tagged && catalog.has_tags_per_platform(&target);
+    let mut tags = chosen.names.iter().filter(|name| name.is_tag()).peekable();
+    let alone = alone || tags.peek().is_some() && tags.all(|tag| catalog.is_platform_tag(tag));
     check_packed(inner, catalog, &target);
     let here = packed::complete_images(inner, catalog, Scope::Stored, &target);
     let own = here.iter().find(|(_, config, _)| config.digest == id);

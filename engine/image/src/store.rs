@@ -375,18 +375,20 @@ impl ImageStore {
     pub fn lists_better_for_host(&self, name: &str) -> bool {
         let catalog = self.inner.catalog.load();
         catalog.find(name).is_ok_and(|image| {
-            let index = catalog.target_of(name, &image.id());
+            let index = variant::index_of(&catalog, name, image);
             index.is_some_and(|index| {
                 variant::lists_better(&catalog, &index, &Platform::host(), image)
             })
         })
     }
 
-    /// Returns the index that a tag had in its registry when it was pulled.
+    /// Returns the index that a tag had in its registry when it was pulled, unless the tag stands for one platform.
     pub fn pulled_index(&self, tag: &Reference) -> Option<Digest> {
         let catalog = self.inner.catalog.load();
         let target = catalog.targets.get(tag).copied();
-        target.filter(|target| catalog.origins.contains(target) && catalog.is_index(target))
+        target
+            .filter(|target| catalog.origins.contains(target) && catalog.is_index(target))
+            .filter(|_| !catalog.is_platform_tag(tag))
     }
 
     /// Returns whether a name with a digest is that of an own image, see [`Self::pin_digest`].

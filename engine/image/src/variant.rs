@@ -11,6 +11,7 @@ use crate::inner::Inner;
 use crate::oci::Node;
 use crate::packed::{Scope, complete_images};
 use crate::platform::Platform;
+use crate::reference::Reference;
 
 /// Returns the image for a platform, if the user has called `image` by `name`. Without a platform,
 /// returns `image` itself.
@@ -30,8 +31,11 @@ pub(super) fn select(
     if platform.equals(&image.document.platform()) {
         return Ok(Arc::clone(image));
     }
-    let target = catalog.target_of(name, &image.id());
-    let listed = target.map(|target| complete_images(inner, catalog, Scope::Loadable, &target));
+    let target = index_of(catalog, name, image);
+    let is_alone =
+        Reference::parse(name).is_ok_and(|name| catalog.is_platform_tag(&name.for_lookup()));
+    let shared = target.filter(|_| !is_alone);
+    let listed = shared.map(|target| complete_images(inner, catalog, Scope::Loadable, &target));
     let others = listed
         .into_iter()
         .flatten()
@@ -46,6 +50,15 @@ pub(super) fn select(
     best.filter(is_usable)
         .cloned()
         .ok_or_else(|| no_platform(name, platform))
+}
+
+/// Returns the index in which `name` may mean other images. The digest of a manifest means one image only.
+pub(super) fn index_of(catalog: &Catalog, name: &str, image: &ImageEntry) -> Option<Digest> {
+    let digest = Reference::parse(name)
+        .ok()
+        .and_then(|name| name.digest().copied());
+    let target = catalog.target_of(name, &image.id());
+    target.filter(|_| digest.is_none_or(|digest| catalog.is_index(&digest)))
 }
 
 /// Returns whether an index lists another image that runs on `wanted` and suits it better than `present`.

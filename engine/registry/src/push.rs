@@ -135,7 +135,7 @@ impl Push<'_> {
         if let Some(excerpt) = packed.excerpt {
             let cause = match excerpt {
                 Excerpt::Incomplete => "this node lacks other parts of the image's index",
-                Excerpt::TagsPerPlatform => "other tags of this image mean other platforms",
+                Excerpt::PlatformTag => "this tag stands for one platform of the image's index",
             };
             let note = format!("Pushed one platform, because {cause}");
             self.reporter.line(ProgressMessage::status(note)).await;

@@ -623,13 +623,20 @@ async fn each_platform_of_a_build_can_be_removed() {
         let images = Vec::from(all.map(|architecture| built_for(architecture, "")));
         let name = Reference::parse("app:one").unwrap();
         store.add_built(images, vec![name], None).unwrap();
+        let own = Platform::host();
+        let name = Reference::parse("app:one").unwrap();
+        let pushed = store.packed(&name, Some(&own)).unwrap();
+        let digest = name.with_digest(pushed.manifests[0].0.digest);
+        store.add_reference(&digest, &pushed.id).unwrap();
         let all = ImageListOptions {
             all: true,
+            manifests: true,
             folds_platforms: true,
             ..ImageListOptions::default()
         };
         let listed = store.list(&all).unwrap();
         assert_eq!((listed.len(), listed[0].parent_id.as_str()), (1, ""));
+        assert_eq!(listed[0].manifests.as_ref().unwrap().len(), 3);
 
         let options = ImageRemoveOptions::default();
         let platforms = [Platform::parse(&format!("linux/{removed}"))];

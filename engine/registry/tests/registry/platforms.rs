@@ -316,10 +316,38 @@ async fn tags_for_single_platforms_are_pushed_and_saved_alone() {
             .unwrap();
         let other = load(&collect(archive).await, None).await.unwrap();
         assert_eq!(available(&other.images, &name), [tag]);
+        let pinned = node
+            .registry
+            .describe_own(&name)
+            .await
+            .unwrap()
+            .descriptor
+            .digest;
+        assert_eq!(
+            json!(pinned),
+            entry["digest"],
+            "a service gets this platform"
+        );
+        for wanted in architectures {
+            for name in [&name, &format!("{}@{pinned}", server.name("app"))] {
+                let found = node.images.resolve_for(name, &Platform::parse(wanted));
+                assert_eq!(found.is_ok(), wanted == tag, "{wanted} of {name}");
+            }
+        }
     }
 
-    node.images.tag(&name, &copy, "amd64").await.unwrap();
-    assert_eq!(push("amd64").await, index["digest"], "all tags agree");
+    node.images.tag(&name, &copy, "all").await.unwrap();
+    assert_eq!(
+        push("all").await,
+        entries[1]["digest"],
+        "another tag means amd64"
+    );
+    node.images
+        .remove(&format!("{copy}:amd64"), ImageRemoveOptions::default())
+        .await
+        .unwrap();
+    assert_eq!(push("s390x").await, entries[1]["digest"], "the name tells");
+    assert_eq!(push("all").await, index["digest"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
