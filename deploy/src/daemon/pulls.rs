@@ -183,7 +183,7 @@ impl Pulls {
 
     async fn obtain(self: Arc<Self>, image: String, auth: RegistryAuth) -> Result<(), Failure> {
         let registry = self.engine.registry();
-        if registry.recognise(&image).await && self.check(&image).is_ok() {
+        if registry.recognise(&image).await && self.is_ready(&image) {
             return Ok(());
         }
         // Other nodes may ask this node as soon as it has asked a manager.
@@ -199,8 +199,7 @@ impl Pulls {
             let reason = &failure.message;
             tracing::info!(image, reason, "no other node has sent the image");
         }
-        let lacks_platform = self.engine.images().lists_better_for_host(&image);
-        if from_peers.is_some() || self.check(&image).is_err() || lacks_platform {
+        if from_peers.is_some() || !self.is_ready(&image) {
             let request = PullRequest {
                 name: image,
                 credentials,
@@ -292,6 +291,11 @@ impl Pulls {
             }
         };
         senders.into_iter().filter_map(peer).collect()
+    }
+
+    /// Returns whether this node has an image, and its index has no better platform for this node.
+    fn is_ready(&self, image: &str) -> bool {
+        self.check(image).is_ok() && !self.engine.images().lists_better_for_host(image)
     }
 
     /// Fails unless this node has an image with the files of all its layers.

@@ -524,6 +524,24 @@ impl Catalog {
         pairs.filter(|(owner, id)| owner != id && self.images.contains_key(id))
     }
 
+    /// Returns whether a name has an image, and no registry is known to have it.
+    pub(super) fn is_own(&self, reference: &Reference) -> bool {
+        let Some(image) = self.references.get(reference) else {
+            return false;
+        };
+        let name = reference.name();
+        // The digest of an index leads to one of its platforms, and the tag may mean another.
+        let index = self
+            .targets
+            .get(reference)
+            .map(|index| reference.clone().with_digest(*index));
+        let index = index.filter(|index| self.references.contains_key(index));
+        let mut known = self.references_of(image).into_iter().chain(&index);
+        !known.any(|other| {
+            other.digest().is_some() && other.name() == name && !self.pinned.contains(other)
+        })
+    }
+
     /// Returns whether a tag stands for one platform of its index alone. Scripts for dockerd make such tags: they
     /// pull and tag one platform after the other. Either another tag of the index means another platform, or the
     /// index was pulled and the name has the architecture in it, as `app:1-armv7` does.

@@ -361,14 +361,7 @@ impl ImageStore {
 
     /// Returns whether this node has an image under this name, and no registry is known to have it.
     pub fn is_own(&self, reference: &Reference) -> bool {
-        let catalog = self.inner.catalog.load();
-        let name = reference.name();
-        catalog.references.get(reference).is_some_and(|image| {
-            let known = catalog.references_of(image);
-            !known.iter().any(|other| {
-                other.digest().is_some() && other.name() == name && !catalog.pinned.contains(*other)
-            })
-        })
+        self.inner.catalog.load().is_own(reference)
     }
 
     /// Returns whether the index of an image lists one that suits this host better than the one that `name` means.

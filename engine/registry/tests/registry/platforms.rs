@@ -433,6 +433,7 @@ async fn a_task_finds_its_image_after_a_pull_for_another_platform() {
     assert!(node.registry.recognise(&exact).await);
     assert_eq!(node.images.resolve(&exact).unwrap().id, own);
     assert_eq!(node.images.resolve(&name).unwrap().architecture, "s390x");
+    assert!(!node.images.is_own(&Reference::parse(&name).unwrap()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
