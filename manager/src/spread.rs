@@ -11,7 +11,8 @@
 //! - All nodes load the layers in the same order. If each began with the rarest one, nodes would wait for
 //!   layers that their sender has not begun to load, and the image could not stream through the tree.
 //! - A node always loads from earlier ones, or from holders, which never make it wait. So no two nodes can wait
-//!   for each other. If a sender fails, the node continues with the next one in its list, and at last with the registry.
+//!   for each other. If a sender fails, the node continues with the next one in its list, and at last with the
+//!   registry.
 //! - A sender asks its manager whether the other node may have the image ([`Inner::allows_image`]).
 //!   Signed permits in the answer of the leader would save this question. But they would stay valid
 //!   after a task or a node was removed, and nodes of older releases could not show any.

@@ -550,10 +550,8 @@ impl Catalog {
         let (Some(index), Some(image)) = (index, self.get(tag)) else {
             return false;
         };
-        let architecture = image.record.architecture.as_str();
         let name = format!("{}:{}", tag.path(), tag.tag().unwrap_or_default());
-        let mut words = name.split(['/', ':', '-', '.', '_']);
-        let is_named = !architecture.is_empty() && words.any(|word| word.starts_with(architecture));
+        let is_named = image.record.platform().is_named_in(&name);
         let mut tags = self.targets.iter().filter(|(_, target)| *target == index);
         is_named && self.origins.contains(index)
             || tags.any(|(other, _)| self.references.get(other) != Some(&image.id()))

@@ -140,6 +140,19 @@ impl Platform {
             .map(|(_, one)| one)
     }
 
+    /// Returns whether a word of an image's name is this architecture, alone or with a variant (`armv7`, `arm32v7`,
+    /// `armhf`).
+    pub(crate) fn is_named_in(&self, name: &str) -> bool {
+        let is_variant = |rest: &str| {
+            let number = rest.trim_start_matches("32").strip_prefix('v');
+            ["", "32", "hf", "el"].contains(&rest)
+                || number.is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
+        };
+        let words = name.split(['/', ':', '-', '.', '_']);
+        let mut rests = words.filter_map(|word| word.strip_prefix(&self.architecture));
+        !self.architecture.is_empty() && rests.any(is_variant)
+    }
+
     /// Returns whether this request means exactly `actual`, and not only a platform that can run the same
     /// images.
     pub fn equals(&self, actual: &Self) -> bool {
@@ -222,6 +235,17 @@ mod tests {
             let parse = |text: &str| Platform::parse(&format!("linux/{text}"));
             let best = parse(wanted).best(offered.split(' '), |one| Some(parse(one)));
             assert_eq!(best, expected, "{wanted} of {offered}");
+        }
+    }
+
+    #[test]
+    fn a_name_has_an_architecture_only_as_a_word() {
+        let arm = Platform::parse("linux/arm/v7");
+        for name in ["app:1-arm", "app:armv7l", "arm32v7/app:1", "app_armhf:1"] {
+            assert!(arm.is_named_in(name), "{name}");
+        }
+        for name in ["armory/app:1", "app:warm", "app:1-arm64", "armv:1"] {
+            assert!(!arm.is_named_in(name), "{name}");
         }
     }
 
