@@ -105,6 +105,15 @@ fn crashed(task: &Task) -> bool {
             || task.ended_at.since(task.running_since) <= CRASH_WINDOW)
 }
 
+/// Returns the number of crashes in a row that end with this task.
+pub(crate) fn crash_streak(task: &Task) -> u32 {
+    if crashed(task) {
+        task.restart.crash_streak.saturating_add(1)
+    } else {
+        0
+    }
+}
+
 /// Returns the delay before the next start of a task after `crash_streak` crashes in a row.
 fn delay(policy: &RestartPolicy, crash_streak: u32) -> Duration {
     if crash_streak < 2 {
@@ -137,11 +146,7 @@ fn follow(task: &Task, lost: bool, now: Timestamp) -> (RestartTrack, Duration, S
     }
 
     let (count, window_start) = attempts(&task.restart, &policy, end(task, now));
-    let crash_streak = if crashed(task) {
-        task.restart.crash_streak.saturating_add(1)
-    } else {
-        0
-    };
+    let crash_streak = crash_streak(task);
     let delay = delay(&policy, crash_streak);
     // The longer waits of a crash loop do not use up the window. The attempts would never fit into it.
     let window_start = window_start.after(delay.saturating_sub(policy.delay));

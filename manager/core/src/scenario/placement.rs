@@ -288,6 +288,33 @@ fn a_node_where_a_spec_keeps_failing_is_the_last_choice() {
 }
 
 #[test]
+fn a_replica_leaves_the_emptiest_node_after_five_failures_there() {
+    for history in [5, 2, 1] {
+        for state in [TaskState::Rejected, TaskState::Failed] {
+            let mut world = World::new(3);
+            world.limit_history(history);
+            let web = world.create(replicated("web", 3));
+            world.run();
+            let broken = Some(NodeId::from_bits(2));
+            let mut failures = 0;
+            while let Some(task) = world
+                .runnable(web)
+                .into_iter()
+                .find(|task| task.node_id == broken)
+            {
+                failures += 1;
+                assert!(failures <= 5, "history {history}: {}", world.show(web));
+                world.report(task.id, state);
+                world.settle();
+                world.pass(60);
+                world.settle();
+            }
+            assert_eq!(failures, 5, "history {history}: {}", world.show(web));
+        }
+    }
+}
+
+#[test]
 fn a_task_moves_on_after_a_rejection_and_stays_after_a_crash() {
     for (state, visited) in [(TaskState::Rejected, 3), (TaskState::Failed, 1)] {
         let mut world = World::new(3);

@@ -12,6 +12,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use crate::constraint::{self, Constraint};
+use crate::restart::crash_streak;
 use crate::store::{NodeUsage, Store};
 
 /// Time after which a node may try again to get an image that neither a registry nor another node has
@@ -244,9 +245,11 @@ impl Cluster {
             };
             candidate.of_service = count.active;
             let recent = super::recent_failures(&count.failures, spec_version, now);
-            candidate.failing = recent.clone().count() == super::FAILURES;
+            let recent = recent.filter_map(|id| store.task(id));
+            let is_looping = |task: &Arc<Task>| crash_streak(task) as usize >= super::FAILURES;
+            candidate.failing =
+                recent.clone().count() == super::FAILURES || recent.clone().any(is_looping);
             candidate.rejections = recent
-                .filter_map(|id| store.task(id))
                 .map(|task| u8::from(task.status.state == TaskState::Rejected))
                 .sum();
             self.touched.push(index);
