@@ -264,12 +264,8 @@ impl Pulls {
             return Ok(());
         }
         let images = self.engine.images().clone();
-        let image = image.to_owned();
-        let tag = tokio::task::spawn_blocking(move || {
-            let reference = Reference::parse(&image);
-            let reference = reference.map_err(|error| Failure::invalid(error.to_string()))?;
-            images.add_reference(&reference.or_latest(), &images.resolve(&name)?.id)
-        });
+        let exact = Reference::parse(&name).map_err(|error| Failure::invalid(error.to_string()))?;
+        let tag = tokio::task::spawn_blocking(move || images.add_tag_of(&exact));
         tag.await.map_err(|error| Failure::internal(&error))?
     }
 

@@ -228,18 +228,16 @@ impl Catalog {
         let exact = candidates.iter().find(|(reference, target)| {
             Some(*reference) == named.as_ref() || Some(*target) == digest
         });
-        // An index that another build has made holds that build's platforms and provenance, with its
-        // arguments. A push of this tag must not publish them.
+        // A tag has its index from the pull, build or tag that made it. The index of another name holds other
+        // platforms, or the provenance of another build. A push of this tag must not publish them.
         let is_own_tag = named
             .as_ref()
             .is_some_and(|name| name.is_tag() && self.references.contains_key(name));
-        let is_shared = |target: &Digest| {
-            !is_own_tag || self.origins.contains(target) || !self.is_index(target)
-        };
+        let is_shared = |target: &Digest| !is_own_tag || !self.is_index(target);
         // The push of one platform adds a name for its manifest, but the image still has its index.
         let other = || {
             let shared = candidates.iter().filter(|(_, target)| is_shared(target));
-            shared.min_by_key(|(_, target)| !is_own_tag && !self.is_index(target))
+            shared.min_by_key(|(_, target)| !self.is_index(target))
         };
         let target = exact.or_else(other).map(|(_, target)| *target);
         target.or_else(|| {

@@ -203,6 +203,17 @@ pub(super) fn add_reference(
     })
 }
 
+pub(super) fn add_tag_of(inner: &Arc<Inner>, exact: &Reference) -> Result<(), Failure> {
+    let tag = exact.tag().unwrap_or("latest");
+    let tag = exact.clone().repository().with_tag(tag);
+    let tag = tag.map_err(|error| Failure::invalid(error.to_string()))?;
+    inner.change_soon(|catalog| {
+        let image = catalog.find(&exact.to_string())?.id();
+        catalog.name(tag, image, exact.digest().copied());
+        Ok(())
+    })
+}
+
 /// A layer or a configuration that a registry must have before it accepts a manifest.
 #[derive(Debug, Clone)]
 pub struct PackedBlob {

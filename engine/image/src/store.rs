@@ -601,6 +601,14 @@ impl ImageStore {
         packed::add_reference(&self.inner, reference, image)
     }
 
+    /// Lets the tag in `exact` mean what its digest means.
+    ///
+    /// # Errors
+    /// Fails if the image is missing or the disk cannot be written.
+    pub fn add_tag_of(&self, exact: &Reference) -> Result<(), Failure> {
+        packed::add_tag_of(&self.inner, exact)
+    }
+
     /// Creates an image from a tar archive of a root file system.
     ///
     /// # Errors

@@ -348,6 +348,18 @@ async fn tags_for_single_platforms_are_pushed_and_saved_alone() {
         .unwrap();
     assert_eq!(push("s390x").await, entries[1]["digest"], "the name tells");
     assert_eq!(push("all").await, index["digest"]);
+
+    // A build that only has `FROM` makes the same image, but not the other platforms.
+    let id = node.images.resolve(&name).unwrap().id;
+    let built = Reference::parse(&format!("{copy}:built")).unwrap();
+    node.images.add_reference(&built, &id).unwrap();
+    assert_eq!(push("built").await, entries[1]["digest"]);
+
+    let digest = index["digest"].as_str().unwrap();
+    let exact = Reference::parse(&format!("{}@{digest}", server.name("app:2"))).unwrap();
+    node.images.add_tag_of(&exact).unwrap();
+    let tagged = server.name("app:2");
+    assert_eq!(available(&node.images, &tagged), architectures);
 }
 
 #[tokio::test(flavor = "multi_thread")]
