@@ -36,7 +36,7 @@ use crate::raft::database;
 use crate::raft::node::{RaftNode, RaftOptions};
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
 use crate::revive::{dropped, fence};
-use crate::seal::{KEY_FILE, KeyEncryption, Keyring};
+use crate::seal::{KEY_FILE, KeyEncryption, Keyring, LOST_FILE};
 
 /// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
 /// same length.
@@ -148,8 +148,7 @@ impl Manager {
             (member, _) => return Ok(member.is_some()),
         };
         Err(Failure::conflict(format!(
-            "{} is missing: put it back from a copy of the folder. If other managers run, you can also \
-             run `swarm leave --force` here and join again. The other files of this manager are unchanged",
+            "{} is missing: {LOST_FILE}",
             missing.display()
         )))
     }

@@ -25,6 +25,9 @@ use zeroize::Zeroizing;
 
 /// Name of the file with the encrypted data keys.
 pub(crate) const KEY_FILE: &str = "keys";
+/// What to do if a file of a manager is missing or damaged.
+pub(crate) const LOST_FILE: &str = "put it back from a copy of the folder. If other managers run, you can also \
+    run `swarm leave --force` here and join again. The other files of this manager are unchanged";
 const HEADER: usize = 4 + 24;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +49,9 @@ pub enum SealError {
     },
     #[error("cannot write a key file")]
     Write(#[source] IdentityError),
-    #[error("malformed key file")]
-    Malformed(#[source] codec::DecodeError),
+    /// The key file, or the file with the key that encrypts it, has been changed.
+    #[error("{files} is damaged: {LOST_FILE}")]
+    Damaged { files: String },
 }
 
 /// Source of the key-encryption key.
@@ -111,11 +115,17 @@ impl Keyring {
     ) -> Result<Self, SealError> {
         let path = directory.join(KEY_FILE);
         match std::fs::read(&path) {
-            Ok(bytes) => Self::unseal(
-                &codec::decode(&bytes).map_err(SealError::Malformed)?,
-                kek,
-                entropy,
-            ),
+            Ok(bytes) => {
+                let damaged = |files| SealError::Damaged { files };
+                let file =
+                    codec::decode(&bytes).map_err(|_| damaged(path.display().to_string()))?;
+                Self::unseal(&file, kek, entropy).map_err(|error| match (error, kek) {
+                    (SealError::Forged { .. }, KeyEncryption::File(other)) => {
+                        damaged(format!("{} or {}", other.display(), path.display()))
+                    }
+                    (error, _) => error,
+                })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (cipher, kind) = key_encryption(kek, true, &entropy)?;
                 let mut key = Zeroizing::new([0; 32]);

@@ -46,7 +46,9 @@ use super::control::{
 use super::machine::Machine;
 use super::member::{Departure, Member};
 use super::node_file::{AddressOptions, NodeFile};
-use folder::{LEFT, beside, has_any_raft_data, lost_identity, rebuild_file, rename_folder};
+use folder::{
+    LEFT, beside, damaged_identity, has_any_raft_data, lost_identity, rebuild_file, rename_folder,
+};
 
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -130,7 +132,7 @@ impl Node {
             return Err(missing);
         }
         let identity = NodeIdentity::load(&directory, Arc::clone(&options.clock))
-            .map_err(|error| Failure::internal(&error))?;
+            .map_err(|error| damaged_identity(&error, &directory, &options.data_dir))?;
         let file = NodeFile::read(&options.data_dir)?;
         let Some(identity) = identity else {
             // A join that was interrupted early leaves only `node.json`. The next one replaces it.

@@ -179,15 +179,20 @@ fn a_missing_file_never_costs_the_cluster() -> anyhow::Result<()> {
         let file = format!("{folder}/{name}");
         let aside = format!("{}/aside", lab.dir());
         std::fs::rename(&file, &aside).with_context(|| file.clone())?;
-        lab.shoal(&["start", "m1"])?.ok()?;
-        let said = info()?;
-        ensure!(
-            said.starts_with("error|") && said.contains(name),
-            "{name}: {said}"
-        );
-
-        lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+        let start_fails = || {
+            lab.shoal(&["start", "m1"])?.ok()?;
+            let said = info()?;
+            ensure!(
+                said.starts_with("error|") && said.contains(name),
+                "{name}: {said}"
+            );
+            lab.shoal(&["kill", "m1", "-9"])?.ok()
+        };
+        start_fails()?;
         ensure!(!std::path::Path::new(&file).exists(), "{name} was replaced");
+        std::fs::write(&file, "")?;
+        start_fails()?;
+        ensure!(std::fs::read(&file)?.is_empty(), "{name} was replaced");
         std::fs::rename(&aside, &file)?;
         lab.shoal(&["start", "m1"])?.ok()?;
         until(20, &format!("the cluster is back with {name}"), || {

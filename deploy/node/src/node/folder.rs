@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_kit::identity::NodeIdentity;
+use shoal_kit::identity::{IdentityError, NodeIdentity};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::spec::NodeRole;
 
@@ -58,6 +58,10 @@ fn holds_state(data_dir: &Path) -> bool {
     is_used || has_raft_data(data_dir)
 }
 
+fn identity_files(directory: &Path) -> [PathBuf; 2] {
+    ["node.pem", "root-ca.pem"].map(|name| directory.join(name))
+}
+
 /// Returns an error that names the missing file if the node was a member of a cluster but lacks its key or
 /// a certificate. `directory` is the folder of the certificates.
 pub(super) fn lost_identity(directory: &Path, data_dir: &Path) -> Option<Failure> {
@@ -65,20 +69,44 @@ pub(super) fn lost_identity(directory: &Path, data_dir: &Path) -> Option<Failure
         return None;
     }
 
-    let files = ["node.pem", "root-ca.pem"].map(|name| directory.join(name));
+    let files = identity_files(directory);
     let file = files.into_iter().find(|file| !file.exists())?;
-    let advice = if has_raft_data(data_dir) {
+    Some(Failure::conflict(format!(
+        "{} is missing: {}",
+        file.display(),
+        advice(data_dir)
+    )))
+}
+
+/// Returns the error for a key or a certificate in `directory` that cannot be loaded.
+pub(super) fn damaged_identity(
+    error: &IdentityError,
+    directory: &Path,
+    data_dir: &Path,
+) -> Failure {
+    if matches!(error, IdentityError::Io { source, .. } if source.kind() != std::io::ErrorKind::InvalidData)
+    {
+        return Failure::internal(error);
+    }
+    let [node, root] = identity_files(directory);
+    Failure::conflict(format!(
+        "{} or {} is damaged ({error}): {}",
+        node.display(),
+        root.display(),
+        advice(data_dir)
+    ))
+}
+
+/// Returns what to do about a lost key or certificate.
+fn advice(data_dir: &Path) -> &'static str {
+    if has_raft_data(data_dir) {
         "the data of the cluster is unchanged. Put the file back from a backup and restart the daemon. \
          If there is none, but the cluster has other managers, leave it with `swarm leave --force`, \
          which moves the data aside, and join it again"
     } else {
         "put the file back from a backup and restart the daemon, or leave the cluster with \
          `swarm leave --force` and join it again"
-    };
-    Some(Failure::conflict(format!(
-        "{} is missing: {advice}",
-        file.display()
-    )))
+    }
 }
 
 /// Replaces a missing `node.json` by the default settings. Fails on a worker, which knows its managers only
