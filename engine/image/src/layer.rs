@@ -116,6 +116,8 @@ struct Known {
     count: usize,
     /// Whether files of the layer are missing or wrong.
     damaged: bool,
+    /// Whether only the digest in the record is known.
+    lacks_record: bool,
     /// Whether one of the references comes from [`LayerPin::hold`].
     is_held: bool,
 }
@@ -126,6 +128,7 @@ impl Known {
             record: Arc::new(record),
             count: 0,
             damaged: false,
+            lacks_record: false,
             is_held: false,
         }
     }

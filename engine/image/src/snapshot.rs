@@ -130,7 +130,7 @@ pub enum SnapshotError {
     Layer(#[from] LayerError),
     /// The files of a layer are missing. Clients pull an image when they read the first three words.
     #[error(
-        "No such image layer: {0} is missing on the disk: repair the image with 'shoal image verify', \
+        "No such image layer: {0} is missing or damaged on the disk: repair the image with 'shoal image verify', \
          or pull or load it again"
     )]
     Lost(Digest),
@@ -191,7 +191,7 @@ impl Inner {
             .ok_or_else(|| SnapshotError::Missing(container.to_owned()))
     }
 
-    /// Fails if the files of a layer are missing.
+    /// Fails if the files or the record of a layer are missing.
     fn check(&self, layer: &Digest) -> Result<(), SnapshotError> {
         if self.layers.is_lost(layer) {
             return Err(SnapshotError::Lost(*layer));

@@ -174,6 +174,9 @@ fn check_layer<'a>(
         }
         layers.mark_damaged(layer);
     }
+    if layers.lacks_record(layer) && layers.renew(layer).is_ok() {
+        return State::Restored;
+    }
     for copy in copies {
         let Ok(file) = inner.content.open_content(copy) else {
             continue;

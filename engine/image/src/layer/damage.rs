@@ -26,6 +26,7 @@ pub(super) fn is_marked(layers: &Directory, name: &OsStr) -> bool {
 pub(super) fn lost(digest: Digest) -> Known {
     Known {
         damaged: true,
+        lacks_record: true,
         ..Known::new(LayerRecord {
             digest,
             tar_bytes: 0,
@@ -54,9 +55,15 @@ impl LayerStore {
         self.known().get(layer).is_some_and(|known| !known.damaged)
     }
 
-    /// Returns whether a layer has no files, so that no container can start with it.
+    /// Returns whether a layer has no files or no record of them, so that no container can start with it.
     pub fn is_lost(&self, layer: &Digest) -> bool {
-        self.open_files(layer).is_err()
+        self.lacks_record(layer) || self.open_files(layer).is_err()
+    }
+
+    pub(crate) fn lacks_record(&self, layer: &Digest) -> bool {
+        self.known()
+            .get(layer)
+            .is_some_and(|known| known.lacks_record)
     }
 
     /// Returns whether a file of a layer was changed, added or removed after the store had unpacked the
@@ -98,8 +105,8 @@ impl LayerStore {
         }
     }
 
-    /// Unpacks a layer again from its own contents. This restores changed properties of files and missing
-    /// empty files. Returns whether anything was different.
+    /// Unpacks a layer again from its own contents. This restores changed properties of files, missing
+    /// empty files and a lost record. Returns whether anything was different.
     ///
     /// # Errors
     /// Fails if contents are missing or wrong, or if the disk cannot be written.
@@ -108,6 +115,9 @@ impl LayerStore {
         let place = self.fresh_name();
         let renewed = self.unpack_again(layer, &place).and_then(|mut record| {
             record.short.clone_from(&pin.record.short);
+            if self.lacks_record(layer) {
+                return self.restore(record, &place, pin).map(|_| true);
+            }
             self.replace_files(&record, &place, true)
         });
         if let Err(error) = self.staging.remove_tree(&place) {
@@ -151,6 +161,7 @@ impl LayerStore {
         if let Some(layer) = self.known().get_mut(&record.digest) {
             layer.record = Arc::clone(&record);
             layer.damaged = false;
+            layer.lacks_record = false;
         }
         tracing::info!(layer = %record.digest, "the layer has been restored");
         pin.record = record;

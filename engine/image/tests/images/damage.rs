@@ -148,6 +148,32 @@ async fn an_image_whose_layer_is_lost_stays_until_it_is_loaded_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_layer_without_its_record_is_refused_until_a_check_restores_it() {
+    let mut fixture = Fixture::new();
+    fixture.import("app:1", &files(), &[]).await;
+    let (layer, root) = fixture.layer("app:1");
+    while !fixture.store.is_synced() {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    let entries = fixture.store.layers().record(&layer).unwrap().entries;
+
+    fs::write(root.with_file_name("layer.json"), "").unwrap();
+    fixture.reopen();
+    let snapshots = fixture.store.snapshots();
+    let prepare = || snapshots.prepare("c", &[layer], PrepareOptions::default());
+    let refused = prepare().unwrap_err().message;
+    assert!(refused.starts_with("No such image layer"), "{refused}");
+
+    assert_eq!(fixture.check("app:1", Depth::Quick), damaged(layer, true));
+    let restored = fixture.store.layers().record(&layer).unwrap();
+    assert_eq!(restored.entries, entries);
+    prepare().unwrap();
+    assert_eq!(fs::read(root.join("etc/hello")).unwrap(), b"hello");
+    snapshots.remove("c").unwrap();
+    fixture.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_image_is_named_before_its_archive_begins() {
     let fixture = Fixture::new();
     fixture.import("app:1", &files(), &[]).await;
