@@ -54,6 +54,8 @@ use crate::seal::Keyring;
 const ELECTION: Duration = Duration::from_secs(10);
 /// Number of attempts to open the log, which the thread of a stopped manager may still use.
 const OPENINGS: u32 = 20;
+/// Name of the file with which the operator accepts a recovery without the log.
+const CONSENT: &str = "recover-without-log";
 /// Largest error of the clock that made a backup. A hardware clock in local time is up to 14 hours ahead.
 const CLOCK_ERROR: Duration = Duration::from_hours(24);
 
@@ -74,7 +76,11 @@ impl Manager {
             ));
         }
 
-        let state = read_state(options).await?;
+        let state = if database::is_lost(&options.raft_dir().join("log")) {
+            read_without_log(options).await?
+        } else {
+            read_state(options).await?
+        };
         replace_group(options, state, None, None).await
     }
 
@@ -204,18 +210,45 @@ async fn read_state(options: &ManagerOptions) -> Result<State, Failure> {
     }
 }
 
+/// Reads the state from the newest snapshot of a manager that has lost its log, if the operator has accepted that.
+async fn read_without_log(options: &ManagerOptions) -> Result<State, Failure> {
+    let consent = options.raft_dir().join(CONSENT);
+    if !consent.exists() {
+        return Err(Failure::unavailable(format!(
+            "the raft log of this manager is missing or empty. Recover the cluster on another manager, or from a \
+             backup. To continue from the last snapshot and lose all later changes, create the file {} and try again",
+            consent.display()
+        )));
+    }
+    let options = options.clone();
+    let reading =
+        shoal_kit::blocking::run(move || open_snapshot(&options, open_keyring(&options)?));
+    reading.await.map_err(|error| internal(&error))?
+}
+
 fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
-    let directory = options.raft_dir();
-    let keyring = Keyring::open(&directory, &options.key_encryption, options.entropy.clone());
-    let keyring = Arc::new(keyring.map_err(|error| internal(&error))?);
-    let path = directory.join("log");
+    let keyring = open_keyring(options)?;
+    let path = options.raft_dir().join("log");
     let log = LogStore::open(&path, Arc::clone(&keyring), &options.open_database);
     let log = log.map_err(|error| internal(&error))?;
-    let folder = SnapshotFolder::open(&directory.join("snapshots"), keyring, 0);
+    Ok((log, open_snapshot(options, keyring)?))
+}
+
+fn open_keyring(options: &ManagerOptions) -> Result<Arc<Keyring>, Failure> {
+    let keyring = Keyring::open(
+        &options.raft_dir(),
+        &options.key_encryption,
+        options.entropy.clone(),
+    );
+    keyring.map(Arc::new).map_err(|error| internal(&error))
+}
+
+fn open_snapshot(options: &ManagerOptions, keyring: Arc<Keyring>) -> Result<State, Failure> {
+    let folder = SnapshotFolder::open(&options.raft_dir().join("snapshots"), keyring, 0);
     let folder = folder.map_err(|error| internal(&error))?;
     let cell = Arc::new(StateCell::default());
     StateMachine::open(folder, Arc::clone(&cell)).map_err(|error| internal(&error))?;
-    Ok((log, State::clone(&cell.load())))
+    Ok(State::clone(&cell.load()))
 }
 
 /// Writes the files of a new raft group with this state and puts them in the place of the old ones.

@@ -39,7 +39,7 @@ pub(crate) fn create(directory: &Path, open: &OpenDatabase) -> io::Result<()> {
 
 /// Returns whether the log of a member is missing or empty. The member must not continue with a new one,
 /// because it would vote although it has forgotten its votes and entries.
-pub(super) fn is_lost(path: &Path) -> bool {
+pub(crate) fn is_lost(path: &Path) -> bool {
     match path.metadata() {
         Ok(file) => file.len() == 0,
         Err(error) => error.kind() == io::ErrorKind::NotFound,

@@ -168,3 +168,33 @@ async fn a_manager_without_files_cannot_continue() {
     assert!(refused.message.contains("not a manager"), "{refused:?}");
     assert!(kept.join("log").exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_without_its_log_continues_only_if_the_operator_accepts_the_loss() {
+    let mut cluster = Cluster::new(1).await;
+    write(&cluster.any(), "early").await.unwrap();
+    cluster.members[0].stop().await;
+    // A recovery writes a snapshot.
+    cluster.revive(0).await;
+    write(&cluster.any(), "late").await.unwrap();
+    cluster.members[0].stop().await;
+
+    let options = cluster.members[0].options.clone();
+    let log = options.data_dir.join("raft/log");
+    std::fs::remove_file(&log).unwrap();
+    std::fs::write(&log, "").unwrap();
+    let refused = Manager::recover(&options).await.unwrap_err();
+    assert!(refused.message.contains("lose all later"), "{refused:?}");
+    assert_eq!(
+        log.metadata().unwrap().len(),
+        0,
+        "a refusal changes nothing"
+    );
+
+    std::fs::write(log.with_file_name("recover-without-log"), "").unwrap();
+    cluster.revive(0).await;
+    let store = cluster.any().read().await.unwrap();
+    assert!(has_secret(&store, "early") && !has_secret(&store, "late"));
+    assert!(!log.with_file_name("recover-without-log").exists());
+    cluster.shutdown().await;
+}

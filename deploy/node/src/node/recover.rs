@@ -16,6 +16,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
 
+use super::folder::damaged_identity;
 use super::{Membership, Node, NodeFile};
 use crate::control::{InitRequest, RestoreRequest};
 use crate::member::manager_options;
@@ -132,7 +133,7 @@ impl Node {
         let options = &self.shared.options;
         let directory = NodeIdentity::directory(&options.data_dir);
         let identity = NodeIdentity::load(&directory, Arc::clone(&options.clock))
-            .map_err(|error| Failure::internal(&error))?;
+            .map_err(|error| damaged_identity(&error, &directory, &options.data_dir))?;
         let file = NodeFile::read(&options.data_dir)?;
         let (Some(identity), Some(file)) = (identity, file) else {
             return Err(Failure::conflict(
