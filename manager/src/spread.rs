@@ -139,12 +139,15 @@ impl Inner {
         image: &str,
     ) -> Result<FindImageResponse, Status> {
         let store = self.store();
-        let mut tasks = store.tasks_of_node(node);
-        if !tasks.any(|task| task.spec.container.image == image) {
-            return Err(Status::permission_denied(
-                "no task on this node needs this image",
-            ));
-        }
+        // The repair of an image knows its digest, but not the tag that tasks have beside it.
+        let digest = image.rfind('@').map(|at| &image[at..]);
+        let needed = store
+            .tasks_of_node(node)
+            .map(|task| task.spec.container.image.as_str())
+            .filter(|name| *name == image || digest.is_some_and(|digest| name.ends_with(digest)));
+        let image = needed
+            .min_by_key(|name| *name != image)
+            .ok_or_else(|| Status::permission_denied("no task on this node needs this image"))?;
 
         let tree = self.spread.tree(image);
         let earlier = tree.earlier(node);

@@ -118,6 +118,19 @@ async fn nodes_find_an_image_through_any_manager() {
     let found = find(second, &addrs[2], image).await.unwrap();
     assert_eq!(found, [first.node_id().to_string(), holder]);
     assert!(find(second, &addrs[0], "other:1").await.is_err());
+
+    // A repair asks without the tag.
+    let digest = format!("sha256:{}", "a".repeat(64));
+    let pinned = format!("app:1@{digest}");
+    agent.state.lock().unwrap().images.push(pinned.clone());
+    let mut spec = service("pinned", 3);
+    Arc::make_mut(&mut spec.task).container.image = pinned;
+    let id = create(&cluster, spec).await;
+    running(&cluster, id, 3).await;
+    let found = find(first, &addrs[1], &format!("app@{digest}")).await;
+    assert_eq!(found.unwrap(), [nodes[0].0.node_id().to_string()]);
+    let other = format!("app@sha256:{}", "b".repeat(64));
+    assert!(find(first, &addrs[1], &other).await.is_err());
     cluster.shutdown().await;
 }
 
