@@ -541,8 +541,8 @@ impl Catalog {
     }
 
     /// Returns whether a tag stands for one platform of its index alone. Scripts for dockerd make such tags: they
-    /// pull and tag one platform after the other. Either another tag of the index means another platform, or the
-    /// index was pulled and the name has the architecture in it, as `app:1-armv7` does.
+    /// pull and tag one platform after the other. Either the index was pulled and the name has the architecture in it,
+    /// as `app:1-armv7` does, or another tag means another platform and the index was not built here.
     pub(super) fn is_platform_tag(&self, tag: &Reference) -> bool {
         let index = self.targets.get(tag).filter(|index| self.is_index(index));
         let (Some(index), Some(image)) = (index, self.get(tag)) else {
@@ -553,6 +553,15 @@ impl Catalog {
         let mut tags = self.targets.iter().filter(|(_, target)| *target == index);
         is_named && self.origins.contains(index)
             || tags.any(|(other, _)| self.references.get(other) != Some(&image.id()))
+                && !self.is_built_here(index)
+    }
+
+    /// Returns whether a build on this host has made an index. It links the platforms as parents.
+    fn is_built_here(&self, index: &Digest) -> bool {
+        let listed = self.manifests.images(index);
+        let ids = BTreeSet::from_iter(listed.iter().map(|(_, config, _)| config.digest));
+        let mut parents = ids.iter().filter_map(|id| self.images.get(id)?.parent);
+        parents.any(|parent| ids.contains(&parent))
     }
 
     pub(super) fn is_index(&self, digest: &Digest) -> bool {

@@ -194,7 +194,10 @@ impl Inner {
                     Some(existing) => Arc::new(ImageEntry {
                         record: Arc::clone(&existing.record),
                         document: existing.document.clone(),
-                        parent: catalog.made_from(existing).or(image.parent),
+                        parent: match image.source {
+                            Source::Here => catalog.made_from(existing).or(image.parent),
+                            Source::Registry | Source::Peer => existing.parent,
+                        },
                         last_tag: if image.names.is_empty() {
                             existing.last_tag
                         } else {

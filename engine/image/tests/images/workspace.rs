@@ -614,6 +614,31 @@ async fn builds_that_differ_in_another_platform_each_keep_theirs() {
 }
 
 #[tokio::test]
+async fn a_tag_keeps_the_platforms_of_its_build_when_another_moves_to_one() {
+    let fixture = Fixture::new(SnapshotDriver::Overlay);
+    let store = &fixture.store;
+    let images = vec![
+        built_for(&Platform::host().architecture, ""),
+        built_for("s390x", ""),
+    ];
+    let names = ["app:1", "app:latest"].map(|name| Reference::parse(name).unwrap());
+    let (added, _) = store.add_built(images, names.to_vec(), None).unwrap();
+    let index = added.manifest.unwrap().digest;
+
+    // A pull for another platform does the same.
+    let foreign = store.resolve_for("app:1", &Platform::parse("linux/s390x"));
+    let exact = names[0].clone().with_digest(index);
+    let pulled = exact.clone().for_lookup();
+    store.add_reference(&pulled, &foreign.unwrap().id).unwrap();
+    store.add_tag_of(&exact).unwrap();
+    assert_eq!(store.resolve("app:1").unwrap().architecture, "s390x");
+    for name in &names {
+        let packed = store.packed(name, None).unwrap();
+        assert_eq!(packed.manifests.last().unwrap().0.digest, index, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn each_platform_of_a_build_can_be_removed() {
     let host = Platform::host().architecture;
     let all = [host.as_str(), "s390x", "ppc64le"];

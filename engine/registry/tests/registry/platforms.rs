@@ -61,13 +61,20 @@ async fn with_two(server: &Server) -> (Node, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_gets_the_platforms_that_the_node_has() {
+async fn a_service_gets_all_platforms_of_a_pulled_index_and_those_of_an_archive() {
     let server = Server::start().await;
     publish(&server);
     let (node, name) = with_two(&server).await;
-    let found = node.registry.describe_own(&name).await.unwrap();
-    let names = Vec::from_iter(found.platforms.iter().map(ToString::to_string));
-    assert_eq!(names, ["linux/amd64", "linux/arm64"]);
+    let platforms = async |node: &Node| {
+        let found = node.registry.describe_own(&name).await.unwrap();
+        Vec::from_iter(found.platforms.iter().map(ToString::to_string))
+    };
+    let all = ["linux/amd64", "linux/arm64", "linux/s390x"];
+    assert_eq!(platforms(&node).await, all);
+
+    let archive = node.images.save(std::slice::from_ref(&name), None).await;
+    let other = load(&collect(archive.unwrap()).await, None).await.unwrap();
+    assert_eq!(platforms(&other).await, all[..2]);
 }
 
 async fn collect(mut archive: ByteStream) -> Vec<u8> {
