@@ -443,6 +443,8 @@ impl Repository {
         let mut call = self.call(Method::POST, "blobs/uploads/", "pull,push")?;
         call.headers
             .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        // The caller repeats the whole upload, but without the mount.
+        call.is_single = mount.is_none();
         if let Some(source) = mount {
             call.url
                 .query_pairs_mut()
@@ -510,7 +512,12 @@ impl Repository {
         }
         let body = || Ok(Body::from(bytes.to_vec()));
         call.body = Some(&body);
-        self.send(call).await.map(drop)
+        let response = self.send(call).await?;
+        // A proxy may answer every request with a page about maintenance.
+        if response.status() == StatusCode::OK && !response.headers().contains_key(DIGEST) {
+            return Err(RegistryError::Unconfirmed(self.endpoint.host().to_owned()));
+        }
+        Ok(())
     }
 
     /// Returns all tags of the repository.
@@ -595,6 +602,12 @@ fn accept_manifests(headers: &mut HeaderMap) {
 pub(crate) fn backoff(number: usize) -> Duration {
     let exponent = u32::try_from(number.clamp(1, 5) - 1).unwrap_or_default();
     Duration::from_millis(500 * 3_u64.pow(exponent))
+}
+
+/// Returns the time to wait after a failed upload: what the registry asks for, if that is not too long.
+pub(crate) fn pause_after(error: &RegistryError, failures: usize) -> Duration {
+    let asked = error.retry_after().filter(|wait| *wait <= LONGEST_WAIT);
+    asked.unwrap_or_else(|| backoff(failures))
 }
 
 /// Returns the position at which the answer to a request with a range begins. Returns `None` if the

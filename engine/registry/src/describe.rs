@@ -73,8 +73,7 @@ pub(crate) async fn distribution(
     with_mirrors: bool,
 ) -> Result<Distribution, Failure> {
     let reference = &parse(name, "")?.for_lookup();
-    let (domain, path) = (reference.domain(), reference.path());
-    let operation = Operation::new(shared, domain, path, credentials, with_mirrors).await?;
+    let operation = Operation::brief(shared, reference, credentials, with_mirrors).await?;
     let mirrored = ask_mirrors(&operation, PATIENT, |mirror| async move {
         let found = describe(mirror, reference).await;
         found.map_err(|failure| failure.message)

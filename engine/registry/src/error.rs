@@ -41,6 +41,10 @@ pub(crate) enum RegistryError {
     UploadLost { digest: Digest, message: String },
     #[error("the registry {0} has stopped answering")]
     Silent(String),
+    #[error(
+        "{0} has not confirmed that it has stored the manifest: a proxy may answer in place of the registry"
+    )]
+    Unconfirmed(String),
     #[error("the registry's answer has more than {0} bytes")]
     TooLong(usize),
     #[error("the token service has sent an invalid answer")]

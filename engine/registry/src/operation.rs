@@ -17,6 +17,8 @@ use crate::registry::Shared;
 
 /// Maximum number of requests to another node while the image is still arriving there.
 const PEER_ATTEMPTS: usize = 12;
+/// These attempts take two seconds. A deployment asks once for each service.
+const BRIEF_ATTEMPTS: usize = 3;
 
 /// What an operation needs: the repository at all servers that have it, and the limits of its
 /// transfers.
@@ -61,6 +63,19 @@ impl Operation {
         if is_insecure {
             options.insecure_hosts.push(domain.to_owned());
         }
+        Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
+    }
+
+    /// Prepares an operation like [`Self::new`] for a client that can go on without the answer.
+    pub(crate) async fn brief(
+        shared: Arc<Shared>,
+        name: &Reference,
+        credentials: Credentials,
+        with_mirrors: bool,
+    ) -> Result<Self, Failure> {
+        let (domain, path) = (name.domain(), name.path());
+        let mut options = shared.settings.load_full().options.clone();
+        options.max_attempts = options.max_attempts.min(BRIEF_ATTEMPTS);
         Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
     }
 

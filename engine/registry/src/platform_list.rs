@@ -15,7 +15,7 @@ use shoal_image::{Digest, ProgressStream};
 use shoal_model::ProgressMessage;
 use shoal_proto::error::{Failure, chain};
 
-use crate::client::{Repository, Upload, backoff};
+use crate::client::{Repository, Upload, pause_after};
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
 use crate::operation::Operation;
@@ -220,7 +220,7 @@ impl Copy<'_> {
                 return Err(error);
             }
             tracing::info!(digest = %blob.digest, %error, "repeating a copy");
-            tokio::time::sleep(backoff(failures)).await;
+            tokio::time::sleep(pause_after(&error, failures)).await;
         }
     }
 

@@ -11,7 +11,7 @@ use shoal_image::packed::PackedBlob;
 use shoal_image::reference::Reference;
 use tokio::time::Instant;
 
-use crate::client::{Repository, Upload, backoff};
+use crate::client::{Repository, Upload, pause_after};
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
 use crate::progress::Bar;
@@ -74,7 +74,7 @@ impl BlobUpload<'_> {
                 return Err(error);
             }
             tracing::info!(%digest, %error, "repeating an upload");
-            tokio::time::sleep(backoff(failures)).await;
+            tokio::time::sleep(pause_after(&error, failures)).await;
         }
     }
 

@@ -212,6 +212,20 @@ async fn a_broken_upload_is_repeated() {
     import(&node, &name, b"lost once").await;
     node.push(&name).await.unwrap();
 
+    server.on_request(|_| Some(Reply::new(200, "<html>Back soon</html>")));
+    let error = node.push(&name).await.unwrap_err();
+    assert!(error.contains("has not confirmed"), "{error}");
+
+    let mut uploads = 0;
+    server.on_request(move |seen| {
+        uploads += usize::from(seen.method == Method::POST);
+        assert!(uploads <= 10, "five attempts for each of two blobs");
+        Some(Reply::error(502, "UNAVAILABLE").header("retry-after", 0))
+    });
+    import(&node, &name, b"never").await;
+    let error = node.push(&name).await.unwrap_err();
+    assert!(error.contains("unavailable"), "{error}");
+
     server.on_request(|seen| (seen.method == Method::POST).then(|| Reply::error(403, "DENIED")));
     import(&node, &name, b"other").await;
     assert_eq!(node.push(&name).await.unwrap_err(), "denied: denied");
