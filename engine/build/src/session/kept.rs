@@ -6,12 +6,13 @@
 //! - Each copy is a directory: `files`, the list `entries` with the digests of all files, and `about`, which
 //!   is written last and marks the copy as complete.
 //! - After a loss of power, files may lack their content though their names exist. Copies of an earlier start
-//!   of the machine therefore do not count.
+//!   of the machine therefore do not count. Those of an earlier daemon are compared with their list at their first use.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -111,7 +112,9 @@ struct StoredEntry {
 pub(super) struct KeptCopy {
     path: PathBuf,
     about: Mutex<About>,
-    is_obsolete: std::sync::atomic::AtomicBool,
+    is_obsolete: AtomicBool,
+    /// Whether this daemon has written the files, or has compared them with the list.
+    is_checked: AtomicBool,
 }
 
 /// Keeps a copy while a build reads it.
@@ -156,7 +159,7 @@ impl KeptCopy {
         self.about().digest
     }
 
-    /// Reads the list of files, in the order of their transfer.
+    /// Reads the list of files, in the order of their transfer. Fails if a file is missing or has another size.
     pub(super) fn entries(&self) -> io::Result<Vec<Entry>> {
         let mut list = Bytes::from(std::fs::read(self.path.join(ENTRIES))?);
         let mut entries = Vec::new();
@@ -167,13 +170,29 @@ impl KeptCopy {
                 digest: Digest::from_hex(&stored.digest),
             });
         }
+        if !self.is_checked.load(Ordering::Relaxed) {
+            self.check(&entries)?;
+            self.is_checked.store(true, Ordering::Relaxed);
+        }
         Ok(entries)
+    }
+
+    fn check(&self, entries: &[Entry]) -> io::Result<()> {
+        let files = self.files();
+        for entry in entries.iter().filter(|entry| entry.is_file()) {
+            let path = files.join(entry.path());
+            let size = path.symlink_metadata()?.len();
+            if !entry.is_hard_link() && size != entry.size() {
+                return Err(io::Error::other(format!("{} is damaged", path.display())));
+            }
+        }
+        Ok(())
     }
 }
 
 impl Drop for KeptCopy {
     fn drop(&mut self) {
-        if self.is_obsolete.load(std::sync::atomic::Ordering::Acquire) {
+        if self.is_obsolete.load(Ordering::Acquire) {
             remove_later(self.path.clone());
         }
     }
@@ -264,6 +283,7 @@ impl KeptFolders {
                 path,
                 about: Mutex::new(about.clone()),
                 is_obsolete: false.into(),
+                is_checked: false.into(),
             };
             // A crash may have left an older copy beside its successor.
             let other = state.copies.get(&about.key);
@@ -344,6 +364,7 @@ impl KeptFolders {
             path: new.path.clone(),
             about: Mutex::new(about),
             is_obsolete: false.into(),
+            is_checked: true.into(),
         });
         let older = self.state().copies.insert(key, Arc::clone(&copy));
         if let Some(older) = older {
@@ -410,8 +431,7 @@ fn write_about(copy: &Path, about: &About) -> io::Result<()> {
 
 /// Lets a copy be deleted as soon as no build reads it.
 fn retire(copy: &KeptCopy) {
-    copy.is_obsolete
-        .store(true, std::sync::atomic::Ordering::Release);
+    copy.is_obsolete.store(true, Ordering::Release);
 }
 
 fn number_of(name: &OsStr) -> Option<u64> {

@@ -336,6 +336,24 @@ async fn copies_survive_a_restart_and_can_be_deleted() {
 }
 
 #[tokio::test]
+async fn a_copy_that_was_damaged_between_two_daemons_is_sent_again() {
+    let root = tempfile::tempdir().expect("folder");
+    let sender = Sender::new(&files());
+    let mut asked = Vec::new();
+    for _ in 0..2 {
+        let services = open(root.path());
+        let client = connect(&services, "a", sender.routes()).await;
+        receive(&services, &client.session).await.expect("folder");
+        asked.push(sender.asked());
+        let copies = std::fs::read_dir(root.path().join("build/local")).expect("folder");
+        for copy in copies.flatten().filter(|_| asked.len() == 1) {
+            std::fs::write(copy.path().join("files/a.txt"), "").expect("file");
+        }
+    }
+    assert_eq!(asked[0], asked[1], "also the large files");
+}
+
+#[tokio::test]
 async fn patterns_reach_the_client_in_any_language() {
     let root = tempfile::tempdir().expect("folder");
     let services = open(root.path());
