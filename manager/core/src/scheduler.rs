@@ -43,8 +43,8 @@ use tree::Tree;
 pub(crate) use tree::is_spread_descriptor;
 
 /// A node on which a spec failed this many times within `FAILURE_WINDOW` becomes the last choice
-/// for this spec. So does the node of a task that has crashed this many times in a row: the history of a slot is too
-/// short to count them, and the delays of a crash loop soon outgrow the window.
+/// for this spec. So does the node of every fifth crash in a row: the history of a slot is too short to count them,
+/// and the delays of a crash loop soon outgrow the window.
 const FAILURES: usize = 5;
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
 /// Shortest time between two updates of the waiting reason in the status of a task.

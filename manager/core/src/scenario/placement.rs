@@ -315,6 +315,23 @@ fn a_replica_leaves_the_emptiest_node_after_five_failures_there() {
 }
 
 #[test]
+fn a_task_that_crashes_everywhere_gets_five_attempts_on_each_node() {
+    let mut world = World::new(3);
+    let web = world.create(replicated("web", 1));
+    let mut nodes = Vec::new();
+    for _ in 0..8 {
+        world.settle();
+        let task = world.runnable(web).remove(0);
+        nodes.push(task.node_id);
+        world.report(task.id, TaskState::Failed);
+        world.settle();
+        world.pass(60);
+    }
+    let stays = Vec::from_iter(nodes.chunk_by(PartialEq::eq).map(<[_]>::len));
+    assert_eq!(stays, [5, 3], "{}", world.show(web));
+}
+
+#[test]
 fn a_task_moves_on_after_a_rejection_and_stays_after_a_crash() {
     for (state, visited) in [(TaskState::Rejected, 3), (TaskState::Failed, 1)] {
         let mut world = World::new(3);

@@ -246,7 +246,10 @@ impl Cluster {
             candidate.of_service = count.active;
             let recent = super::recent_failures(&count.failures, spec_version, now);
             let recent = recent.filter_map(|id| store.task(id));
-            let is_looping = |task: &Arc<Task>| crash_streak(task) as usize >= super::FAILURES;
+            let is_looping = |task: &Arc<Task>| {
+                let crashes = crash_streak(task) as usize;
+                crashes > 0 && crashes.is_multiple_of(super::FAILURES)
+            };
             candidate.failing =
                 recent.clone().count() == super::FAILURES || recent.clone().any(is_looping);
             candidate.rejections = recent
