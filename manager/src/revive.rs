@@ -212,18 +212,22 @@ async fn read_state(options: &ManagerOptions) -> Result<State, Failure> {
 
 /// Reads the state from the newest snapshot of a manager that has lost its log, if the operator has accepted that.
 async fn read_without_log(options: &ManagerOptions) -> Result<State, Failure> {
+    const LOST: &str = "the raft log of this manager is missing or empty. Recover the cluster on another manager, or \
+        from a backup";
+    let source = options.clone();
+    let reading = shoal_kit::blocking::run(move || open_snapshot(&source, open_keyring(&source)?));
+    let state = reading.await.map_err(|error| internal(&error))??;
+    if state.store.cluster().is_none() {
+        return Err(Failure::unavailable(LOST));
+    }
     let consent = options.raft_dir().join(CONSENT);
     if !consent.exists() {
         return Err(Failure::unavailable(format!(
-            "the raft log of this manager is missing or empty. Recover the cluster on another manager, or from a \
-             backup. To continue from the last snapshot and lose all later changes, create the file {} and try again",
+            "{LOST}. To continue from the last snapshot and lose all later changes, create the file {} and try again",
             consent.display()
         )));
     }
-    let options = options.clone();
-    let reading =
-        shoal_kit::blocking::run(move || open_snapshot(&options, open_keyring(&options)?));
-    reading.await.map_err(|error| internal(&error))?
+    Ok(state)
 }
 
 fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
