@@ -449,6 +449,15 @@ impl Snapshots {
         })
     }
 
+    /// Returns where the root file system of a container is, and how it is made. Needs none of its layers.
+    ///
+    /// # Errors
+    /// Fails if the container has no root file system.
+    pub fn place(&self, container: &str) -> Result<(PathBuf, SnapshotDriver), Failure> {
+        let driver = self.inner.record(container)?.driver;
+        Ok((self.inner.path.join(container).join("root"), driver))
+    }
+
     /// Returns the names of all layers below the changes of a container, starting with the uppermost.
     fn lower_of(&self, record: &Record) -> Result<Vec<String>, SnapshotError> {
         let mut names = self.lower_with_init(&record.layers)?;

@@ -37,7 +37,8 @@ use super::lifecycle::Phase;
 use super::record::{MountKind, MountRecord};
 use super::{files, launch};
 use crate::engine::Inner;
-use shoal_model::rootfs::{RootfsKind, RootfsMount};
+use shoal_image::snapshot::SnapshotDriver;
+use shoal_model::rootfs::RootfsMount;
 
 /// Longest time between the exit of a container's process and the update of the container's state.
 const STATE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -198,13 +199,13 @@ fn running(
         }
     }
 
-    let mount = inner.snapshots.describe(&container.id)?;
-    let root = match mount.kind {
-        RootfsKind::Overlay { .. } => found.root,
-        RootfsKind::Directory => directory_mount(&mount.target).map_err(&failed)?,
+    let (target, driver) = inner.snapshots.place(&container.id)?;
+    let root = match driver {
+        SnapshotDriver::Overlay => found.root,
+        SnapshotDriver::Copy => directory_mount(&target).map_err(&failed)?,
     };
 
-    MountTree::build(root, &mount.target, parts, mapped_root(inner, container))
+    MountTree::build(root, &target, parts, mapped_root(inner, container))
         .map(|tree| Some((Arc::new(tree), lost)))
         .map_err(&failed)
 }
