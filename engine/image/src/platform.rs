@@ -145,7 +145,7 @@ impl Platform {
     pub(crate) fn is_named_in(&self, name: &str) -> bool {
         let is_variant = |rest: &str| {
             let number = rest.trim_start_matches("32").strip_prefix('v');
-            ["", "32", "hf", "el"].contains(&rest)
+            ["", "32", "5", "6", "7", "hf", "el"].contains(&rest)
                 || number.is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
         };
         let words = name.split(['/', ':', '-', '.', '_']);

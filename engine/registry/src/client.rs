@@ -604,10 +604,10 @@ pub(crate) fn backoff(number: usize) -> Duration {
     Duration::from_millis(500 * 3_u64.pow(exponent))
 }
 
-/// Returns the time to wait after a failed upload: what the registry asks for, if that is not too long.
+/// Returns the time to wait after a failed upload. The registry may ask for more, up to a share of the longest wait.
 pub(crate) fn pause_after(error: &RegistryError, failures: usize) -> Duration {
-    let asked = error.retry_after().filter(|wait| *wait <= LONGEST_WAIT);
-    asked.unwrap_or_else(|| backoff(failures))
+    let asked = error.retry_after().filter(|wait| *wait <= LONGEST_WAIT / 4);
+    asked.unwrap_or_default().max(backoff(failures))
 }
 
 /// Returns the position at which the answer to a request with a range begins. Returns `None` if the

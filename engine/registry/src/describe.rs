@@ -73,7 +73,18 @@ pub(crate) async fn distribution(
     with_mirrors: bool,
 ) -> Result<Distribution, Failure> {
     let reference = &parse(name, "")?.for_lookup();
-    let operation = Operation::brief(shared, reference, credentials, with_mirrors).await?;
+    let operation = if with_mirrors {
+        Operation::brief(shared, reference, credentials).await?
+    } else {
+        Operation::new(
+            shared,
+            reference.domain(),
+            reference.path(),
+            credentials,
+            false,
+        )
+        .await?
+    };
     let mirrored = ask_mirrors(&operation, PATIENT, |mirror| async move {
         let found = describe(mirror, reference).await;
         found.map_err(|failure| failure.message)

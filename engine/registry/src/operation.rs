@@ -66,17 +66,16 @@ impl Operation {
         Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
     }
 
-    /// Prepares an operation like [`Self::new`] for a client that can go on without the answer.
+    /// Prepares an operation like [`Self::new`], with mirrors, for a client that can go on without the answer.
     pub(crate) async fn brief(
         shared: Arc<Shared>,
         name: &Reference,
         credentials: Credentials,
-        with_mirrors: bool,
     ) -> Result<Self, Failure> {
         let (domain, path) = (name.domain(), name.path());
         let mut options = shared.settings.load_full().options.clone();
         options.max_attempts = options.max_attempts.min(BRIEF_ATTEMPTS);
-        Self::with_options(shared, &options, domain, path, credentials, with_mirrors).await
+        Self::with_options(shared, &options, domain, path, credentials, true).await
     }
 
     async fn with_options(

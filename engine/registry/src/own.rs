@@ -30,7 +30,7 @@ pub(crate) async fn describe(shared: &Shared, name: &str) -> Result<Distribution
         .ok_or_else(|| Failure::not_found("the image has no manifest"))?;
     let (images, digest) = (shared.images.clone(), manifest.digest);
     // Other nodes can get the other platforms of a pulled index, at the latest when its registry is back.
-    let is_pulled = images.pulled_index(&reference) == Some(digest);
+    let is_pulled = !images.is_own(&reference) && images.pulled_index(&reference) == Some(digest);
     let pin = tokio::task::spawn_blocking(move || images.pin_digest(&reference, digest));
     pin.await.map_err(|error| Failure::internal(&error))??;
     let size = manifest.bytes.len() as u64;

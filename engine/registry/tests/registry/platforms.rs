@@ -71,6 +71,9 @@ async fn a_service_gets_all_platforms_of_a_pulled_index_and_those_of_an_archive(
     };
     let all = ["linux/amd64", "linux/arm64", "linux/s390x"];
     assert_eq!(platforms(&node).await, all);
+    node.images.tag(&name, "local", "1").await.unwrap();
+    let local = node.registry.describe_own("local:1").await.unwrap();
+    assert_eq!(local.platforms.len(), 2, "no registry has this name");
 
     let archive = node.images.save(std::slice::from_ref(&name), None).await;
     let other = load(&collect(archive.unwrap()).await, None).await.unwrap();

@@ -187,6 +187,26 @@ async fn the_digest_of_one_pushed_platform_names_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_upload_is_repeated_at_one_level_only() {
+    let server = Server::start().await;
+    let node = Node::with(shoal_registry::RegistryOptions {
+        max_attempts: 2,
+        ..super::node::options()
+    });
+    let name = server.name("app:1");
+    import(&node, &name, b"never").await;
+    let mut uploads = 0;
+    server.on_request(move |seen| {
+        uploads += usize::from(seen.method == Method::POST);
+        // Two attempts for each of two blobs.
+        let code = if uploads <= 4 { "UNAVAILABLE" } else { "AGAIN" };
+        Some(Reply::error(502, code).header("retry-after", 0))
+    });
+    let error = node.push(&name).await.unwrap_err();
+    assert!(error.contains("unavailable"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broken_upload_is_repeated() {
     let server = Server::start().await;
     let node = Node::new();
@@ -215,16 +235,6 @@ async fn a_broken_upload_is_repeated() {
     server.on_request(|_| Some(Reply::new(200, "<html>Back soon</html>")));
     let error = node.push(&name).await.unwrap_err();
     assert!(error.contains("has not confirmed"), "{error}");
-
-    let mut uploads = 0;
-    server.on_request(move |seen| {
-        uploads += usize::from(seen.method == Method::POST);
-        assert!(uploads <= 10, "five attempts for each of two blobs");
-        Some(Reply::error(502, "UNAVAILABLE").header("retry-after", 0))
-    });
-    import(&node, &name, b"never").await;
-    let error = node.push(&name).await.unwrap_err();
-    assert!(error.contains("unavailable"), "{error}");
 
     server.on_request(|seen| (seen.method == Method::POST).then(|| Reply::error(403, "DENIED")));
     import(&node, &name, b"other").await;
