@@ -627,7 +627,7 @@ async fn a_tag_keeps_the_platforms_of_its_build_when_another_moves_to_one() {
 
     // A pull for another platform does the same.
     let foreign = store.resolve_for("app:1", &Platform::parse("linux/s390x"));
-    let exact = names[0].clone().with_digest(index);
+    let exact = Reference::parse(&format!("app:1@{index}")).unwrap();
     let pulled = exact.clone().for_lookup();
     store.add_reference(&pulled, &foreign.unwrap().id).unwrap();
     store.add_tag_of(&exact).unwrap();
