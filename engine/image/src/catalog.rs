@@ -24,6 +24,7 @@ use super::types::ImageRecord;
 mod disk;
 
 use disk::Log;
+pub(super) use disk::Outline;
 
 /// An image in the catalog.
 #[derive(Debug, Clone)]
@@ -92,7 +93,7 @@ impl ImageEntry {
 impl PartialEq for ImageEntry {
     fn eq(&self, other: &Self) -> bool {
         let stored = |image: &Self| (image.id(), image.parent, image.last_tag, image.last_used);
-        stored(self) == stored(other)
+        stored(self) == stored(other) && self.document.is_stand_in == other.document.is_stand_in
     }
 }
 
@@ -135,14 +136,21 @@ pub(super) struct PackedParts {
 
 impl Catalog {
     /// Reads the manifests of all images. Forgets those that are missing or damaged, so that a push
-    /// creates new ones.
+    /// creates new ones. Those of an image without its configuration may come back together with it.
     pub(super) fn read_manifests(&mut self, content: &ContentStore) {
         let targets: Vec<_> = self.targets().map(|(_, target)| target).collect();
         for target in &targets {
             self.manifests.read(content, target);
         }
         let is_known = |target: &Digest| self.manifests.get(target).is_some();
-        let known = self.targets.iter().filter(|(_, target)| is_known(target));
+        let waits = |tag: &Reference| {
+            self.get(tag)
+                .is_some_and(|image| image.document.is_stand_in)
+        };
+        let known = self
+            .targets
+            .iter()
+            .filter(|(tag, target)| is_known(target) || waits(tag));
         self.targets = known.map(|(tag, target)| (tag.clone(), *target)).collect();
     }
 

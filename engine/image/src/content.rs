@@ -251,10 +251,6 @@ impl ContentStore {
         self.state().bytes
     }
 
-    pub(crate) fn digests(&self) -> Vec<Digest> {
-        self.state().known.keys().copied().collect()
-    }
-
     /// Protects a content from deletion. Returns `None` if the store does not have it.
     pub fn pin(self: &Arc<Self>, digest: &Digest) -> Option<ContentPin> {
         let mut state = self.state();

@@ -45,6 +45,9 @@ pub struct Document {
     pub(super) rootfs: Option<RootFs>,
     #[serde(deserialize_with = "shoal_model::null_as_default")]
     pub(super) history: Vec<HistoryEntry>,
+    /// Whether the real configuration is damaged (see `stand_in.rs`).
+    #[serde(skip)]
+    pub(super) is_stand_in: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 //! change of the catalog goes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
 use shoal_engine_sys::fs::Directory;
@@ -17,8 +17,8 @@ use super::failure::failed;
 use super::layer::{LayerPin, LayerStore};
 use super::reference::Reference;
 use super::types::{ImageEvent, ImageObserver, ImageStoreOptions, ImageUser, ImageUsers};
-use crate::reserve;
 use crate::snapshot::Snapshots;
+use crate::{reserve, stand_in};
 
 pub(super) struct Inner {
     pub(super) options: ImageStoreOptions,
@@ -36,6 +36,8 @@ pub(super) struct Inner {
     pub(super) kept: Mutex<Vec<LayerPin>>,
     pub(super) users: RwLock<Option<Arc<dyn ImageUsers>>>,
     pub(super) observer: RwLock<Option<Arc<dyn ImageObserver>>>,
+    /// Called when a check has found that the files of a layer were wrong.
+    pub(super) on_damage: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Inner {
@@ -181,7 +183,9 @@ impl Inner {
         // Until the catalog names the configurations, these pins protect them.
         let mut configs = Vec::with_capacity(images.len());
         for image in &images {
-            configs.push(self.content.put(&image.config)?);
+            let config = self.content.put(&image.config)?;
+            stand_in::replace(self, &config.digest())?;
+            configs.push(config);
         }
         let is_repeated = self.has_all(&images, &configs);
         let mut packed = Vec::new();
@@ -206,9 +210,8 @@ impl Inner {
                         last_used: existing.last_used,
                     }),
                     None => {
-                        catalog
-                            .unsynced
-                            .extend(image.document.layers().iter().copied());
+                        let layers = image.document.layers().iter().copied();
+                        catalog.unsynced.extend(layers.chain([id]));
                         kept.extend(image.pins);
                         let tagged = if image.names.is_empty() {
                             Timestamp::ZERO

@@ -22,9 +22,8 @@
 //!   Images with the same layer share the directory. A recipe in the same directory allows the
 //!   store to rebuild the original tar archive byte for byte.
 //! - `<root>/catalog.json` lists the images and their references, and `<root>/catalog.log` those that
-//!   were added later. The store replaces the first file atomically, and an image exists only if one of
-//!   them lists it. `ImageStore::open` deletes all files that the catalog does not refer to. If the
-//!   catalog is missing, it keeps all complete images, without names.
+//!   were added later. The store replaces the first file atomically. `open.rs` decides what becomes of the
+//!   files that neither refers to.
 //! - Adding an image does not wait for the disk. The catalog marks new layers as unsynced, and a
 //!   background thread syncs the whole file system once and removes the marks. After a crash of the
 //!   machine, `ImageStore::open` verifies the unsynced layers against their digests and drops
@@ -51,6 +50,7 @@ mod load;
 mod manifests;
 pub mod oci;
 mod offer;
+mod open;
 pub mod pack;
 pub mod packed;
 pub mod platform;
@@ -62,6 +62,7 @@ mod save;
 mod scrub;
 mod show;
 pub mod snapshot;
+mod stand_in;
 mod store;
 pub mod tar;
 pub mod types;

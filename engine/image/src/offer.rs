@@ -18,7 +18,11 @@ use crate::types::ByteStream;
 /// images for other platforms do not matter.
 pub(super) fn is_possible(inner: &Inner, name: &str) -> bool {
     let catalog = inner.catalog.load();
-    let Ok(image) = catalog.find(name) else {
+    let Some(image) = catalog
+        .find(name)
+        .ok()
+        .filter(|image| !image.document.is_stand_in)
+    else {
         return false;
     };
     let target = catalog.target_of(name, &image.id());
@@ -38,6 +42,7 @@ pub(super) fn offer(inner: &Arc<Inner>, reference: &Reference) -> Result<PackedI
     let catalog = inner.catalog.load_full();
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
+    crate::stand_in::refuse(image, &reference.familiar())?;
     let target = catalog.target_of(&reference.to_string(), &image.id());
     if let Some(target) = target.filter(|_| !catalog.is_platform_tag(reference)) {
         // The manifest may belong to another name of the image. Tasks ask for it under this name.

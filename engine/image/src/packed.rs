@@ -20,6 +20,7 @@ use crate::layer::LayerPin;
 use crate::oci::{Descriptor, Node, media_type_of};
 use crate::platform::Platform;
 use crate::reference::Reference;
+use crate::stand_in;
 use crate::types::{ByteStream, ImageEvent};
 use crate::variant::{lists_better, no_platform};
 use crate::verify::{self, Depth};
@@ -145,7 +146,7 @@ pub(super) fn is_current(
     let image = catalog.images.get(id);
     let is_intact = image.is_some_and(|image| {
         let mut layers = image.record.layers.iter();
-        layers.all(|layer| inner.layers.is_intact(layer))
+        !image.document.is_stand_in && layers.all(|layer| inner.layers.is_intact(layer))
     });
     let scope = if inner.keep_packed.load(Ordering::Relaxed) {
         Scope::Stored
@@ -268,6 +269,7 @@ pub(super) fn packed(
     let catalog = inner.catalog.load_full();
     let missing = || no_such_image(&reference.familiar());
     let image = catalog.get(reference).ok_or_else(missing)?;
+    stand_in::refuse(image, &reference.familiar())?;
     let target = catalog.target_of(&reference.to_string(), &image.id());
     let is_alone = catalog.is_platform_tag(reference);
     let is_taken_whole = |target: &Digest| {

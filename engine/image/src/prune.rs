@@ -144,6 +144,8 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
             until.is_some_and(|until| !image.is_made_by(until))
                 || unused_since.is_some_and(|since| image.last_use() > since)
                 || !filters.prunes_labels(&labels)
+                // Nobody knows its labels.
+                || image.document.is_stand_in && filters.contains("label!")
         })
     };
     let variants = catalog.variants();

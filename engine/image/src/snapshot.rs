@@ -258,10 +258,10 @@ impl Snapshots {
                     continue;
                 }
             };
-            for layer in &record.layers {
-                layers.expect(layer);
-                layers.pin(layer).into_iter().for_each(LayerPin::keep);
-            }
+            layers
+                .pin_all(&record.layers)
+                .into_iter()
+                .for_each(LayerPin::keep);
             // Snapshots of earlier versions have no such file.
             let written = root
                 .enter(&entry.name)

@@ -1,29 +1,24 @@
 //! [`ImageStore`], the entry point of this crate. Most methods only call functions of other
 //! modules.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use shoal_model::{
     Filters, ImageConfig, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageListOptions,
     ImageSummary, ImagesPruneReport, ProgressMessage,
 };
 use shoal_proto::error::Failure;
 
-use crate::catalog::Catalog;
 use crate::compress::{LayerForm, OnLayer};
 use crate::content::{ContentPin, ContentStore, Pause};
 use crate::digest::Digest;
-use crate::document::Document;
-use crate::failure::{failed, invalid};
 use crate::inner::Inner;
+use crate::layer::LayerStore;
 use crate::layer::stream::Limits;
-use crate::layer::{LayerError, LayerPin, LayerStore};
 use crate::oci::Descriptor;
 use crate::packed::{PackedImage, PulledImage, Scope};
 use crate::platform::Platform;
@@ -37,8 +32,8 @@ use crate::types::{
 use crate::verify::{Damage, Depth};
 use crate::workspace::{AddedImage, BuiltImage, Packing};
 use crate::{
-    bridge, commit, compress, dropped, import, load, offer, packed, prune, reserve, save, scrub,
-    show, variant, verify, workspace,
+    bridge, commit, compress, dropped, import, load, offer, open, packed, prune, reserve, save,
+    scrub, show, stand_in, variant, verify, workspace,
 };
 
 /// The images of this node. Clones are cheap and share the same store.
@@ -53,50 +48,6 @@ impl std::fmt::Debug for ImageStore {
             .field("root", &self.inner.options.root)
             .finish_non_exhaustive()
     }
-}
-
-/// Reads the configuration of an image. Fails if one of the image's layers is in `deleted`.
-fn read_document(
-    content: &ContentStore,
-    layers: &LayerStore,
-    deleted: &BTreeSet<Digest>,
-    image: &Digest,
-) -> Result<Document, Failure> {
-    let document = Document::parse(&content.read(image)?).map_err(invalid)?;
-    let is_deleted = |layer: &&Digest| deleted.contains(layer);
-    if let Some(missing) = document.layers().iter().find(is_deleted) {
-        return Err(LayerError::Missing(*missing).into());
-    }
-    // An image that has lost a layer stays in the list, so that it can be repaired.
-    document
-        .layers()
-        .iter()
-        .for_each(|layer| layers.expect(layer));
-    Ok(document)
-}
-
-/// Finds the complete images of a store whose catalog is missing.
-fn salvage(content: &ContentStore, layers: &LayerStore) -> Vec<Digest> {
-    let is_image = |digest: &Digest| {
-        let document = content
-            .read(digest)
-            .ok()
-            .and_then(|bytes| Document::parse(&bytes).ok());
-        document.is_some_and(|found| {
-            found
-                .layers()
-                .iter()
-                .all(|layer| layers.record(layer).is_some())
-        })
-    };
-    let images = Vec::from_iter(content.digests().into_iter().filter(is_image));
-    if !images.is_empty() {
-        tracing::warn!(
-            images = images.len(),
-            "the catalog of images is missing: keeping the images without names"
-        );
-    }
-    images
 }
 
 /// Runs blocking work on a thread of the runtime's blocking pool.
@@ -156,70 +107,7 @@ impl ImageStore {
         driver: Option<SnapshotDriver>,
         kept: &BTreeSet<Digest>,
     ) -> Result<Self, Failure> {
-        // Opening the store creates files, also on a full disk.
-        if let Ok(root) = crate::folders::open_or_make(&options.root) {
-            reserve::release(&root);
-        }
-        let layers = LayerStore::open(&options.root, limits)?;
-        let content = ContentStore::open(layers.root(), limits)
-            .map_err(|error| failed("cannot open the content of images", &error))?;
-
-        let deleted = RefCell::new(BTreeSet::new());
-        let mut catalog = Catalog::read(
-            layers.root(),
-            || salvage(&content, &layers),
-            |digest| {
-                if !layers.check(digest) {
-                    deleted.borrow_mut().insert(*digest);
-                }
-                content.check(digest);
-            },
-            |image| read_document(&content, &layers, &deleted.borrow(), image),
-        )
-        .map_err(|error| {
-            failed(
-                &format!(
-                    "cannot read the catalog of images in {}",
-                    options.root.display()
-                ),
-                &error,
-            )
-        })?;
-        catalog.read_manifests(&content);
-
-        // Add references to the layers of all images and containers first, because `collect`
-        // deletes all layers without references.
-        for image in catalog.images.values() {
-            let pins = image
-                .record
-                .layers
-                .iter()
-                .filter_map(|layer| layers.pin(layer));
-            pins.for_each(LayerPin::keep);
-        }
-
-        let snapshots = Snapshots::open(&options.root, Arc::clone(&layers), driver)?;
-        let kept = kept.iter().filter_map(|layer| layers.pin(layer)).collect();
-        layers.collect();
-
-        content.keep_only(catalog.settle(true));
-
-        let inner = Inner {
-            options,
-            content,
-            layers,
-            snapshots,
-            catalog: ArcSwap::from_pointee(catalog),
-            writer: Mutex::default(),
-            keep_packed: AtomicBool::new(true),
-            syncing: AtomicBool::new(false),
-            kept: Mutex::new(kept),
-            users: RwLock::default(),
-            observer: RwLock::default(),
-        };
-
-        let inner = Arc::new(inner);
-        inner.sync_later();
+        let inner = open::open(options, limits, driver, kept)?;
         Ok(Self { inner })
     }
 
@@ -242,12 +130,28 @@ impl ImageStore {
             .unwrap_or_else(PoisonError::into_inner) = Some(observer);
     }
 
+    /// Sets the function that a check calls when it has found wrong files in a layer. Only the first one counts.
+    pub fn on_damage(&self, listener: impl Fn() + Send + Sync + 'static) {
+        drop(self.inner.on_damage.set(Box::new(listener)));
+    }
+
     /// Finds an image by its name, its digest reference, its ID or the beginning of its ID.
     ///
     /// # Errors
-    /// Fails with `No such image: x`, or if the name is invalid.
+    /// Fails with `No such image: x`, also if the configuration is damaged, or if the name is invalid.
     pub fn resolve(&self, name: &str) -> Result<Arc<ImageRecord>, Failure> {
-        Ok(Arc::clone(&self.inner.catalog.load().find(name)?.record))
+        let catalog = self.inner.catalog.load();
+        let image = catalog.find(name)?;
+        stand_in::refuse(image, name)?;
+        Ok(Arc::clone(&image.record))
+    }
+
+    /// Returns the ID of an image that [`Self::resolve`] finds, or whose configuration is damaged.
+    ///
+    /// # Errors
+    /// Fails with `No such image: x`, or if the name is invalid.
+    pub fn id_of(&self, name: &str) -> Result<Digest, Failure> {
+        Ok(self.inner.catalog.load().find(name)?.id())
     }
 
     /// Finds an image like [`Self::resolve`], and selects the one for a platform.
@@ -262,6 +166,7 @@ impl ImageStore {
         let catalog = self.inner.catalog.load();
         let image = catalog.find(name)?;
         let image = variant::select(&self.inner, &catalog, image, name, Some(platform))?;
+        stand_in::refuse(&image, name)?;
         Ok(Arc::clone(&image.record))
     }
 
@@ -431,6 +336,11 @@ impl ImageStore {
     /// thread.
     pub fn check(&self, image: &Digest, depth: Depth, seen: &mut BTreeSet<Digest>) -> Vec<Damage> {
         verify::check(&self.inner, image, depth, seen)
+    }
+
+    /// Checks the layers that only containers or the build cache have. Blocks the calling thread.
+    pub fn check_other_layers(&self) -> Vec<Damage> {
+        verify::check_others(&self.inner, &self.used_layers())
     }
 
     /// Checks the packed contents that are due if all are checked once in `period`, and deletes damaged ones.
@@ -808,7 +718,7 @@ impl ImageStore {
     /// Describes one image.
     ///
     /// # Errors
-    /// Returns the same errors as [`Self::resolve`].
+    /// Returns the same errors as [`Self::id_of`].
     pub fn inspect(&self, name: &str) -> Result<ImageInspect, Failure> {
         self.inspect_with(name, None, false)
     }

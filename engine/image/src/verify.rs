@@ -5,9 +5,11 @@ use std::io;
 
 use shoal_proto::error::{Failure, chain};
 
+use crate::catalog::Catalog;
 use crate::digest::Digest;
 use crate::failure::damaged;
 use crate::inner::Inner;
+use crate::stand_in;
 
 /// Extent of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,13 @@ pub(super) fn check(
     depth: Depth,
     seen: &mut BTreeSet<Digest>,
 ) -> Vec<Damage> {
+    let is_stand_in = |catalog: &Catalog| {
+        catalog
+            .images
+            .get(id)
+            .is_some_and(|image| image.document.is_stand_in)
+    };
+    let is_back = is_stand_in(&inner.catalog.load()) && stand_in::replace(inner, id).is_ok();
     let catalog = inner.catalog.load_full();
     let Some(image) = catalog.images.get(id) else {
         return Vec::new();
@@ -75,8 +84,9 @@ pub(super) fn check(
     let is_gone = |digest: &Digest| {
         inner.content.size(digest).is_none() && (is_own || catalog.dropped.contains(digest))
     };
-    if !inner.content.check(id) {
-        lost(Part::Configuration, *id, false);
+    let has_configuration = inner.content.check(id) && !is_stand_in(&catalog);
+    if is_back || !has_configuration {
+        lost(Part::Configuration, *id, has_configuration);
     }
     for digest in packed.documents.iter().filter(|digest| !is_gone(digest)) {
         if !inner.content.check(digest) {
@@ -126,6 +136,24 @@ pub(super) fn check(
     damage
 }
 
+/// Checks all layers except for those in `used`.
+pub(super) fn check_others(inner: &Inner, used: &BTreeSet<Digest>) -> Vec<Damage> {
+    let layers = inner.layers.all().into_iter().map(|layer| layer.digest);
+    let check = |digest: Digest| {
+        let _pin = inner.layers.pin(&digest)?;
+        let state = check_layer(inner, &digest, Depth::Full, std::iter::empty());
+        (state != State::Intact).then_some(Damage {
+            part: Part::Layer,
+            digest,
+            restored: state == State::Restored,
+        })
+    };
+    layers
+        .filter(|layer| !used.contains(layer))
+        .filter_map(check)
+        .collect()
+}
+
 /// Looks for changed and missing files of an image before it is sent, and restores them from the other copies
 /// of this node. `name` is the name of the image for messages.
 ///
@@ -167,12 +195,21 @@ fn check_layer<'a>(
             return State::Intact;
         }
         // A copy of the whole store also changes the times of all files.
-        match layers.renew(layer) {
+        let state = match layers.renew(layer) {
             Ok(false) => return State::Intact,
-            Ok(true) => return State::Restored,
-            Err(error) => tracing::warn!(%layer, "the layer is damaged: {}", chain(&error)),
+            Ok(true) => State::Restored,
+            Err(error) => {
+                tracing::warn!(%layer, "the layer is damaged: {}", chain(&error));
+                layers.mark_damaged(layer);
+                State::Damaged
+            }
+        };
+        if let Some(listener) = inner.on_damage.get() {
+            listener();
         }
-        layers.mark_damaged(layer);
+        if state == State::Restored {
+            return state;
+        }
     }
     if layers.lacks_record(layer) && layers.renew(layer).is_ok() {
         return State::Restored;

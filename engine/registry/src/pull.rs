@@ -80,8 +80,8 @@ async fn damage_of(shared: &Shared, references: &[Reference]) -> Result<Vec<Dama
     let mut damage = Vec::new();
     let mut seen = BTreeSet::new();
     for reference in references {
-        if let Ok(image) = shared.images.resolve(&reference.to_string()) {
-            damage.extend(find_damage(shared, image.id, Depth::Quick, &mut seen).await?);
+        if let Ok(image) = shared.images.id_of(&reference.to_string()) {
+            damage.extend(find_damage(shared, image, Depth::Quick, &mut seen).await?);
         }
     }
     Ok(damage)

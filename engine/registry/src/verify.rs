@@ -55,7 +55,23 @@ pub(crate) fn verify(
             targets.push(target);
         }
     }
-    Ok(check_all(shared, targets, request.credentials, Depth::Full))
+    let others = is_all.then(|| check_others(shared.images.clone()));
+    let images = check_all(shared, targets, request.credentials, Depth::Full);
+    // An error ends the stream, so the images come last.
+    Ok(Box::pin(
+        futures::stream::iter(others).flatten().chain(images),
+    ))
+}
+
+/// Checks the layers of the build cache, and those of containers whose images are gone.
+fn check_others(images: ImageStore) -> ProgressStream {
+    stream(move |reporter| async move {
+        let checked = spawn_blocking(move || images.check_other_layers()).await;
+        for one in checked.map_err(|error| Failure::internal(&error))? {
+            say(&reporter, "outside of images", describe_damage(&one)).await;
+        }
+        Ok(())
+    })
 }
 
 /// Checks images and repairs them if necessary. The stream ends with an error if an image is still damaged.
@@ -77,7 +93,7 @@ pub(crate) fn check_all(
         let mut lost = Vec::new();
         for target in damaged {
             if is_repaired(&shared, &target, &mut seen).await? {
-                say(&reporter, &target, "repaired".to_owned()).await;
+                say(&reporter, &target.name, "repaired".to_owned()).await;
             } else {
                 lost.push(target.name);
             }
@@ -100,12 +116,12 @@ fn all(images: &ImageStore) -> Result<Vec<String>, Failure> {
 }
 
 pub(crate) fn describe(images: &ImageStore, name: &str) -> Result<Target, Failure> {
-    let record = images.resolve(name)?;
-    let image = images.inspect(&record.id.to_string())?;
+    let id = images.id_of(name)?;
+    let image = images.inspect(&id.to_string())?;
     let shown = image.repo_tags.first().or(image.repo_digests.first());
     Ok(Target {
-        id: record.id,
-        name: shown.cloned().unwrap_or_else(|| record.id.short()),
+        id,
+        name: shown.cloned().unwrap_or_else(|| id.short()),
         sources: image.repo_digests,
         platform: Platform {
             os: image.os,
@@ -116,9 +132,9 @@ pub(crate) fn describe(images: &ImageStore, name: &str) -> Result<Target, Failur
     })
 }
 
-async fn say(reporter: &Reporter, target: &Target, status: String) {
+async fn say(reporter: &Reporter, name: &str, status: String) {
     let line = ProgressMessage {
-        id: Some(target.name.clone()),
+        id: Some(name.to_owned()),
         ..ProgressMessage::status(status)
     };
     reporter.line(line).await;
@@ -144,7 +160,7 @@ async fn check(
     seen: &mut BTreeSet<Digest>,
     reporter: &Reporter,
 ) -> Result<bool, Failure> {
-    let say = async |status: String| say(reporter, target, status).await;
+    let say = async |status: String| say(reporter, &target.name, status).await;
     let damage = find_damage(shared, target.id, depth, seen).await?;
     if damage.is_empty() {
         say("intact".to_owned()).await;

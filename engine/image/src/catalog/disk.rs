@@ -20,7 +20,6 @@ use imbl::ordmap::DiffItem;
 use imbl::ordset::DiffItem as SetDiffItem;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{Directory, handle_path, replace_file};
-use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
 use super::{Catalog, ImageEntry};
@@ -77,6 +76,16 @@ struct StoredImage {
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "Timestamp::is_zero")]
     last_used: Timestamp,
+    #[serde(flatten)]
+    outline: Outline,
+}
+
+/// What the catalog repeats of an image's configuration, in case that gets damaged. Later versions of Shoal than
+/// 485eb5d write these fields, which older versions ignore.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Outline {
+    pub(crate) layers: Option<Vec<Digest>>,
+    pub(crate) platform: Option<String>,
 }
 
 impl StoredImage {
@@ -85,6 +94,10 @@ impl StoredImage {
             parent: image.parent,
             last_tag: image.last_tag,
             last_used: image.last_used,
+            outline: Outline {
+                layers: Some(image.record.layers.clone()),
+                platform: Some(image.record.platform().to_string()),
+            },
         }
     }
 }
@@ -270,7 +283,7 @@ fn append_line(directory: &Directory, name: &str, line: &[u8], must_sync: bool) 
 
 impl Catalog {
     /// Reads the catalog from disk. `document` reads the configuration of the image with the given
-    /// ID. Images whose configuration cannot be read are left out.
+    /// ID. Images for which it returns nothing are left out.
     ///
     /// If the machine has restarted since the catalog was written, calls `check` for each layer
     /// that was not synced, because the files of such a layer may be damaged.
@@ -283,7 +296,7 @@ impl Catalog {
         directory: &Directory,
         salvage: impl FnOnce() -> Vec<Digest>,
         mut check: impl FnMut(&Digest),
-        mut document: impl FnMut(&Digest) -> Result<Document, Failure>,
+        mut document: impl FnMut(&Digest, &Outline) -> Option<Document>,
     ) -> io::Result<Self> {
         let file = read_file(directory, FILE)?;
         let mut stored = match &file {
@@ -298,7 +311,8 @@ impl Catalog {
                 ..Stored::default()
             },
         };
-        let is_new = file.is_none() && stored.images.is_empty();
+        let is_missing = file.is_none();
+        let is_new = is_missing && stored.images.is_empty();
 
         if stored.version != 1 {
             return Err(io::Error::other(format!(
@@ -327,17 +341,14 @@ impl Catalog {
         }
 
         for (id, image) in stored.images {
-            match document(&id) {
-                Ok(document) => {
-                    let entry = ImageEntry {
-                        last_used: image.last_used,
-                        ..ImageEntry::new(id, document, image.parent, image.last_tag)
-                    };
-                    catalog.images.insert(id, Arc::new(entry));
-                }
-                Err(failure) => {
-                    tracing::error!(image = %id, %failure, "ignoring a damaged image")
-                }
+            // An older version of Shoal has written no outline. Without a file, the user may still restore it.
+            catalog.is_stored &= is_missing || image.outline.layers.is_some();
+            if let Some(document) = document(&id, &image.outline) {
+                let entry = ImageEntry {
+                    last_used: image.last_used,
+                    ..ImageEntry::new(id, document, image.parent, image.last_tag)
+                };
+                catalog.images.insert(id, Arc::new(entry));
             }
         }
 
@@ -470,7 +481,7 @@ mod tests {
 
     fn read(directory: &Directory) -> Catalog {
         let document =
-            |_: &Digest| Ok(Document::parse(br#"{"rootfs":{"type":"layers"}}"#).unwrap());
+            |_: &Digest, _: &Outline| Document::parse(br#"{"rootfs":{"type":"layers"}}"#).ok();
         Catalog::read(directory, Vec::new, |_| (), document).unwrap()
     }
 
@@ -585,7 +596,7 @@ mod tests {
         let host = tempfile::tempdir().unwrap();
         let directory = Directory::open(host.path()).unwrap();
         assert!(
-            Catalog::read(&directory, Vec::new, |_| (), |_| panic!("nothing there"))
+            Catalog::read(&directory, Vec::new, |_| (), |_, _| panic!("nothing there"))
                 .unwrap()
                 .images
                 .is_empty()
@@ -595,11 +606,9 @@ mod tests {
             &directory,
             Vec::new,
             |_| panic!("all is synced"),
-            |id| {
-                if *id == Digest::of(&[2]) {
-                    return Err(Failure::invalid("damaged"));
-                }
-                Ok(Document::parse(br#"{"rootfs":{"type":"layers"}}"#).unwrap())
+            |id, _| {
+                let document = Document::parse(br#"{"rootfs":{"type":"layers"}}"#).ok();
+                document.filter(|_| *id != Digest::of(&[2]))
             },
         );
         let read = read.unwrap();
@@ -607,7 +616,7 @@ mod tests {
         assert_eq!(read.images[&Digest::of(&[1])].last_tag, Timestamp(1));
         assert_eq!(read.references.len(), 1);
         std::fs::write(host.path().join(FILE), "{").unwrap();
-        assert!(Catalog::read(&directory, Vec::new, |_| (), |_| panic!("unreadable")).is_err());
+        assert!(Catalog::read(&directory, Vec::new, |_| (), |_, _| panic!("unreadable")).is_err());
     }
 
     #[test]
@@ -626,7 +635,7 @@ mod tests {
             &directory,
             Vec::new,
             |layer| checked.push(*layer),
-            |_| panic!("no images"),
+            |_, _| panic!("no images"),
         )
         .unwrap();
         assert!(
@@ -639,7 +648,7 @@ mod tests {
             &directory,
             Vec::new,
             |layer| checked.push(*layer),
-            |_| panic!("no images"),
+            |_, _| panic!("no images"),
         )
         .unwrap();
         assert!(

@@ -41,13 +41,22 @@ pub(super) fn lost(digest: Digest) -> Known {
 }
 
 impl LayerStore {
-    /// Adds a layer that an image needs and that the store has lost, so that the layer can be restored.
-    pub(crate) fn expect(&self, layer: &Digest) {
+    /// Pins the layers of an image. Adds those that the store has lost, so that they can be restored.
+    pub(crate) fn pin_all(self: &Arc<Self>, layers: &[Digest]) -> Vec<LayerPin> {
         let mut known = self.known();
-        known.entry(*layer).or_insert_with(|| {
-            tracing::error!(%layer, "the layer is missing");
-            lost(*layer)
-        });
+        let pin = |layer: &Digest| {
+            let found = known.entry(*layer).or_insert_with(|| {
+                tracing::error!(%layer, "the layer is missing");
+                lost(*layer)
+            });
+            found.count += 1;
+            LayerPin {
+                is_kept: false,
+                store: Arc::clone(self),
+                record: Arc::clone(&found.record),
+            }
+        };
+        layers.iter().map(pin).collect()
     }
 
     /// Returns whether the store has a layer that is not known to be damaged.

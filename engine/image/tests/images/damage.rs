@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use shoal_image::reference::Reference;
 use shoal_image::snapshot::PrepareOptions;
-use shoal_image::{Damage, Depth, Digest, Part};
+use shoal_image::{Damage, Depth, Digest, ImageRemoveOptions, Part};
+use shoal_model::Filters;
 
-use super::support::{Archive, Fixture};
+use super::support::{Archive, Fixture, archive, within_seconds};
 
 fn files() -> Vec<u8> {
     let archive = Archive::default().dir("etc").file("etc/hello", b"hello");
@@ -126,9 +127,7 @@ async fn an_image_whose_layer_is_lost_stays_until_it_is_loaded_again() {
     fixture.import("app:1", &files(), &[]).await;
     let archive = fixture.save(&["app:1"]).await;
     let (layer, root) = fixture.layer("app:1");
-    while !fixture.store.is_synced() {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+    within_seconds(10, || fixture.store.is_synced()).await;
 
     fs::remove_dir_all(root.parent().unwrap()).unwrap();
     fixture.reopen();
@@ -152,9 +151,7 @@ async fn a_layer_without_its_record_is_refused_until_a_check_restores_it() {
     let mut fixture = Fixture::new();
     fixture.import("app:1", &files(), &[]).await;
     let (layer, root) = fixture.layer("app:1");
-    while !fixture.store.is_synced() {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+    within_seconds(10, || fixture.store.is_synced()).await;
     let entries = fixture.store.layers().record(&layer).unwrap().entries;
 
     fs::write(root.with_file_name("layer.json"), "").unwrap();
@@ -224,4 +221,132 @@ async fn an_archive_gets_the_intact_copy_of_a_layer() {
     let archive = fixture.save(&["app:1"]).await;
     other.load(&archive).await.unwrap();
     assert_eq!(fs::read(root.join("etc/hello")).unwrap(), b"hello");
+}
+
+/// Imports `app:1` and `other`, and waits until the disk has them. Returns the ID of `app:1` and the path of its
+/// configuration.
+async fn two_images(fixture: &Fixture) -> (Digest, PathBuf) {
+    let id = fixture.import("app:1", &files(), &["LABEL keep=1"]).await;
+    fixture.import("other", &archive(&[("a", b"1")]), &[]).await;
+    within_seconds(10, || fixture.store.is_synced()).await;
+    fixture.store.flush();
+    let blobs = fixture.host.path().join("image/blobs/sha256");
+    (id, blobs.join(id.hex()))
+}
+
+/// Changes the stored catalog.
+fn edit_catalog(fixture: &Fixture, edit: impl FnOnce(&mut serde_json::Value)) {
+    let path = fixture.host.path().join("image/catalog.json");
+    let mut stored = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    edit(&mut stored);
+    fs::write(path, stored.to_string()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_without_its_configuration_keeps_its_name_and_layers() {
+    for is_old_catalog in [false, true] {
+        let mut fixture = Fixture::new();
+        let (id, path) = two_images(&fixture).await;
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, "{}").unwrap();
+        if is_old_catalog {
+            edit_catalog(&fixture, |stored| {
+                stored["images"][id.to_string()] = serde_json::json!({})
+            });
+        }
+        fixture.reopen();
+        let refused = fixture.store.resolve("app:1").unwrap_err().message;
+        assert!(refused.contains("'shoal image verify app:1'"), "{refused}");
+        assert!(
+            fixture
+                .store
+                .save(&["app:1".to_owned()], None)
+                .await
+                .is_err()
+        );
+        assert!(!fixture.store.can_offer("app:1"));
+        let check = |fixture: &Fixture| {
+            let found = fixture.store.check(&id, Depth::Full, &mut BTreeSet::new());
+            Vec::from_iter(found.iter().map(|one| (one.part, one.restored)))
+        };
+        assert_eq!(check(&fixture), [(Part::Configuration, false)]);
+
+        // The prune writes the catalog.
+        let filters = Filters::default()
+            .with("dangling", "false")
+            .with("label!", "keep");
+        fixture.store.prune(&filters).await.unwrap();
+        fixture.reopen();
+        assert_eq!(fixture.tags(), ["app:1"]);
+
+        fs::write(&path, intact).unwrap();
+        assert_eq!(check(&fixture), [(Part::Configuration, true)]);
+        assert_eq!(check(&fixture), []);
+        assert!(
+            fixture
+                .store
+                .resolve("app:1")
+                .unwrap()
+                .config
+                .labels
+                .is_some()
+        );
+        assert_eq!(fixture.store.layers_usage().count, 1);
+        fixture.assert_clean();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_without_its_configuration_can_be_loaded_again_or_removed() {
+    let mut fixture = Fixture::new();
+    let (id, path) = two_images(&fixture).await;
+    let saved = fixture.save(&["app:1"]).await;
+    fs::remove_file(&path).unwrap();
+    fixture.reopen();
+    fixture.load(&saved).await.unwrap();
+    assert_eq!(fixture.store.resolve("app:1").unwrap().id, id);
+
+    within_seconds(10, || fixture.store.is_synced()).await;
+    fs::remove_file(&path).unwrap();
+    fixture.reopen();
+    fixture
+        .store
+        .remove("app:1", ImageRemoveOptions::default())
+        .await
+        .unwrap();
+    assert_eq!(fixture.store.layers_usage().count, 1);
+    fixture.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_configuration_that_was_lost_when_the_machine_stopped_takes_its_image_along() {
+    let mut fixture = Fixture::new();
+    let (id, path) = two_images(&fixture).await;
+    fs::write(path, "").unwrap();
+    edit_catalog(&fixture, |stored| {
+        stored["unsynced"] = serde_json::json!([id]);
+        stored["boot"] = "an earlier one".into();
+    });
+    fixture.reopen();
+    assert_eq!(fixture.tags(), ["other:latest"]);
+    fixture.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_that_are_newer_than_the_catalog_stay_if_they_are_whole() {
+    let mut fixture = Fixture::new();
+    fixture.import("old", &archive(&[("old", b"1")]), &[]).await;
+    within_seconds(10, || fixture.store.is_synced()).await;
+    fixture.store.flush();
+    let catalog = fixture.host.path().join("image/catalog.json");
+    let older = fs::read(&catalog).unwrap();
+    let (id, _) = two_images(&fixture).await;
+    fs::write(fixture.layer("other").1.join("a"), "").unwrap();
+
+    fs::write(catalog, older).unwrap();
+    fixture.reopen();
+    assert_eq!(fixture.tags(), ["old:latest"]);
+    assert_eq!(fixture.check(&id.hex(), Depth::Full), []);
+    assert_eq!(fixture.store.count(), 2);
+    fixture.assert_clean();
 }

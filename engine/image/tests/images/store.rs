@@ -14,7 +14,7 @@ use shoal_image::{
 use shoal_model::{Filters, ImageListOptions};
 use shoal_proto::error::ErrorKind;
 
-use super::support::{Fixture, archive, stream};
+use super::support::{Fixture, archive, stream, within_seconds};
 
 struct Listener(Mutex<Vec<String>>);
 
@@ -451,26 +451,6 @@ async fn an_archive_is_loaded_as_a_whole_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_found_when_the_store_is_opened() {
-    let mut fixture = Fixture::new();
-    let good = fixture.import("good", &archive(&[("a", b"1")]), &[]).await;
-    let bad = fixture.import("bad", &archive(&[("b", b"2")]), &[]).await;
-    let blob = fixture
-        .host
-        .path()
-        .join("image/blobs/sha256")
-        .join(bad.hex());
-    let text = std::fs::read_to_string(&blob)
-        .unwrap()
-        .replace("Imported", "imported");
-    std::fs::write(&blob, text).unwrap();
-    fixture.reopen();
-    assert_eq!(fixture.tags(), ["good:latest"]);
-    assert_eq!(fixture.store.resolve("good").unwrap().id, good);
-    fixture.assert_clean();
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_layer_that_was_lost_when_the_machine_stopped_takes_its_image_along() {
     let mut fixture = Fixture::new();
     fixture.import("kept", &archive(&[("a", b"1")]), &[]).await;
@@ -619,16 +599,6 @@ async fn many_may_come_and_go_at_once() {
     fixture.reopen();
     assert_eq!(fixture.tags(), tags);
     fixture.assert_clean();
-}
-
-async fn within_seconds(seconds: u32, condition: impl Fn() -> bool) {
-    for _ in 0..seconds * 200 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("nothing has changed in {seconds} seconds");
 }
 
 #[tokio::test(flavor = "multi_thread")]

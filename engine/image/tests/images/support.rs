@@ -197,3 +197,13 @@ pub(crate) fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
     bytes.extend_from_slice(&END);
     bytes
 }
+
+pub(crate) async fn within_seconds(seconds: u32, condition: impl Fn() -> bool) {
+    for _ in 0..seconds * 200 {
+        if condition() {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    panic!("nothing has changed in {seconds} seconds");
+}

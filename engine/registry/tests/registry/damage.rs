@@ -67,6 +67,32 @@ async fn a_pull_and_a_check_repair_damaged_images() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pull_and_a_check_bring_a_lost_configuration_back() {
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", &noise(1, 1000))]);
+    let name = server.name("app:1");
+    let mut node = Node::new();
+    node.pull(&name).await.unwrap();
+    let id = node.images.resolve(&name).unwrap().id;
+    let file = node.host.path().join("image/blobs/sha256").join(id.hex());
+    for is_pull in [true, false] {
+        fs::write(&file, "damaged").unwrap();
+        node = node.restart().await;
+        assert!(node.images.resolve(&name).is_err());
+        if is_pull {
+            node.pull(&name).await.unwrap();
+        } else {
+            let told = messages(node.registry.verify(VerifyRequest::default())).await;
+            assert_eq!(
+                lines(&told.unwrap()).last(),
+                Some(&format!("{name}: repaired"))
+            );
+        }
+        assert_eq!(node.images.resolve(&name).unwrap().id, id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_check_reports_the_state_after_all_repairs() {
     let server = Server::start().await;
     let layers = [layer("a", &noise(1, 100_000))];
