@@ -42,6 +42,19 @@ pub struct Services {
     pub digests: Digests,
 }
 
+impl Services {
+    /// Empties the cache when a layer turns out to be damaged. Any result may hold copies of the wrong files.
+    fn watch_damage(services: &Arc<Self>) {
+        let weak = Arc::downgrade(services);
+        services.images.on_damage(move || {
+            if let Some(services) = weak.upgrade() {
+                services.digests.clear();
+                services.cache.clear();
+            }
+        });
+    }
+}
+
 /// Builds images. Clones are cheap and share everything.
 #[derive(Debug, Clone)]
 pub struct Builder {
@@ -78,6 +91,7 @@ impl Builder {
             worker,
         });
         services.cache.start_collector(&services);
+        Services::watch_damage(&services);
         Ok(Self {
             routes: control::routes(&services).prepare(),
             services,

@@ -249,6 +249,23 @@ impl Cache {
         }
     }
 
+    /// Deletes all results. Blocks the calling thread.
+    pub(crate) fn clear(&self) {
+        let mut state = self.state();
+        let ids: Vec<_> = state.records.keys().cloned().collect();
+        for id in &ids {
+            state.forget(id);
+        }
+        let outputs = std::mem::take(&mut state.outputs);
+        drop(state);
+        if !outputs.is_empty() {
+            tracing::warn!(
+                results = outputs.len(),
+                "emptying the build cache, because a layer was damaged"
+            );
+        }
+    }
+
     /// Lets a known result also be found under another key.
     pub(crate) fn add_key(&self, key: Digest, found: &Found) {
         let Some(id) = &found.id else { return };

@@ -41,6 +41,18 @@ impl Digests {
     pub(crate) fn note_derived(&self, key: Digest, layer: Digest) {
         put(&self.selections, key, layer);
     }
+
+    /// Forgets all digests.
+    pub(crate) fn clear(&self) {
+        self.files
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+        self.selections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+    }
 }
 
 /// Identifies the content of a file. The kernel sets the time of the last change, so no program can write other
