@@ -184,7 +184,8 @@ pub fn split(buffer: &[u8]) -> Result<Option<Range<usize>>, Damaged> {
         return Ok(None);
     };
     let length = u32::from_be_bytes(*head) as usize;
-    if length > LONGEST_RECORD {
+    // A power failure can leave zeros at the end of a file.
+    if length == 0 || length > LONGEST_RECORD {
         return Err(Damaged);
     }
     let end = LENGTH + length;
@@ -223,7 +224,7 @@ fn before(file: &File, end: u64) -> io::Result<Option<u64>> {
     };
     let mut head = [0; LENGTH];
     file.read_exact_at(&mut head, start)?;
-    Ok((head == tail).then_some(start))
+    Ok((length > 0 && head == tail).then_some(start))
 }
 
 /// Reads the file from the start. Returns the end of the last complete record, and the offsets of
@@ -342,12 +343,15 @@ mod tests {
         let file = File::open(&path).unwrap();
         let (offset, found) = tail_offset(&file, 2).unwrap();
         assert_eq!((found, tail_offset(&file, 9).unwrap()), (2, (0, 3)));
-        std::fs::write(&path, [&good[..], b"\0\0\0\x40half"].concat()).unwrap();
-        let torn = File::open(&path).unwrap();
-        assert_eq!(tail_offset(&torn, 2).unwrap(), (offset, 2));
-        assert_eq!(tail_offset(&torn, 0).unwrap(), (good.len() as u64, 0));
-        LocalLog::open(&options(&path, None, false)).unwrap();
-        assert_eq!(std::fs::read(&path).unwrap(), good);
+        for rest in [&b"\0\0\0\x40half"[..], &[0; 64]] {
+            std::fs::write(&path, [&good[..], rest].concat()).unwrap();
+            assert!(!matches!(split(rest), Ok(Some(_))));
+            let torn = File::open(&path).unwrap();
+            assert_eq!(tail_offset(&torn, 2).unwrap(), (offset, 2));
+            assert_eq!(tail_offset(&torn, 0).unwrap(), (good.len() as u64, 0));
+            LocalLog::open(&options(&path, None, false)).unwrap();
+            assert_eq!(std::fs::read(&path).unwrap(), good);
+        }
     }
 
     #[test]
