@@ -97,6 +97,8 @@ struct Record {
 struct Known {
     record: Record,
     source: Option<MountSource>,
+    /// Whether the record is damaged, so that the labels are unknown.
+    is_damaged: bool,
     /// Whether the record is damaged and there is no local data. The data is then probably on a share.
     has_lost_options: bool,
     /// Ids of the running containers that the volume is mounted for.
@@ -138,6 +140,7 @@ impl Known {
         Some(Self {
             record,
             source: source.unwrap_or_default(),
+            is_damaged,
             has_lost_options: is_damaged && is_empty(),
             mounted_for: Mutex::default(),
         })
@@ -372,6 +375,7 @@ impl VolumeStore {
             Arc::new(Known {
                 record,
                 source,
+                is_damaged: false,
                 has_lost_options: false,
                 mounted_for: Mutex::default(),
             }),
@@ -528,6 +532,7 @@ impl VolumeStore {
             let labels = known.record.labels.clone().unwrap_or_default();
             let chosen = (all || labels.contains_key(ANONYMOUS))
                 && known.source.is_none()
+                && !(known.is_damaged && filters.contains("label!"))
                 && filters.prunes_labels(&labels);
             if !chosen || !self.inner.users(&name).is_empty() {
                 continue;

@@ -370,6 +370,15 @@ fn a_damaged_record_stops_only_a_volume_without_local_data() {
     store.mount("local", "container").unwrap();
     let failure = store.mount("share", "container").unwrap_err();
     assert!(failure.message.contains("share/volume.json"), "{failure}");
+
+    // The lost labels may have protected the volumes.
+    let filters = Filters::default()
+        .with("all", "true")
+        .with("label!", "keep");
+    assert_eq!(
+        store.prune(&filters).unwrap().volumes_deleted,
+        Some(Vec::new())
+    );
 }
 
 #[test]
