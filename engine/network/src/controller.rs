@@ -157,6 +157,11 @@ impl NetworkController {
         lock(&self.core.state).lost_places(held)
     }
 
+    /// Returns the endpoints on local networks whose files are lost, each with the id of its container.
+    pub fn stranded(&self) -> Vec<(String, EndpointInfo)> {
+        lock(&self.core.state).stranded()
+    }
+
     /// Returns the containers of this node on an overlay network, by container id.
     pub fn cluster_containers(&self, network: NetworkId) -> BTreeMap<String, NetworkContainer> {
         inspect::cluster_containers(&lock(&self.core.state), &network.to_string())

@@ -397,6 +397,18 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
         OPTION_ICC => requested.icc = Some(boolean()?),
         OPTION_MASQUERADE => requested.masquerade = Some(boolean()?),
         OPTION_NO_ADDRESS => requested.has_no_address = boolean()?,
+        OPTION_BINDING if value.parse::<std::net::Ipv6Addr>().is_ok() => {
+            return Err(invalid(format!(
+                "{name} takes only IPv4 addresses: name the address with each port, as in -p [{value}]:8080:80"
+            )));
+        }
+        OPTION_GATEWAY_MODE
+            if !["nat", "nat-unprotected", "routed", "isolated"].contains(&value) =>
+        {
+            return Err(invalid(format!(
+                "failed to parse {name} value: {value} (unknown gateway mode {value})"
+            )));
+        }
         OPTION_BINDING => requested.binding = parse_addr(name, value)?,
         OPTION_MTU => {
             let mtu: u32 = parse("MTU", value)?;
@@ -589,6 +601,14 @@ mod tests {
             (
                 request(pool("10.9.0.0/16", "", ""), &[(OPTION_MTU, "12")]),
                 "between 68",
+            ),
+            (
+                request(pool("", "", ""), &[(OPTION_BINDING, "::1")]),
+                "-p [::1]:8080:80",
+            ),
+            (
+                request(pool("", "", ""), &[(OPTION_GATEWAY_MODE, "isolate")]),
+                "unknown gateway mode",
             ),
             (NetworkCreate::default(), "name is empty"),
             (

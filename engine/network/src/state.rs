@@ -316,10 +316,10 @@ impl State {
             .iter()
             .any(|endpoint| self.leads_out(endpoint));
 
-        // A container that has used the DNS server keeps it, because its `resolv.conf` does not change.
-        let has_relay = self.relays_names || record.name_ports.is_some();
+        // A container that has used the DNS server keeps it, because programs read `resolv.conf` only once.
         let dns = &record.options.dns;
-        let needs_relay = has_relay && forward && dns.is_empty();
+        let needs_relay =
+            forward && (record.name_ports.is_some() || self.relays_names && dns.is_empty());
         if zones.is_empty() && !needs_relay {
             return None;
         }
@@ -436,6 +436,19 @@ impl State {
         let lost = endpoints.filter(|(record, endpoint)| is_lost(record, endpoint));
         lost.map(|(record, endpoint)| (record.id.clone(), endpoint.info.network_name.clone()))
             .collect()
+    }
+
+    /// Returns the endpoints on local networks that no longer exist, each with the id of its sandbox.
+    pub(super) fn stranded(&self) -> Vec<(String, EndpointInfo)> {
+        let is_stranded = |endpoint: &&Endpoint| {
+            !endpoint.link.is_empty()
+                && matches!(&endpoint.target, Target::Local(id) if !self.networks.contains_key(id))
+        };
+        let of = |record: &SandboxRecord| {
+            let endpoints = record.endpoints.iter().filter(is_stranded);
+            Vec::from_iter(endpoints.map(|endpoint| (record.id.clone(), endpoint.info.clone())))
+        };
+        self.records.values().flat_map(of).collect()
     }
 
     /// Returns the data from which the rules of a sandbox are built, without the ports of its DNS

@@ -131,6 +131,7 @@ fn publish_one(
         "" => None,
         text => Some(
             text.parse()
+                .map(|address: std::net::IpAddr| address.to_canonical())
                 .map_err(|_| Failure::invalid(format!("invalid IP address: {text}")))?,
         ),
     };
@@ -282,6 +283,7 @@ mod tests {
             ("80/tcp", "0.0.0.0", "1"),
             ("80/tcp", "::", "1"),
             ("80/tcp", "::1", "2"),
+            ("80/tcp", "::ffff:127.0.0.1", "3"),
         ]);
         let list = publish_list(&ContainerConfig::default(), &split).unwrap();
         let addrs: Vec<_> = list
@@ -289,7 +291,7 @@ mod tests {
             .filter_map(|one| one.host_ip)
             .map(|addr| addr.to_string())
             .collect();
-        assert_eq!(addrs, ["0.0.0.0", "::", "::1"]);
+        assert_eq!(addrs, ["0.0.0.0", "::", "::1", "127.0.0.1"]);
     }
 
     #[test]

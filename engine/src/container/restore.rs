@@ -20,7 +20,7 @@ use shoal_proto::time::Timestamp;
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
-use super::{create, end, files, image_mounts, launch, network, remove, start, transition};
+use super::{create, end, files, image_mounts, launch, network, remove, signal, start, transition};
 use crate::engine::Inner;
 use crate::health;
 use shoal_runtime::shim::client::{self, Presence, Shim, ShimError};
@@ -89,6 +89,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     for (container, found) in found {
         adopt(inner, &container, found).await;
     }
+    leave_lost_networks(inner).await;
     clean_orphans(inner).await;
     let blocking = Arc::clone(inner);
     let cleaned = tokio::task::spawn_blocking(move || {
@@ -99,6 +100,37 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     cleaned.await.map_err(|error| Failure::internal(&error))?;
     resume(inner);
     Ok(())
+}
+
+/// Disconnects running containers from local networks whose files are lost, so that nothing shows their dead addresses
+/// and ports. A task is killed, so that another one replaces it.
+async fn leave_lost_networks(inner: &Arc<Inner>) {
+    for (id, endpoint) in inner.networks.stranded() {
+        let Some(container) = inner.containers.get(&id) else {
+            continue;
+        };
+        let (name, network) = (container.name(), endpoint.network_name);
+        if let Err(failure) = inner.networks.detach(&id, &endpoint.network_id).await {
+            tracing::warn!(
+                container = name,
+                network,
+                error = failure.message,
+                "cannot disconnect the container"
+            );
+        }
+        network::lost(inner, &container, &network).await;
+        tracing::error!(
+            container = name,
+            network,
+            "the file of the container's network is missing in network/local: restart the container when the \
+             network exists"
+        );
+        let is_task = container.record().internal.task.is_some();
+        if is_task && let Ok(shim) = container.running_shim() {
+            // The task may have ended meanwhile.
+            drop(shim.signal(signal::KILL, true).await);
+        }
+    }
 }
 
 /// Warns of root file systems whose containers have no folder. A creation makes the folder first and a removal deletes

@@ -150,6 +150,12 @@ pub(crate) async fn names_resolve_without_the_daemon(host: Host) -> Host {
         .unwrap();
     assert_eq!(resolve(&inside, "later"), Some(addr));
     assert_eq!((before.len(), companions(&host)), (1, before));
+
+    // The server stays for programs that have read `resolv.conf`, although the default bridge has no names.
+    let networks = host.engine.networks();
+    networks.connect("bridge", "web", None).await.unwrap();
+    networks.disconnect("lan", "web", false).await.unwrap();
+    assert_eq!(resolve(&inside, "db.corp.test"), Some([10, 1, 2, 3].into()));
     output("ip", "addr del 10.99.7.1/32 dev lo");
     drop(server);
     host

@@ -17,6 +17,7 @@ mod chaos;
 mod compose;
 mod conform;
 mod daemon;
+mod damaged;
 mod debug;
 mod engine;
 mod exchange;

@@ -1,0 +1,93 @@
+//! Tests what becomes of containers and builds when files of the data root are lost or wrong.
+
+use std::fs;
+
+use anyhow::{Context, ensure};
+use shoal_tests::builds::BuildClient;
+use shoal_tests::command::run;
+use shoal_tests::image;
+use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::wait::until;
+
+use crate::service::{PAGE, converged, fetch, node_address};
+
+#[test]
+fn containers_leave_networks_whose_files_are_lost() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("lostnet", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "network create local")?;
+    lab.ok("m1", "network create -d overlay wide")?;
+    let alone = format!(
+        "run -d --name alone --network local -p 8081:80 {} sleep 1000",
+        image::NAME
+    );
+    lab.ok("m1", &alone)?;
+    let services = [("bridged", 8082, ""), ("overlaid", 8083, " --network wide")];
+    for (name, port, more) in services {
+        let options = format!("--restart-delay 0s -p mode=host,published={port},target=80{more}");
+        lab.service("m1", name, &options, &["sh", "-c", PAGE])?;
+        converged(&lab, "m1", name, "1/1")?;
+    }
+    let address = node_address(&lab, "m1")?;
+
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    fs::remove_dir_all(format!("{}/m1/data/network", lab.dir()))?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    for (name, port, _) in services {
+        let url = format!("http://{address}:{port}/");
+        until(30, &format!("{name} answers"), || {
+            fetch(&lab, "m1", &url).map(drop)
+        })?;
+    }
+    let ports = lab.ok("m1", "port alone")?;
+    ensure!(ports.is_empty(), "the dead port is shown: {ports}");
+
+    lab.ok("m1", "network create local")?;
+    lab.ok("m1", "restart -t 0 alone")?;
+    ensure!(lab.ok("m1", "port alone")?.contains(":8081"));
+    lab.down()
+}
+
+#[test]
+fn the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("badcache", 1, 0, &["--no-cluster"])?;
+    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
+        return Ok(());
+    };
+    lab.load_image(&["m1"])?;
+    let context = format!("{}/context", lab.dir());
+    fs::create_dir(&context)?;
+    let build = |last: &str| {
+        let base = image::NAME;
+        let text = format!("FROM {base} AS first\nRUN echo right >/mark\nFROM {base}\n{last}\n");
+        fs::write(format!("{context}/Dockerfile"), text)?;
+        client.ok(&format!("build -t app {context}"))?;
+        client.ok("run --rm app cat /copy")
+    };
+    ensure!(build("RUN --mount=from=first,target=/in cp /in/mark /copy")? == "right");
+
+    // Only the cache has the layer of the first stage.
+    let layers = fs::read_dir(format!("{}/m1/data/image/layers", lab.dir()))?;
+    let mut marks = layers
+        .flatten()
+        .map(|layer| layer.path().join("files/mark"));
+    fs::write(
+        marks
+            .find(|mark| mark.exists())
+            .context("no layer has the file")?,
+        "wrong\n",
+    )?;
+    let copy = "COPY --from=first /mark /copy";
+    ensure!(build(copy)? == "wrong");
+
+    let told = run(&binary(), &["-H", &lab.socket("m1"), "image", "verify"])?.ok()?;
+    ensure!(told.contains("outside of images: layer "), "{told}");
+    ensure!(build(copy)? == "right");
+    lab.down()
+}
