@@ -175,10 +175,16 @@ fn explain(registry: &str, host: &str, error: &rustls::Error) -> Option<String> 
         rustls::Error::AlertReceived(
             alert @ (AlertDescription::CertificateRequired
             | AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateRevoked
             | AlertDescription::UnknownCA),
         ) => Some(format!(
             "it does not accept this client without a valid certificate ({alert:?}). Copy one to \
              {folder}/client.cert, and its private key to {folder}/client.key"
+        )),
+        rustls::Error::AlertReceived(AlertDescription::HandshakeFailure) => Some(format!(
+            "it has refused the TLS handshake. It may demand a client certificate in {folder}, or offer none of \
+             the ciphers AES-GCM and ChaCha20 with the curves X25519, P-256 and P-384"
         )),
         _ => None,
     }

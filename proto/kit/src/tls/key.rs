@@ -74,21 +74,37 @@ pub enum CertificatesError {
     Missing { path: PathBuf },
 }
 
-/// Reads all certificates of a PEM file.
+/// Reads all certificates of a PEM file. Skips damaged ones, as Go does.
 ///
 /// # Errors
-/// Fails if the file cannot be read, has no certificate, or has a damaged one.
+/// Fails if the file cannot be read, or has no intact certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificatesError> {
-    let path = path.to_owned();
-    let found: Result<Vec<_>, _> = read_pem(&path)
-        .map_err(pem::Error::Io)
-        .and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect());
+    const BEGIN: &str = "-----BEGIN ";
 
-    match found {
-        Ok(found) if found.is_empty() => Err(CertificatesError::Missing { path }),
-        Ok(found) => Ok(found),
-        Err(source) => Err(CertificatesError::Read { path, source }),
+    let unreadable = |source| CertificatesError::Read {
+        path: path.to_owned(),
+        source,
+    };
+    let text = read_pem(path).map_err(|error| unreadable(pem::Error::Io(error)))?;
+    let (mut found, mut damage) = (Vec::new(), None);
+    for block in text.split(BEGIN).skip(1) {
+        match CertificateDer::from_pem_slice(format!("{BEGIN}{block}").as_bytes()) {
+            Ok(certificate) => found.push(certificate),
+            Err(pem::Error::NoItemsFound) => {}
+            Err(error) => damage = Some(error),
+        }
     }
+    match damage {
+        None if found.is_empty() => {
+            return Err(CertificatesError::Missing {
+                path: path.to_owned(),
+            });
+        }
+        Some(error) if found.is_empty() => return Err(unreadable(error)),
+        Some(_) => tracing::warn!(path = %path.display(), "skipping a damaged certificate"),
+        None => {}
+    }
+    Ok(found)
 }
 
 /// Reads a PEM file. A chain that was joined from several files can have a byte-order mark before each
@@ -159,6 +175,23 @@ mod tests {
             let found = certificates(file.path()).unwrap();
             assert_eq!(found, [made.cert.der().clone(), made.cert.der().clone()]);
         }
+    }
+
+    #[test]
+    fn a_damaged_certificate_hides_no_other() {
+        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let (whole, file) = (made.cert.pem(), tempfile::NamedTempFile::new().unwrap());
+        let half = &whole[..100];
+        std::fs::write(&file, format!("{half}\n{whole}{half}")).unwrap();
+        assert_eq!(
+            certificates(file.path()).unwrap(),
+            [made.cert.der().clone()]
+        );
+        std::fs::write(&file, half).unwrap();
+        assert!(matches!(
+            certificates(file.path()),
+            Err(CertificatesError::Read { .. })
+        ));
     }
 
     #[test]

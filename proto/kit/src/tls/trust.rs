@@ -248,6 +248,11 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
             "has a critical extension that is not supported, such as certificatePolicies".to_owned()
         }
         CertificateError::NotValidForName => format!("is not valid for the name {host}"),
+        CertificateError::NotValidForNameContext { presented, .. }
+            if presented.contains(&format!("DnsName({host:?})")) =>
+        {
+            format!("has {host} as a DNS name: issue one with the subjectAltName IP:{host}")
+        }
         CertificateError::NotValidForNameContext { presented, .. } => {
             let names = names(presented);
             format!("is not valid for the name {host}, only for {names}")
@@ -257,6 +262,9 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet. Compare the clocks of both machines".to_owned()
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
+            "is signed with an algorithm that is not supported, such as SHA-1".to_owned()
         }
         other => format!("is invalid: {other}"),
     };
