@@ -46,7 +46,7 @@ impl Services {
     /// Empties the cache when a layer turns out to be damaged. Any result may hold copies of the wrong files.
     fn watch_damage(services: &Arc<Self>) {
         let weak = Arc::downgrade(services);
-        services.images.on_damage(move || {
+        services.images.layers().on_damage(move || {
             if let Some(services) = weak.upgrade() {
                 services.digests.clear();
                 services.cache.clear();

@@ -258,6 +258,7 @@ impl Cache {
         }
         let outputs = std::mem::take(&mut state.outputs);
         drop(state);
+        self.sync();
         if !outputs.is_empty() {
             tracing::warn!(
                 results = outputs.len(),

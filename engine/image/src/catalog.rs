@@ -24,7 +24,6 @@ use super::types::ImageRecord;
 mod disk;
 
 use disk::Log;
-pub(super) use disk::Outline;
 
 /// An image in the catalog.
 #[derive(Debug, Clone)]
@@ -84,6 +83,11 @@ impl ImageEntry {
         }
     }
 
+    /// Returns whether the configuration is damaged (see `stand_in.rs`).
+    pub(super) fn is_stand_in(&self) -> bool {
+        self.document.stand_in.is_some()
+    }
+
     pub(super) fn id(&self) -> Digest {
         self.record.id
     }
@@ -93,7 +97,7 @@ impl ImageEntry {
 impl PartialEq for ImageEntry {
     fn eq(&self, other: &Self) -> bool {
         let stored = |image: &Self| (image.id(), image.parent, image.last_tag, image.last_used);
-        stored(self) == stored(other) && self.document.is_stand_in == other.document.is_stand_in
+        stored(self) == stored(other) && self.is_stand_in() == other.is_stand_in()
     }
 }
 
@@ -143,10 +147,7 @@ impl Catalog {
             self.manifests.read(content, target);
         }
         let is_known = |target: &Digest| self.manifests.get(target).is_some();
-        let waits = |tag: &Reference| {
-            self.get(tag)
-                .is_some_and(|image| image.document.is_stand_in)
-        };
+        let waits = |tag: &Reference| self.get(tag).is_some_and(|image| image.is_stand_in());
         let known = self
             .targets
             .iter()

@@ -78,7 +78,7 @@ pub(super) fn commit(
         .load()
         .images
         .get(&request.image)
-        .filter(|image| !image.document.is_stand_in)
+        .filter(|image| !image.is_stand_in())
         .map(|image| image.document.clone());
     let created = inner.options.clock.now();
     let json = NewDocument {

@@ -251,6 +251,21 @@ impl ContentStore {
         self.state().bytes
     }
 
+    /// Adds the files that somebody has put into the store since it was opened.
+    pub(crate) fn find_new_files(&self) -> Result<(), ContentError> {
+        let mut state = self.state();
+        for entry in self.blobs.entries()? {
+            let digest = entry.name.to_str().and_then(Digest::from_hex);
+            if let Some(digest) = digest.filter(|digest| !state.known.contains_key(digest)) {
+                state.learn(
+                    digest,
+                    self.blobs.stat(&entry.name)?.map_or(0, |found| found.size),
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Protects a content from deletion. Returns `None` if the store does not have it.
     pub fn pin(self: &Arc<Self>, digest: &Digest) -> Option<ContentPin> {
         let mut state = self.state();

@@ -6,6 +6,7 @@ use shoal_proto::time::Timestamp;
 
 use super::digest::Digest;
 use super::platform::Platform;
+use super::stand_in::Outline;
 use shoal_model::go_json::{self, JsonError};
 use shoal_model::{ContainerConfig, ImageConfig};
 
@@ -45,9 +46,9 @@ pub struct Document {
     pub(super) rootfs: Option<RootFs>,
     #[serde(deserialize_with = "shoal_model::null_as_default")]
     pub(super) history: Vec<HistoryEntry>,
-    /// Whether the real configuration is damaged (see `stand_in.rs`).
+    /// Set if the real configuration is damaged, and this is its stand-in.
     #[serde(skip)]
-    pub(super) is_stand_in: bool,
+    pub(super) stand_in: Option<Outline>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

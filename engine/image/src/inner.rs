@@ -2,7 +2,7 @@
 //! change of the catalog goes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
 use shoal_engine_sys::fs::Directory;
@@ -17,8 +17,9 @@ use super::failure::failed;
 use super::layer::{LayerPin, LayerStore};
 use super::reference::Reference;
 use super::types::{ImageEvent, ImageObserver, ImageStoreOptions, ImageUser, ImageUsers};
+use crate::reserve;
 use crate::snapshot::Snapshots;
-use crate::{reserve, stand_in};
+use crate::stand_in::{self, Spared};
 
 pub(super) struct Inner {
     pub(super) options: ImageStoreOptions,
@@ -36,8 +37,7 @@ pub(super) struct Inner {
     pub(super) kept: Mutex<Vec<LayerPin>>,
     pub(super) users: RwLock<Option<Arc<dyn ImageUsers>>>,
     pub(super) observer: RwLock<Option<Arc<dyn ImageObserver>>>,
-    /// Called when a check has found that the files of a layer were wrong.
-    pub(super) on_damage: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    pub(super) spared: Spared,
 }
 
 impl Inner {
@@ -98,7 +98,7 @@ impl Inner {
     fn write(&self, catalog: &mut Catalog) -> Result<(), Failure> {
         reserve::with_space(self.root(), || catalog.write(self.root()))
             .map_err(|error| failed("cannot write the catalog of images", &error))?;
-        reserve::fill(self.root());
+        reserve::fill(self.root(), catalog.log.catalog_bytes());
         Ok(())
     }
 

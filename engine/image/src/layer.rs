@@ -27,7 +27,7 @@ use std::io::{self, BufRead, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
@@ -147,6 +147,7 @@ pub struct LayerStore {
     changing: Mutex<()>,
     next: AtomicU64,
     limits: Limits,
+    listener: OnceLock<damage::Listener>,
 }
 
 /// A reference to a layer that keeps the store from deleting it during an operation.
@@ -246,6 +247,7 @@ impl LayerStore {
             changing: Mutex::default(),
             next: AtomicU64::new(0),
             limits,
+            listener: OnceLock::new(),
         };
 
         store.repair_links().map_err(failed)?;
@@ -470,6 +472,9 @@ impl LayerStore {
             }
             // The new files may replace those of an existing layer, if anything has changed them.
             if self.is_intact(&record.digest) && self.is_touched(&record.digest) {
+                if self.write_tar(&record.digest, &mut io::sink()).is_err() {
+                    self.tell_damage();
+                }
                 self.mark_damaged(&record.digest);
             }
             self.commit(record, &place)

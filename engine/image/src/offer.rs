@@ -18,11 +18,7 @@ use crate::types::ByteStream;
 /// images for other platforms do not matter.
 pub(super) fn is_possible(inner: &Inner, name: &str) -> bool {
     let catalog = inner.catalog.load();
-    let Some(image) = catalog
-        .find(name)
-        .ok()
-        .filter(|image| !image.document.is_stand_in)
-    else {
+    let Some(image) = catalog.find(name).ok().filter(|image| !image.is_stand_in()) else {
         return false;
     };
     let target = catalog.target_of(name, &image.id());

@@ -7,13 +7,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use arc_swap::ArcSwap;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
-use crate::catalog::{Catalog, ImageEntry, Outline};
+use crate::catalog::{Catalog, ImageEntry};
 use crate::content::ContentStore;
 use crate::digest::Digest;
 use crate::document::{Document, LONGEST_DOCUMENT};
@@ -21,9 +21,10 @@ use crate::failure::{failed, invalid};
 use crate::inner::Inner;
 use crate::layer::stream::Limits;
 use crate::layer::{LayerPin, LayerStore};
+use crate::reserve;
 use crate::snapshot::{SnapshotDriver, Snapshots};
+use crate::stand_in::{Outline, Spared};
 use crate::types::ImageStoreOptions;
-use crate::{reserve, stand_in};
 
 /// Opens the store. The layers `kept` stay, even if nothing uses them.
 pub(super) fn open(
@@ -52,7 +53,9 @@ pub(super) fn open(
         )
     })?;
     catalog.read_manifests(&content);
-    files.add_unlisted(&mut catalog);
+    if catalog.is_outdated(layers.root()) {
+        files.add_unlisted(&mut catalog);
+    }
 
     // Add references to the layers of all images and containers first, because `collect`
     // deletes all layers without references.
@@ -64,6 +67,7 @@ pub(super) fn open(
     }
     let snapshots = Snapshots::open(&options.root, Arc::clone(&layers), driver)?;
     let kept = kept.iter().filter_map(|layer| layers.pin(layer)).collect();
+    let spared = Spared::new(&catalog, &layers);
     layers.collect();
     content.keep_only(catalog.settle(true));
 
@@ -79,7 +83,7 @@ pub(super) fn open(
         kept: Mutex::new(kept),
         users: RwLock::default(),
         observer: RwLock::default(),
-        on_damage: OnceLock::new(),
+        spared,
     });
     inner.sync_later();
     Ok(inner)
@@ -125,10 +129,7 @@ impl Files<'_> {
     fn document(&self, image: &Digest, outline: &Outline) -> Option<Document> {
         let lost = self.lost.borrow();
         let read = read_document(self.content, image);
-        let layers = match &read {
-            Ok(document) => document.layers(),
-            Err(_) => outline.layers.as_deref().unwrap_or_default(),
-        };
+        let layers = read.as_ref().map(Document::layers).unwrap_or_default();
         if lost.contains(image) || layers.iter().any(|layer| lost.contains(layer)) {
             tracing::error!(%image, "dropping an image that was not on disk yet when the machine stopped");
             return None;
@@ -137,7 +138,7 @@ impl Files<'_> {
             tracing::error!(%image, %failure, "the configuration of an image is damaged: run 'shoal image verify'");
             // A pull would take the damaged file for the configuration.
             self.content.check(image);
-            stand_in::document(outline, self.layers)
+            outline.document()
         }))
     }
 

@@ -146,7 +146,7 @@ pub(super) fn is_current(
     let image = catalog.images.get(id);
     let is_intact = image.is_some_and(|image| {
         let mut layers = image.record.layers.iter();
-        !image.document.is_stand_in && layers.all(|layer| inner.layers.is_intact(layer))
+        !image.is_stand_in() && layers.all(|layer| inner.layers.is_intact(layer))
     });
     let scope = if inner.keep_packed.load(Ordering::Relaxed) {
         Scope::Stored

@@ -90,6 +90,7 @@ fn remove_by(
                     deleted: Some(id.to_string()),
                 });
                 release_layers(inner, &image.record.layers, &mut removed);
+                inner.spared.release(&id, &inner.layers);
             }
         }
     }
@@ -145,7 +146,7 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
                 || unused_since.is_some_and(|since| image.last_use() > since)
                 || !filters.prunes_labels(&labels)
                 // Nobody knows its labels.
-                || image.document.is_stand_in && filters.contains("label!")
+                || image.is_stand_in() && filters.contains("label!")
         })
     };
     let variants = catalog.variants();

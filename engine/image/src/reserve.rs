@@ -8,7 +8,7 @@ use shoal_engine_sys::fs::Directory;
 
 const NAME: &str = "reserve";
 
-/// Size of the file in bytes.
+/// Smallest size of the file in bytes.
 const SIZE: usize = 1 << 20;
 
 /// Deletes the file. Returns whether it existed.
@@ -18,10 +18,12 @@ pub(super) fn release(root: &Directory) -> bool {
     existed && root.remove_tree(name).is_ok()
 }
 
-/// Creates the file if it is missing and the disk has space.
-pub(super) fn fill(root: &Directory) {
+/// Creates the file if it is missing and the disk has space. It grows with the catalog, which has `catalog_bytes` and
+/// is written anew when an image is deleted.
+pub(super) fn fill(root: &Directory, catalog_bytes: usize) {
     let name = OsStr::new(NAME);
-    if matches!(root.stat(name), Ok(Some(_))) {
+    let size = (2 * catalog_bytes).next_power_of_two().max(SIZE);
+    if matches!(root.stat(name), Ok(Some(file)) if file.size >= size as u64) {
         return;
     }
     // Bytes that differ, because some file systems store no zeros and compress repetitions.
@@ -32,14 +34,18 @@ pub(super) fn fill(root: &Directory) {
         state ^= state << 17;
         state.to_le_bytes()[0]
     })
-    .take(SIZE)
+    .take(size)
     .collect();
-    let written = root
-        .create_file(name, 0o600)
-        .and_then(|mut file| file.write_all(&bytes));
-    if let Err(error) = written {
+    // A smaller file stays if the disk has no space for this one.
+    let new = OsStr::new("reserve.new");
+    let write = || {
+        root.remove_tree(new)?;
+        root.create_file(new, 0o600)?.write_all(&bytes)?;
+        root.rename(new, root, name)
+    };
+    if let Err(error) = write() {
         tracing::warn!(%error, "cannot reserve disk space for the deletion of images");
-        drop(root.remove_tree(name));
+        drop(root.remove_tree(new));
     }
 }
 
@@ -62,9 +68,14 @@ mod tests {
     fn the_space_is_given_free_once() {
         let folder = tempfile::tempdir().expect("folder");
         let root = Directory::open(folder.path()).expect("open");
-        fill(&root);
+        fill(&root, 0);
         let path = folder.path().join(NAME);
         assert_eq!(std::fs::metadata(&path).expect("file").len(), SIZE as u64);
+        fill(&root, SIZE);
+        assert_eq!(
+            std::fs::metadata(&path).expect("file").len(),
+            2 * SIZE as u64
+        );
 
         let full = || io::Error::from(io::ErrorKind::StorageFull);
         let mut calls = 0;

@@ -147,6 +147,7 @@ impl Selection {
         let mut layers = BTreeSet::new();
         for chosen in &mut selection.images {
             // Later, the client would only see that the archive ends too early.
+            crate::stand_in::refuse(&chosen.image, &chosen.name())?;
             verify::ensure_readable(inner, &chosen.image.id(), &chosen.name())?;
             chosen.form = match original(inner, &catalog, chosen, platform.is_some())? {
                 Some(packed) => packed,

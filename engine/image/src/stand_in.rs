@@ -1,46 +1,126 @@
 //! Images whose configuration was missing or damaged when the store was opened.
 //!
-//! Such an image keeps its names and its layers. A stand-in takes the place of its configuration, so the image can
-//! be listed and removed. Nothing can be made from it until a pull, a load, a build or the user brings the
-//! configuration back.
+//! Such an image keeps its names, and [`Spared`] keeps its layers. A stand-in without layers takes the place of its
+//! configuration, so the image can be listed and removed. Nothing can be made from it until a pull, a load, a build
+//! or the user brings the configuration back.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use shoal_proto::error::Failure;
+use serde::{Deserialize, Serialize};
+use shoal_proto::error::{Failure, chain};
 
-use crate::catalog::{ImageEntry, Outline};
+use crate::catalog::{Catalog, ImageEntry};
 use crate::digest::Digest;
-use crate::document::{Document, RootFs};
+use crate::document::Document;
 use crate::inner::Inner;
 use crate::layer::{LayerPin, LayerStore};
 use crate::open::read_document;
 use crate::platform::Platform;
 
-/// Returns the stand-in for the configuration of an image.
-pub(super) fn document(outline: &Outline, store: &LayerStore) -> Document {
-    // Older versions of Shoal did not note the layers, so each one may belong to the image.
-    let all = || store.all().iter().map(|layer| layer.digest).collect();
-    let platform = outline
-        .platform
-        .as_deref()
-        .map_or_else(Platform::host, Platform::parse);
-    Document {
-        architecture: platform.architecture,
-        variant: platform.variant,
-        os: platform.os,
-        comment: "the configuration is damaged: run 'shoal image verify'".to_owned(),
-        rootfs: Some(RootFs {
-            kind: "layers".to_owned(),
-            diff_ids: outline.layers.clone().unwrap_or_else(all),
-        }),
-        is_stand_in: true,
-        ..Document::default()
+/// What the catalog repeats of an image's configuration, in case that gets damaged. Later versions of Shoal than
+/// 485eb5d write these fields, which older versions ignore.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Outline {
+    /// Short digests of the layers. Whole ones would make the catalog three times as long.
+    layers: Option<Vec<String>>,
+    platform: Option<String>,
+}
+
+impl Outline {
+    pub(super) fn of(image: &ImageEntry) -> Self {
+        image.document.stand_in.clone().unwrap_or_else(|| Self {
+            layers: Some(image.record.layers.iter().map(Digest::short).collect()),
+            platform: Some(image.record.platform().to_string()),
+        })
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        self.layers.is_none()
+    }
+
+    /// Returns the stand-in for the configuration.
+    pub(super) fn document(&self) -> Document {
+        let platform = self
+            .platform
+            .as_deref()
+            .map_or_else(Platform::host, Platform::parse);
+        Document {
+            architecture: platform.architecture,
+            variant: platform.variant,
+            os: platform.os,
+            comment: "the configuration is damaged: run 'shoal image verify'".to_owned(),
+            stand_in: Some(self.clone()),
+            ..Document::default()
+        }
+    }
+}
+
+/// The layers that stay for each image with a stand-in.
+#[derive(Default)]
+pub(super) struct Spared(Mutex<BTreeMap<Digest, Vec<Digest>>>);
+
+impl Spared {
+    /// Adds references to the layers. All other users of layers must have added theirs.
+    pub(super) fn new(catalog: &Catalog, store: &Arc<LayerStore>) -> Self {
+        let outlines = catalog
+            .images
+            .values()
+            .filter_map(|image| Some((image.id(), &image.document.stand_in.as_ref()?.layers)));
+        let (known, unknown): (Vec<_>, Vec<_>) = outlines.partition(|(_, layers)| layers.is_some());
+        if known.is_empty() && unknown.is_empty() {
+            return Self::default();
+        }
+        let mut by_short: HashMap<String, Vec<Digest>> = HashMap::new();
+        for layer in store.all() {
+            by_short
+                .entry(layer.digest.short())
+                .or_default()
+                .push(layer.digest);
+        }
+        let mut spared: BTreeMap<Digest, Vec<Digest>> = BTreeMap::new();
+        for (id, shorts) in known {
+            let layers = shorts
+                .iter()
+                .flatten()
+                .filter_map(|short| by_short.get(short));
+            spared.insert(id, layers.flatten().copied().collect());
+        }
+        if !unknown.is_empty() {
+            // Without an outline, each unused layer may belong to the image, or be what a power failure has left.
+            let unused = by_short
+                .values()
+                .flatten()
+                .filter(|layer| store.count(layer) == 0);
+            let whole = Vec::from_iter(unused.filter(|layer| store.check(layer)).copied());
+            spared.extend(unknown.into_iter().map(|(id, _)| (id, whole.clone())));
+        }
+        let pins = spared
+            .values()
+            .flatten()
+            .filter_map(|layer| store.pin(layer));
+        pins.for_each(LayerPin::keep);
+        Self(Mutex::new(spared))
+    }
+
+    /// Gives up the layers that stay for an image. Blocks the calling thread.
+    pub(super) fn release(&self, image: &Digest, store: &LayerStore) {
+        let layers = self
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(image);
+        for layer in layers.into_iter().flatten() {
+            if let Err(error) = store.release(&layer) {
+                tracing::warn!(%layer, "cannot remove an unused layer: {}", chain(&error));
+            }
+        }
     }
 }
 
 /// Fails if an image has a stand-in. The error says "not found", because clients then pull the image.
 pub(super) fn refuse(image: &ImageEntry, name: &str) -> Result<(), Failure> {
-    if !image.document.is_stand_in {
+    if !image.is_stand_in() {
         return Ok(());
     }
     Err(Failure::not_found(format!(
@@ -55,38 +135,35 @@ pub(super) fn refuse(image: &ImageEntry, name: &str) -> Result<(), Failure> {
 /// # Errors
 /// Fails if the configuration is still damaged, or the disk cannot be written.
 pub(super) fn replace(inner: &Inner, id: &Digest) -> Result<(), Failure> {
-    let is_stand_in = |image: &&Arc<ImageEntry>| image.document.is_stand_in;
-    if inner
-        .catalog
-        .load()
-        .images
-        .get(id)
-        .filter(is_stand_in)
-        .is_none()
-    {
+    let stand_in = |catalog: &Catalog| {
+        catalog
+            .images
+            .get(id)
+            .filter(|image| image.is_stand_in())
+            .cloned()
+    };
+    if stand_in(&inner.catalog.load()).is_none() {
         return Ok(());
     }
     let document = read_document(&inner.content, id)?;
-    // The store does not know a file that the user has put back.
-    let _config = inner.content.put(&inner.content.read(id)?)?;
     let pins = inner.layers.pin_all(document.layers());
-    let replaced = inner.change(|catalog| {
-        let Some(old) = catalog.images.get(id).filter(is_stand_in).cloned() else {
-            return Ok(None);
+    let is_replaced = inner.change(|catalog| {
+        let Some(old) = stand_in(catalog) else {
+            return Ok(false);
         };
         let entry = ImageEntry {
             last_used: old.last_used,
             ..ImageEntry::new(*id, document, old.parent, old.last_tag)
         };
         catalog.images.insert(*id, Arc::new(entry));
+        // The user may also have put manifests and packed layers back.
+        inner.content.find_new_files()?;
         catalog.read_manifests(&inner.content);
-        Ok(Some(old))
+        Ok(true)
     })?;
-    if let Some(old) = replaced {
+    if is_replaced {
         pins.into_iter().for_each(LayerPin::keep);
-        for layer in &old.record.layers {
-            inner.layers.release(layer)?;
-        }
+        inner.spared.release(id, &inner.layers);
     }
     Ok(())
 }

@@ -130,11 +130,6 @@ impl ImageStore {
             .unwrap_or_else(PoisonError::into_inner) = Some(observer);
     }
 
-    /// Sets the function that a check calls when it has found wrong files in a layer. Only the first one counts.
-    pub fn on_damage(&self, listener: impl Fn() + Send + Sync + 'static) {
-        drop(self.inner.on_damage.set(Box::new(listener)));
-    }
-
     /// Finds an image by its name, its digest reference, its ID or the beginning of its ID.
     ///
     /// # Errors
@@ -200,7 +195,8 @@ impl ImageStore {
     /// Reserves disk space with which images can be deleted when the disk is full. The engine calls this
     /// after it has started, because starting needs the space, too.
     pub fn reserve_space(&self) {
-        reserve::fill(self.inner.layers.root());
+        let catalog_bytes = self.inner.catalog.load().log.catalog_bytes();
+        reserve::fill(self.inner.layers.root(), catalog_bytes);
     }
 
     /// Returns the number of images.

@@ -62,7 +62,7 @@ pub(super) fn check(
         catalog
             .images
             .get(id)
-            .is_some_and(|image| image.document.is_stand_in)
+            .is_some_and(|image| image.is_stand_in())
     };
     let is_back = is_stand_in(&inner.catalog.load()) && stand_in::replace(inner, id).is_ok();
     let catalog = inner.catalog.load_full();
@@ -204,9 +204,7 @@ fn check_layer<'a>(
                 State::Damaged
             }
         };
-        if let Some(listener) = inner.on_damage.get() {
-            listener();
-        }
+        layers.tell_damage();
         if state == State::Restored {
             return state;
         }

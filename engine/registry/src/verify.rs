@@ -55,23 +55,39 @@ pub(crate) fn verify(
             targets.push(target);
         }
     }
-    let others = is_all.then(|| check_others(shared.images.clone()));
-    let images = check_all(shared, targets, request.credentials, Depth::Full);
-    // An error ends the stream, so the images come last.
-    Ok(Box::pin(
-        futures::stream::iter(others).flatten().chain(images),
-    ))
+    Ok(stream(move |reporter| async move {
+        let mut lost = repair(
+            &shared,
+            targets,
+            &request.credentials,
+            Depth::Full,
+            &reporter,
+        )
+        .await?;
+        if is_all {
+            lost.extend(check_others(&shared.images, &reporter).await?);
+        }
+        conclude(&lost)
+    }))
 }
 
-/// Checks the layers of the build cache, and those of containers whose images are gone.
-fn check_others(images: ImageStore) -> ProgressStream {
-    stream(move |reporter| async move {
-        let checked = spawn_blocking(move || images.check_other_layers()).await;
-        for one in checked.map_err(|error| Failure::internal(&error))? {
-            say(&reporter, "outside of images", describe_damage(&one)).await;
+/// Checks the layers of the build cache, and those of containers whose images are gone. Returns names for the
+/// layers that are still damaged.
+async fn check_others(images: &ImageStore, reporter: &Reporter) -> Result<Vec<String>, Failure> {
+    let store = images.clone();
+    let checked = spawn_blocking(move || store.check_other_layers()).await;
+    let mut lost = Vec::new();
+    for one in checked.map_err(|error| Failure::internal(&error))? {
+        say(reporter, "outside of images", describe_damage(&one)).await;
+        // The build cache has given up its damaged layers.
+        if !one.restored && images.layers().record(&one.digest).is_some() {
+            lost.push(format!(
+                "a removed one with the layer {}",
+                one.digest.short()
+            ));
         }
-        Ok(())
-    })
+    }
+    Ok(lost)
 }
 
 /// Checks images and repairs them if necessary. The stream ends with an error if an image is still damaged.
@@ -82,28 +98,43 @@ pub(crate) fn check_all(
     depth: Depth,
 ) -> ProgressStream {
     stream(move |reporter| async move {
-        let mut seen = BTreeSet::new();
-        let mut damaged = Vec::new();
-        for target in targets {
-            if !check(&shared, &target, depth, &credentials, &mut seen, &reporter).await? {
-                damaged.push(target);
-            }
-        }
-        // The repair of another image may have brought common parts back.
-        let mut lost = Vec::new();
-        for target in damaged {
-            if is_repaired(&shared, &target, &mut seen).await? {
-                say(&reporter, &target.name, "repaired".to_owned()).await;
-            } else {
-                lost.push(target.name);
-            }
-        }
-        if lost.is_empty() {
-            return Ok(());
-        }
-        let text = format!("damaged images: {}", lost.join(", "));
-        Err(Failure::new(ErrorKind::Internal, text))
+        conclude(&repair(&shared, targets, &credentials, depth, &reporter).await?)
     })
+}
+
+/// Checks images and repairs them if necessary. Returns the names of those that are still damaged.
+async fn repair(
+    shared: &Arc<Shared>,
+    targets: Vec<Target>,
+    credentials: &BTreeMap<String, Credentials>,
+    depth: Depth,
+    reporter: &Reporter,
+) -> Result<Vec<String>, Failure> {
+    let mut seen = BTreeSet::new();
+    let mut damaged = Vec::new();
+    for target in targets {
+        if !check(shared, &target, depth, credentials, &mut seen, reporter).await? {
+            damaged.push(target);
+        }
+    }
+    // The repair of another image may have brought common parts back.
+    let mut lost = Vec::new();
+    for target in damaged {
+        if is_repaired(shared, &target, &mut seen).await? {
+            say(reporter, &target.name, "repaired".to_owned()).await;
+        } else {
+            lost.push(target.name);
+        }
+    }
+    Ok(lost)
+}
+
+fn conclude(lost: &[String]) -> Result<(), Failure> {
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let text = format!("damaged images: {}", lost.join(", "));
+    Err(Failure::new(ErrorKind::Internal, text))
 }
 
 fn all(images: &ImageStore) -> Result<Vec<String>, Failure> {

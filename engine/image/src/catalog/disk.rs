@@ -26,11 +26,15 @@ use super::{Catalog, ImageEntry};
 use crate::digest::Digest;
 use crate::document::Document;
 use crate::reference::Reference;
+use crate::stand_in::Outline;
 
 /// Name of the catalog's file in the root directory of the store.
 const FILE: &str = "catalog.json";
 
 const LOG: &str = "catalog.log";
+
+/// File with the generation of the last catalog. It is not synced, so the number may be too small.
+const GENERATION: &str = "generation";
 
 /// Number of bytes that the log can always have.
 const SHORTEST: usize = 64 << 10;
@@ -58,7 +62,7 @@ struct Stored {
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pinned: BTreeSet<String>,
-    /// Number of times that the whole catalog has been written. Zero if a version of Shoal without the log
+    /// Number that rises whenever the whole catalog is written. Zero if a version of Shoal without the log
     /// has written it.
     #[serde(default, skip_serializing_if = "is_zero")]
     generation: u64,
@@ -80,24 +84,13 @@ struct StoredImage {
     outline: Outline,
 }
 
-/// What the catalog repeats of an image's configuration, in case that gets damaged. Later versions of Shoal than
-/// 485eb5d write these fields, which older versions ignore.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Outline {
-    pub(crate) layers: Option<Vec<Digest>>,
-    pub(crate) platform: Option<String>,
-}
-
 impl StoredImage {
     fn of(image: &ImageEntry) -> Self {
         Self {
             parent: image.parent,
             last_tag: image.last_tag,
             last_used: image.last_used,
-            outline: Outline {
-                layers: Some(image.record.layers.clone()),
-                platform: Some(image.record.platform().to_string()),
-            },
+            outline: Outline::of(image),
         }
     }
 }
@@ -216,6 +209,11 @@ impl Log {
             bytes: 0,
             limit: length.max(SHORTEST),
         }
+    }
+
+    /// Returns at least the size in bytes of the catalog's file.
+    pub(crate) fn catalog_bytes(&self) -> usize {
+        self.limit
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -341,15 +339,17 @@ impl Catalog {
         }
 
         for (id, image) in stored.images {
+            let Some(document) = document(&id, &image.outline) else {
+                catalog.is_stored = false;
+                continue;
+            };
+            let entry = ImageEntry {
+                last_used: image.last_used,
+                ..ImageEntry::new(id, document, image.parent, image.last_tag)
+            };
             // An older version of Shoal has written no outline. Without a file, the user may still restore it.
-            catalog.is_stored &= is_missing || image.outline.layers.is_some();
-            if let Some(document) = document(&id, &image.outline) {
-                let entry = ImageEntry {
-                    last_used: image.last_used,
-                    ..ImageEntry::new(id, document, image.parent, image.last_tag)
-                };
-                catalog.images.insert(id, Arc::new(entry));
-            }
+            catalog.is_stored &= is_missing || !image.outline.is_missing() || entry.is_stand_in();
+            catalog.images.insert(id, Arc::new(entry));
         }
 
         for (reference, id) in stored.references {
@@ -374,6 +374,11 @@ impl Catalog {
             tracing::debug!(%error, "cannot write the empty catalog of images");
         }
         Ok(catalog)
+    }
+
+    /// Returns whether the store has had a newer catalog than this one, which somebody has restored.
+    pub(crate) fn is_outdated(&self, directory: &Directory) -> bool {
+        last_generation(directory) > self.log.generation
     }
 
     /// Parses stored names, and leaves out those that refer to no image.
@@ -448,7 +453,7 @@ impl Catalog {
             origins: self.origins.iter().copied().collect(),
             dropped: self.dropped.iter().copied().collect(),
             pinned: self.pinned.iter().map(Reference::to_string).collect(),
-            generation: self.log.generation + 1,
+            generation: self.log.generation.max(last_generation(directory)) + 1,
         };
 
         let json = serde_json::to_vec(&stored).map_err(io::Error::other)?;
@@ -460,8 +465,22 @@ impl Catalog {
         if let Err(error) = directory.remove_tree(OsStr::new(LOG)) {
             tracing::warn!(%error, "cannot remove the old log of images");
         }
+        let note = || {
+            directory.remove_tree(OsStr::new(GENERATION))?;
+            let mut file = directory.create_file(OsStr::new(GENERATION), 0o600)?;
+            file.write_all(stored.generation.to_string().as_bytes())
+        };
+        if let Err(error) = note() {
+            tracing::debug!(%error, "cannot note the generation of the catalog");
+        }
         Ok(())
     }
+}
+
+/// Returns the generation of the last catalog that the store has written, or zero.
+fn last_generation(directory: &Directory) -> u64 {
+    let text = read_file(directory, GENERATION).ok().flatten();
+    serde_json::from_slice(&text.unwrap_or_default()).unwrap_or(0)
 }
 
 /// Returns the boot ID of the machine, which is different after each restart.

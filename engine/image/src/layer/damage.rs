@@ -40,7 +40,27 @@ pub(super) fn lost(digest: Digest) -> Known {
     }
 }
 
+/// Function that is called when the files of a layer were wrong.
+pub(super) struct Listener(Box<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for Listener {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Listener")
+    }
+}
+
 impl LayerStore {
+    /// Sets the function that is called when wrong files are found in a layer. Only the first one counts.
+    pub fn on_damage(&self, listener: impl Fn() + Send + Sync + 'static) {
+        drop(self.listener.set(Listener(Box::new(listener))));
+    }
+
+    pub(crate) fn tell_damage(&self) {
+        if let Some(Listener(listener)) = self.listener.get() {
+            listener();
+        }
+    }
+
     /// Pins the layers of an image. Adds those that the store has lost, so that they can be restored.
     pub(crate) fn pin_all(self: &Arc<Self>, layers: &[Digest]) -> Vec<LayerPin> {
         let mut known = self.known();

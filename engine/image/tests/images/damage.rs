@@ -350,3 +350,29 @@ async fn images_that_are_newer_than_the_catalog_stay_if_they_are_whole() {
     assert_eq!(fixture.store.count(), 2);
     fixture.assert_clean();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_digest_of_an_image_comes_back_with_its_files() {
+    let mut fixture = Fixture::new();
+    let (id, path) = two_images(&fixture).await;
+    let tag = Reference::parse("app:1").unwrap();
+    drop(fixture.store.packed(&tag, None).unwrap());
+    within_seconds(10, || fixture.store.is_synced()).await;
+    let (blobs, away) = (path.parent().unwrap(), fixture.host.path().join("away"));
+    fs::rename(blobs, &away).unwrap();
+    fixture.reopen();
+
+    for file in fs::read_dir(away).unwrap().flatten() {
+        fs::rename(file.path(), blobs.join(file.file_name())).unwrap();
+    }
+    assert!(
+        fixture
+            .store
+            .check(&id, Depth::Full, &mut BTreeSet::new())
+            .iter()
+            .all(|one| one.restored)
+    );
+    fixture.reopen();
+    assert!(fixture.store.has_manifest(&tag));
+    assert_eq!(fixture.check("other", Depth::Full), []);
+}
