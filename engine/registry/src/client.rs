@@ -112,8 +112,8 @@ impl Repository {
     }
 
     fn call(&self, method: Method, rest: &str, actions: &str) -> Result<Call<'_>, RegistryError> {
-        let url = self.endpoint.base.join(&format!("v2/{}/{rest}", self.path));
-        let mut url = url.map_err(|_| RegistryError::Redirect)?;
+        let url = self.endpoint.url(&format!("{}/{rest}", self.path));
+        let mut url = url.ok_or(RegistryError::Redirect)?;
         if let Some((key, value)) = &self.endpoint.parameter {
             url.query_pairs_mut().append_pair(key, value);
         }
@@ -225,7 +225,7 @@ impl Repository {
     /// Asks the registry once how to log in. Some hide their repositories from anonymous clients, and ask for
     /// a login only at `/v2/`. Returns whether the credentials are sent from now on.
     async fn learn_challenge(&self) -> bool {
-        let url = self.endpoint.base.join("v2/").ok();
+        let url = self.endpoint.url("");
         let is_registry = self.endpoint.role == Role::Registry;
         let Some(url) = url.filter(|_| is_registry && self.auth.may_ping()) else {
             return false;
@@ -278,14 +278,16 @@ impl Repository {
             if !(keeps_method || is_read && status.is_redirection()) {
                 return Ok(response);
             }
-            url = self.location(&response)?;
+            // The digest protects a blob, and other servers get no credentials.
+            let is_download = is_read && call.url.path().rsplit('/').nth(1) == Some("blobs");
+            url = self.location(&response, is_download)?;
         }
         Err(RegistryError::Redirect)
     }
 
     /// Returns the URL in the header `Location`. Refuses to leave TLS, unless the registry may lack
-    /// it.
-    fn location(&self, response: &Response) -> Result<Url, RegistryError> {
+    /// it, or `may_be_plain` is true.
+    fn location(&self, response: &Response, may_be_plain: bool) -> Result<Url, RegistryError> {
         let text = response.headers().get(LOCATION);
         let text = text.and_then(|text| text.to_str().ok());
         let url = text
@@ -294,7 +296,8 @@ impl Repository {
         let url = self.endpoint.with_tls(url);
         match url.scheme() {
             "https" => Ok(url),
-            "http" if self.endpoint.insecure => Ok(url),
+            "http" if self.endpoint.insecure || may_be_plain => Ok(url),
+            "http" => Err(RegistryError::PlainRedirect(host_of(&url))),
             _ => Err(RegistryError::Redirect),
         }
     }
@@ -456,7 +459,7 @@ impl Repository {
         if response.status() == StatusCode::CREATED {
             return Ok(Upload::Mounted);
         }
-        Ok(Upload::At(self.location(&response)?))
+        Ok(Upload::At(self.location(&response, false)?))
     }
 
     /// Sends a whole blob to the place that [`Self::begin_upload`] has returned.
@@ -563,8 +566,7 @@ impl Repository {
     /// # Errors
     /// Fails if the registry cannot be reached or refuses the request.
     pub(crate) async fn ping(&self) -> Result<(), RegistryError> {
-        let url = self.endpoint.base.join("v2/");
-        let url = url.map_err(|_| RegistryError::Redirect)?;
+        let url = self.endpoint.url("").ok_or(RegistryError::Redirect)?;
         self.get(url, Vec::new()).await.map(drop)
     }
 

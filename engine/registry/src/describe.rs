@@ -28,7 +28,11 @@ async fn ask_mirrors<'a, T, F: Future<Output = Result<T, String>>>(
     limit: Duration,
     ask: impl Fn(&'a Repository) -> F,
 ) -> Option<T> {
-    for mirror in operation.mirrors() {
+    for mirror in operation
+        .mirrors()
+        .iter()
+        .filter(|mirror| !mirror.endpoint().is_for_digests)
+    {
         let answer = timeout(limit, ask(mirror)).await;
         match answer.unwrap_or_else(|_| Err(format!("no answer within {limit:?}"))) {
             Ok(found) => return Some(found),

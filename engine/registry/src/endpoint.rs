@@ -9,8 +9,9 @@ use ipnet::IpNet;
 use reqwest::{NoProxy, Proxy, Url};
 use shoal_proto::error::Failure;
 
+use crate::hosts::{self, Host};
 use crate::options::RegistryOptions;
-use crate::{hosts, tls};
+use crate::tls::{self, Files};
 
 /// Name of Docker Hub in references.
 pub(crate) const DOCKER_HUB: &str = "docker.io";
@@ -34,8 +35,12 @@ pub(crate) enum Role {
 /// A server that has the images of a registry.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
-    /// URL before `v2/`, such as `https://registry.example:5000/`.
+    /// URL before `prefix`, such as `https://registry.example:5000/`.
     pub(crate) base: Url,
+    /// `v2/`, unless `base` has this part or its replacement.
+    pub(crate) prefix: &'static str,
+    /// Whether the server is not asked what a tag means.
+    pub(crate) is_for_digests: bool,
     /// Whether the server may lack valid TLS.
     pub(crate) insecure: bool,
     pub(crate) role: Role,
@@ -54,6 +59,11 @@ impl Endpoint {
         host_of(&self.base)
     }
 
+    /// Returns the URL of a path of the distribution specification, which is given without `/v2/`.
+    pub(crate) fn url(&self, path: &str) -> Option<Url> {
+        self.base.join(&format!("./{}{path}", self.prefix)).ok()
+    }
+
     /// Returns the proxy through which a URL is requested, without its password.
     pub(crate) fn proxy_for(&self, url: &Url) -> Option<String> {
         let proxy = self
@@ -63,10 +73,14 @@ impl Endpoint {
         proxy.uri().authority().map(ToString::to_string)
     }
 
-    /// Corrects the URL of a registry behind a TLS proxy, which names itself without TLS.
+    /// Corrects the URL of a registry behind a TLS proxy, which names itself without TLS. A server on another port
+    /// may really lack it.
     pub(crate) fn with_tls(&self, mut url: Url) -> Url {
-        if self.base.scheme() == "https" && url.scheme() == "http" && url.host() == self.base.host()
-        {
+        let is_own = url.host() == self.base.host()
+            && url
+                .port()
+                .is_none_or(|port| Some(port) == self.base.port_or_known_default());
+        if self.base.scheme() == "https" && url.scheme() == "http" && is_own {
             // This fails only for changes between special and other schemes.
             let _ = url.set_scheme("https");
         }
@@ -98,27 +112,32 @@ pub(crate) async fn endpoints(
         for mirror in &options.mirrors {
             let base = Url::parse(mirror)
                 .map_err(|error| Failure::invalid(format!("invalid mirror {mirror:?}: {error}")))?;
-            let insecure = base.scheme() == "http" || is_insecure(options, &host_of(&base)).await;
-            endpoints.push(endpoint(options, base, insecure, Role::Mirror)?);
+            endpoints.push(endpoint(options, base, None, &Host::default(), Role::Mirror).await?);
         }
     }
-    if with_mirrors {
-        for mirror in hosts::mirrors(&options.certificates, domain)? {
-            let insecure = mirror.insecure || is_insecure(options, &host_of(&mirror.url)).await;
-            endpoints.push(Endpoint {
-                // The mirror may have images of several registries.
-                parameter: Some(("ns", domain.to_owned())),
-                headers: mirror.headers,
-                ..endpoint(options, mirror.url, insecure, Role::Mirror)?
-            });
-        }
+    let hosts = hosts::find(&options.certificates, domain)?;
+    // Another server may have images of several registries.
+    let namespace = || Some(("ns", domain.to_owned()));
+    for (url, host) in hosts.mirrors.into_iter().filter(|_| with_mirrors) {
+        endpoints.push(Endpoint {
+            parameter: namespace(),
+            ..endpoint(options, url, None, &host, Role::Mirror).await?
+        });
     }
     let host = if domain == DOCKER_HUB {
         DOCKER_HUB_HOST
     } else {
         domain
     };
-    endpoints.push(server(options, host).await?);
+    // containerd's own examples name Docker Hub's server so.
+    let server = hosts.server.filter(|url| host_of(url) != DOCKER_HUB);
+    let own = base_of(host)?;
+    let base = server.unwrap_or_else(|| own.clone());
+    let spelled = (host_of(&base) == host_of(&own)).then_some(host);
+    endpoints.push(Endpoint {
+        parameter: namespace().filter(|_| spelled.is_none()),
+        ..endpoint(options, base, spelled, &hosts.own, Role::Registry).await?
+    });
     Ok(endpoints)
 }
 
@@ -127,41 +146,55 @@ pub(crate) async fn endpoints(
 /// # Errors
 /// Fails if the name, a proxy or a certificate is invalid.
 pub(crate) async fn server(options: &RegistryOptions, host: &str) -> Result<Endpoint, Failure> {
-    let insecure = is_insecure(options, host).await;
-    let base = Url::parse(&format!("https://{host}/"))
-        .map_err(|error| Failure::invalid(format!("invalid registry {host:?}: {error}")))?;
-    let registry = endpoint(options, base, insecure, Role::Registry)?;
-    Ok(if insecure {
-        with_scheme(registry).await
-    } else {
-        registry
-    })
+    endpoint(
+        options,
+        base_of(host)?,
+        Some(host),
+        &Host::default(),
+        Role::Registry,
+    )
+    .await
 }
 
-fn endpoint(
+fn base_of(host: &str) -> Result<Url, Failure> {
+    Url::parse(&format!("https://{host}/"))
+        .map_err(|error| Failure::invalid(format!("invalid registry {host:?}: {error}")))
+}
+
+/// Prepares a server. `spelled` is its name in a reference, which may have the default port, unlike a URL.
+async fn endpoint(
     options: &RegistryOptions,
-    base: Url,
-    insecure: bool,
+    mut base: Url,
+    spelled: Option<&str>,
+    settings: &Host,
     role: Role,
 ) -> Result<Endpoint, Failure> {
-    let http = client(
-        options,
-        &host_of(&base),
-        insecure,
-        reqwest::redirect::Policy::none(),
-    )?;
+    base.set_path(&format!("{}/", base.path().trim_end_matches('/')));
+    let host = host_of(&base);
+    let has_tls = base.scheme() != "http";
+    let is_listed = is_insecure(options, spelled.unwrap_or(&host)).await;
+    let insecure = is_listed || settings.skips_verify || !has_tls;
+    let redirects = reqwest::redirect::Policy::none();
     let proxies = Matcher::builder()
         .http(options.http_proxy.clone())
         .https(options.https_proxy.clone())
         .no(without_proxy(&options.no_proxy));
-    Ok(Endpoint {
+    let has_prefix = settings.overrides_path || base.path().ends_with("/v2/");
+    let endpoint = Endpoint {
         base,
+        prefix: if has_prefix { "" } else { "v2/" },
+        is_for_digests: settings.is_for_digests,
         insecure,
         role,
         parameter: None,
-        headers: HeaderMap::new(),
-        http,
+        headers: settings.headers.clone(),
+        http: client(options, &host, &settings.files, insecure, redirects)?,
         proxies: Some(Arc::new(proxies.build())),
+    };
+    Ok(if role == Role::Registry && is_listed && has_tls {
+        with_scheme(endpoint).await
+    } else {
+        endpoint
     })
 }
 
@@ -172,10 +205,11 @@ fn endpoint(
 pub(crate) fn client(
     options: &RegistryOptions,
     host: &str,
+    files: &Files,
     insecure: bool,
     redirect: reqwest::redirect::Policy,
 ) -> Result<reqwest::Client, Failure> {
-    let tls = tls::settings(&options.certificates, host, insecure)?;
+    let tls = tls::settings(&options.certificates, host, files, insecure)?;
     let mut builder = reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(redirect)
@@ -261,7 +295,7 @@ async fn is_insecure(options: &RegistryOptions, host: &str) -> bool {
 
 /// Selects HTTP for an insecure registry that does not answer over TLS.
 async fn with_scheme(registry: Endpoint) -> Endpoint {
-    let Ok(url) = registry.base.join("v2/") else {
+    let Some(url) = registry.url("") else {
         return registry;
     };
     let answer = tokio::time::timeout(CONNECT_TIMEOUT, registry.http.get(url).send()).await;

@@ -57,6 +57,11 @@ pub(crate) enum RegistryError {
     Realm(String),
     #[error("the registry has answered with an invalid redirect")]
     Redirect,
+    #[error(
+        "the registry has redirected to {0} without TLS. If the registry may lack TLS, add it to \
+         insecure-registries"
+    )]
+    PlainRedirect(String),
     /// Another node has answered in a format that this one cannot read.
     #[error(transparent)]
     Format(#[from] FormatError),
@@ -251,8 +256,8 @@ fn message(status: StatusCode, bytes: &[u8], proxy: Option<&str>) -> String {
     let document: Document = serde_json::from_slice(bytes).unwrap_or_default();
     let entries = document.errors.iter().map(|entry| {
         let code = entry.code.to_lowercase().replace('_', " ");
-        if entry.message.is_empty() {
-            code
+        if entry.message.is_empty() || code.is_empty() {
+            code + &entry.message
         } else {
             format!("{code}: {}", entry.message)
         }
@@ -260,6 +265,14 @@ fn message(status: StatusCode, bytes: &[u8], proxy: Option<&str>) -> String {
     let mut text = entries.collect::<Vec<_>>().join(", ");
     if text.is_empty() {
         text = document.details.as_str().unwrap_or_default().to_owned();
+    }
+    // Gateways explain in plain text why they block an image.
+    if text.is_empty()
+        && status == StatusCode::FORBIDDEN
+        && let Ok(plain) = std::str::from_utf8(bytes.trim_ascii())
+        && plain.starts_with(char::is_alphabetic)
+    {
+        text = format!("{status}: {plain}");
     }
     let text: String = text
         .chars()
@@ -315,6 +328,7 @@ mod tests {
                 r#"{"details":"incorrect username or password"}"#,
                 "incorrect username or password",
             ),
+            (r#"{"errors":[{"message":"blocked"}]}"#, "blocked"),
             (r#"{"message":"slow\ndown"}"#, "slow down"),
             (
                 "<html>",
@@ -327,6 +341,10 @@ mod tests {
         ] {
             assert_eq!(message(status, body.as_bytes(), None), expected, "{body}");
         }
+        assert_eq!(
+            message(StatusCode::FORBIDDEN, b"in quarantine\n", None),
+            "403 Forbidden: in quarantine"
+        );
         assert_eq!(
             message(StatusCode::FORBIDDEN, b"<html>", Some("proxy.test:3128")),
             "the registry or the daemon's proxy proxy.test:3128 has answered with the status 403 Forbidden"

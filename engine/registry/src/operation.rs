@@ -186,8 +186,11 @@ impl Operation {
         [first, later, others].concat().into()
     }
 
-    /// Returns the servers from `position` on.
+    /// Returns the servers from `position` on, behind the earlier ones that are only asked for digests.
     pub(crate) fn from(&self, position: usize) -> Sources {
-        self.repositories.iter().skip(position).cloned().collect()
+        let servers = self.repositories.iter().enumerate();
+        let chosen =
+            servers.filter(|(at, server)| *at >= position || server.endpoint().is_for_digests);
+        chosen.map(|(_, server)| Arc::clone(server)).collect()
     }
 }

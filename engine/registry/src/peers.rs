@@ -69,6 +69,8 @@ impl Peer {
         call_format::set(&mut headers, FIRST_LEVEL);
         Ok(Endpoint {
             base,
+            prefix: "v2/",
+            is_for_digests: false,
             insecure: false,
             role: Role::Peer,
             parameter: Some((IMAGE, image.to_owned())),

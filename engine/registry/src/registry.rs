@@ -244,7 +244,13 @@ impl Registry {
     /// Fails if a proxy is invalid.
     pub fn web_client(&self) -> Result<reqwest::Client, Failure> {
         let redirects = reqwest::redirect::Policy::limited(MOST_REDIRECTS);
-        client(&self.0.settings.load().options, "", false, redirects)
+        client(
+            &self.0.settings.load().options,
+            "",
+            &Default::default(),
+            false,
+            redirects,
+        )
     }
 
     /// Starts to push an image. Dropping the stream stops the push.

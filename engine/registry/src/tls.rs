@@ -13,6 +13,14 @@ use shoal_proto::error::{Failure, chain};
 static HOST_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
+/// PEM files that `hosts.toml` names for a server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Files {
+    pub(crate) authorities: Vec<PathBuf>,
+    /// Certificate and key of the client.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+}
+
 /// Creates the TLS settings for a registry. `host` is its name, with the port if it has one.
 ///
 /// # Errors
@@ -20,18 +28,26 @@ static HOST_AUTHORITIES: LazyLock<Vec<CertificateDer<'static>>> =
 pub(crate) fn settings(
     folders: &[PathBuf],
     host: &str,
+    files: &Files,
     accept_invalid: bool,
 ) -> Result<ClientConfig, Failure> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| Failure::internal(&error))?;
 
-    let mut identity = None;
+    let named = files
+        .identity
+        .as_ref()
+        .map(|(chain, key)| read_identity(chain, key));
+    let mut identity = named.transpose()?;
     // A registry may present a self-signed certificate that is among those of the host.
     let mut trusted = match accept_invalid {
         true => Vec::new(),
         false => HOST_AUTHORITIES.clone(),
     };
+    for path in &files.authorities {
+        trusted.extend(certificates(path)?);
+    }
     // URLs leave out the default port, but a folder may have it in its name.
     let names = [host.to_owned(), format!("{host}:443")];
     for folder in folders
@@ -97,9 +113,7 @@ fn read_folder(folder: &Path) -> Result<Own, Failure> {
                         path.display()
                     )));
                 }
-                let secret = shoal_kit::tls::private_key(&key)
-                    .map_err(|error| Failure::invalid(chain(&error)))?;
-                own.identity = Some((certificates(path)?, secret));
+                own.identity = Some(read_identity(path, &key)?);
             }
             Some("key") if !path.with_extension("cert").exists() => {
                 return Err(Failure::invalid(format!(
@@ -112,6 +126,11 @@ fn read_folder(folder: &Path) -> Result<Own, Failure> {
         }
     }
     Ok(own)
+}
+
+fn read_identity(certificate: &Path, key: &Path) -> Result<Identity, Failure> {
+    let key = shoal_kit::tls::private_key(key).map_err(|error| Failure::invalid(chain(&error)))?;
+    Ok((certificates(certificate)?, key))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {

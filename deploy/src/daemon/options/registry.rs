@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
+use shoal_engine::model::DOCKER_RELEASE;
 use shoal_engine::registry::RegistryOptions;
 
 use super::settings::Reader;
@@ -108,7 +109,8 @@ impl Registries {
             max_downloads: count(self.max_downloads),
             max_uploads: count(self.max_uploads),
             max_attempts: count(self.max_attempts),
-            user_agent: format!("shoal/{version}"),
+            // Some gateways let only Docker through.
+            user_agent: format!("docker/{DOCKER_RELEASE} shoal/{version}"),
             keep_packed: self.keep_packed,
             check_period: self.check_period,
             send_rate: self.send_rate,

@@ -415,7 +415,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         mtu,
         icc,
         masquerade: reader.switch("ip-masq").unwrap_or(true),
-        binding: reader.parsed("ip")?.unwrap_or(Ipv4Addr::UNSPECIFIED),
+        binding: reader.parsed("ip").map_err(|error| anyhow::anyhow!("{error}: expected an IPv4 address"))?.unwrap_or(Ipv4Addr::UNSPECIFIED),
         forwarding: reader.switch("ip-forward").unwrap_or(true),
         drop_strangers: !reader.switch("ip-forward-no-drop").unwrap_or(false),
         accepted_mark: reader.parsed("bridge-accept-fwmark").map_err(|error| {

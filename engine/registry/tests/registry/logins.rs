@@ -212,18 +212,11 @@ async fn every_registry_can_have_mirrors_with_their_own_credentials() {
     ];
     busy.on_request(|_| Some(Reply::error(429, "TOOMANYREQUESTS").header("retry-after", 100)));
     mirror.image("team/app", "1", "amd64", &[layer("a", b"1")]);
-    let folder = tempfile::tempdir().unwrap();
-    let own = folder.path().join(&registry.address);
-    std::fs::create_dir(&own).unwrap();
     let hosts = format!(
         "[host.\"http://{}\"]\n[host.\"http://{}\".header]\nauthorization = \"Basic own\"\n",
         busy.address, mirror.address
     );
-    std::fs::write(own.join("hosts.toml"), hosts).unwrap();
-    let node = Node::with(RegistryOptions {
-        certificates: vec![folder.path().to_owned()],
-        ..options()
-    });
+    let (node, _folder) = node_with_hosts(&registry.address, &hosts);
     let name = registry.name("team/app:1");
     node.pull_as(&name, password("user", "pass")).await.unwrap();
 
@@ -243,6 +236,72 @@ async fn every_registry_can_have_mirrors_with_their_own_credentials() {
     assert!(registry.seen().iter().all(|seen| seen.path == "/v2/"));
     let origin = ask.distribution_at_origin(&name, Credentials::default());
     assert!(origin.await.is_err(), "only the mirror has the image");
+}
+
+/// Returns a node with this `hosts.toml` for a registry, and the folder that has the file.
+fn node_with_hosts(registry: &str, hosts: &str) -> (Node, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let own = folder.path().join(registry);
+    std::fs::create_dir(&own).unwrap();
+    std::fs::write(own.join("hosts.toml"), hosts).unwrap();
+    let node = Node::with(RegistryOptions {
+        certificates: vec![folder.path().to_owned()],
+        ..options()
+    });
+    (node, folder)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_may_not_resolve_sends_only_layers() {
+    let [registry, mirror] = [Server::start().await, Server::start().await];
+    let layers = [layer("a", b"right")];
+    registry.image("app", "1", "amd64", &layers);
+    mirror.image("app", "2", "amd64", &layers);
+    mirror.image("app", "1", "amd64", &[layer("a", b"wrong")]);
+    let hosts = format!(
+        "[host.'http://{}']\ncapabilities = ['pull']",
+        mirror.address
+    );
+    let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+    let name = registry.name("app:1");
+    node.pull(&name).await.unwrap();
+    node.registry
+        .digest_of(&name, Credentials::default())
+        .await
+        .unwrap();
+
+    let seen = mirror.seen();
+    assert!(!seen.is_empty() && seen.iter().all(|seen| seen.gets(&layers[0].digest())));
+    assert!(
+        !registry
+            .seen()
+            .iter()
+            .any(|seen| seen.gets(&layers[0].digest()))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_of_a_registry_can_have_paths() {
+    for (path, more, asked) in [
+        ("/art", "", "/art/v2/app/"),
+        ("/art/v2/", "", "/art/v2/app/"),
+        ("/v2/proxy", "override_path = true", "/v2/proxy/app/"),
+    ] {
+        let [registry, server, mirror] = [
+            Server::start().await,
+            Server::start().await,
+            Server::start().await,
+        ];
+        server.image("other/app", "1", "amd64", &[layer("a", b"1")]);
+        let hosts = format!(
+            "server = 'http://{}/v2/other'\noverride_path = true\n[host.'http://{}{path}']\n{more}",
+            server.address, mirror.address
+        );
+        let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+        node.pull(&registry.name("app:1")).await.unwrap();
+        assert!(mirror.seen()[0].path.starts_with(asked), "{path}");
+        assert!(registry.seen().is_empty());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use shoal_registry::RegistryOptions;
 use tokio_rustls::TlsAcceptor;
 
 use super::node::{Node, layer, options};
-use super::server::Server;
+use super::server::{Reply, Server};
 
 pub(crate) struct Authority(pub(crate) CertifiedIssuer<'static, KeyPair>);
 
@@ -72,6 +72,63 @@ fn secure(certificates: &Path) -> RegistryOptions {
         insecure_subnets: Vec::new(),
         certificates: vec![certificates.to_owned()],
         ..options()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_blobs_may_come_from_a_server_without_tls() {
+    let authority = Authority::new();
+    let (certificate, key) = authority.issue("127.0.0.1");
+    let server = serve(WebPkiClientVerifier::no_client_auth(), &certificate, &key).await;
+    let storage = Server::start().await;
+    for one in [&server, &storage] {
+        one.image("app", "1", "amd64", &[layer("a", b"1")]);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let own = folder.path().join(&server.address);
+    std::fs::create_dir(&own).unwrap();
+    std::fs::write(own.join("ca.crt"), authority.0.pem()).unwrap();
+    for part in ["/blobs/", "/manifests/"] {
+        let elsewhere = storage.address.clone();
+        server.on_request(move |seen| {
+            let place = format!("http://{elsewhere}{}", seen.path);
+            seen.path
+                .contains(part)
+                .then(|| Reply::new(307, "").header("location", place))
+        });
+        match Node::with(secure(folder.path()))
+            .pull(&server.name("app:1"))
+            .await
+        {
+            Ok(_) => assert_eq!(part, "/blobs/"),
+            Err(error) => assert!(
+                part != "/blobs/" && error.contains("without TLS"),
+                "{error}"
+            ),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_hosts_names_certificates() {
+    let authority = Authority::new();
+    let server = authority.server().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    let folder = tempfile::tempdir().unwrap();
+    let own = folder.path().join(&server.address);
+    std::fs::create_dir(&own).unwrap();
+    std::fs::write(own.join("ca.pem"), authority.0.pem()).unwrap();
+    let (certificate, key) = authority.issue("client");
+    std::fs::write(own.join("me.pem"), certificate + &key).unwrap();
+    for head in [
+        String::new(),
+        format!("[host.'https://{}']", server.address),
+    ] {
+        let hosts = format!("{head}\nca = 'ca.pem'\nclient = 'me.pem'");
+        std::fs::write(own.join("hosts.toml"), hosts).unwrap();
+        let node = Node::with(secure(folder.path()));
+        node.pull(&server.name("app:1")).await.unwrap();
+        node.push(&server.name("app:1")).await.unwrap();
     }
 }
 
