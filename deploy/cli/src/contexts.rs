@@ -260,11 +260,14 @@ impl RmArgs {
         if !self.force && !contexts.store.has(name) {
             bail!("context \"{name}\" does not exist");
         }
-        if name == current {
-            if !self.force {
-                bail!("context \"{name}\" is in use, set -f flag to force remove");
-            }
-            contexts.select(None)?;
+        // The docker CLI fails without the context that it has selected.
+        let path = contexts.folder.join("config.json");
+        let is_selected = ConfigFile::read(&path)?.selects(name);
+        if (is_selected || name == current) && !self.force {
+            bail!("context \"{name}\" is in use, set -f flag to force remove");
+        }
+        if is_selected {
+            ConfigFile::edit(&path, |file| file.deselect(name))?;
         }
         contexts.store.remove(name)
     }

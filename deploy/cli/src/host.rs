@@ -1,5 +1,6 @@
 //! Selects the daemon from the global flags and the environment.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -36,13 +37,13 @@ pub(crate) struct HostFlags {
     /// Trust only certificates that this authority has signed [default: ca.pem in DOCKER_CERT_PATH
     /// or ~/.docker]
     #[arg(long, value_name = "FILE")]
-    tlscacert: Option<PathBuf>,
+    tlscacert: Option<OsString>,
     /// Certificate of this client [default: cert.pem in DOCKER_CERT_PATH or ~/.docker]
     #[arg(long, value_name = "FILE")]
-    tlscert: Option<PathBuf>,
+    tlscert: Option<OsString>,
     /// Private key of this client [default: key.pem in DOCKER_CERT_PATH or ~/.docker]
     #[arg(long, value_name = "FILE")]
-    tlskey: Option<PathBuf>,
+    tlskey: Option<OsString>,
 }
 
 /// Variables with the address of the daemon. The first one that is set takes precedence.
@@ -188,11 +189,16 @@ impl HostFlags {
         // The files of the client are optional, because a daemon may accept clients without a
         // certificate.
         let existing = |name| default(name).filter(|path| path.exists());
+        // An empty name means no file.
+        let named = |flag: &Option<OsString>, unset: Option<PathBuf>| match flag {
+            Some(path) => (!path.is_empty()).then(|| path.into()),
+            None => unset,
+        };
         Some(tls::Settings {
             verify,
-            authority: self.tlscacert.clone().or_else(|| default("ca.pem")),
-            certificate: self.tlscert.clone().or_else(|| existing("cert.pem")),
-            key: self.tlskey.clone().or_else(|| existing("key.pem")),
+            authority: named(&self.tlscacert, default("ca.pem")),
+            certificate: named(&self.tlscert, existing("cert.pem")),
+            key: named(&self.tlskey, existing("key.pem")),
         })
     }
 }

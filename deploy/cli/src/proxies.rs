@@ -17,7 +17,10 @@ impl Context {
         let host = self.client.endpoint().to_string();
         let mut variables = Vec::new();
         for (name, value) in self.logins.proxies(&host)? {
-            if let Some((_, variable)) = PROXIES.iter().find(|(known, _)| *known == name) {
+            let known = PROXIES
+                .iter()
+                .find(|(known, _)| known.eq_ignore_ascii_case(&name));
+            if let Some((_, variable)) = known.filter(|_| !value.is_empty()) {
                 variables.push(((*variable).to_owned(), value.clone()));
                 variables.push((variable.to_lowercase(), value));
             }

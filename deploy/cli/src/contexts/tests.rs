@@ -73,7 +73,12 @@ fn names_are_checked() {
 fn a_context_in_use_is_removed_only_by_force() {
     with_contexts(|contexts| {
         create(contexts, "web", "host=tcp://x").unwrap();
-        std::fs::write(contexts.folder.join("config.json"), r#"{"auths": {}}"#).unwrap();
+        std::fs::write(
+            contexts.folder.join("config.json"),
+            r#"{"auths": {}, "currentContext": "docker"}"#,
+        )
+        .unwrap();
+        create(contexts, "docker", "host=tcp://x").unwrap();
         contexts.select(Some("web")).unwrap();
         let remove = |force, name: &str| {
             let names = Vec::new();
@@ -92,6 +97,8 @@ fn a_context_in_use_is_removed_only_by_force() {
                 .unwrap_err()
                 .contains("cannot be removed")
         );
+        assert!(remove(false, "docker").unwrap_err().contains("is in use"));
+        remove(true, "docker").unwrap();
         remove(true, "web").unwrap();
         let config = std::fs::read_to_string(contexts.folder.join("config.json")).unwrap();
         assert!(

@@ -24,6 +24,32 @@ const LOGIN_FIELDS: [&str; 5] = [
     "registrytoken",
 ];
 
+/// Fields of the file that this program reads.
+const FIELDS: [&str; 7] = [
+    "auths",
+    "credHelpers",
+    "credsStore",
+    "currentContext",
+    "detachKeys",
+    "proxies",
+    "pruneFilters",
+];
+
+/// Gives fields the letter case of `names`. The docker CLI reads every spelling, and writes this one.
+fn respell(object: &mut Map<String, Value>, names: &[&str]) {
+    for name in names {
+        let other = object
+            .keys()
+            .find(|key| key.eq_ignore_ascii_case(name))
+            .cloned();
+        if !object.contains_key(*name)
+            && let Some(value) = other.and_then(|key| object.remove(&key))
+        {
+            object.insert((*name).to_owned(), value);
+        }
+    }
+}
+
 /// Content of a configuration file.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ConfigFile(Value);
@@ -36,7 +62,13 @@ impl ConfigFile {
             return Ok(Self(Value::Object(Map::new())));
         }
 
-        let content: Map<String, Value> = serde_json::from_str(&text)?;
+        let mut content: Map<String, Value> = serde_json::from_str(&text)?;
+        respell(&mut content, &FIELDS);
+        let logins = content.get_mut("auths").and_then(Value::as_object_mut);
+        let logins = logins.into_iter().flat_map(Map::values_mut);
+        for login in logins.filter_map(Value::as_object_mut) {
+            respell(login, &LOGIN_FIELDS);
+        }
         Ok(Self(Value::Object(content)))
     }
 
@@ -146,6 +178,19 @@ impl ConfigFile {
                 }
             }
         }
+    }
+
+    /// Returns whether `shoal` or the docker CLI has selected a context.
+    pub(crate) fn selects(&self, name: &str) -> bool {
+        self.current_context() == Some(name) || self.0.text("currentContext") == name
+    }
+
+    /// Lets both programs use the default context instead of `name`.
+    pub(crate) fn deselect(&mut self, name: &str) {
+        if self.current_context() == Some(name) {
+            self.set_current_context(None);
+        }
+        object_at(&mut self.0, "").retain(|key, value| key != "currentContext" || value != name);
     }
 
     /// Formats the file as docker does, with tabs.
@@ -335,6 +380,7 @@ mod tests {
         for bytes in [
             text.as_bytes(),
             &[b"\xef\xbb\xbf", text.as_bytes()].concat(),
+            text.replace("auth", "Auth").as_bytes(),
         ] {
             let file = ConfigFile::parse(bytes).unwrap();
             assert_eq!(file.credentials(&registry), Some(user("user", "pass")));
