@@ -471,6 +471,21 @@ fn an_update_pauses_if_its_old_port_has_gone_to_another_service() {
 }
 
 #[test]
+fn the_data_path_port_cannot_be_published() {
+    let mut world = World::new(1);
+    let mut spec = replicated("web", 1);
+    spec.endpoint.ports = vec![port(4789, 80)];
+    let web = world.create(spec.clone());
+    world.remove(web);
+    world.run();
+    spec.endpoint.ports[0].protocol = Protocol::Udp;
+    let failure = world
+        .request(ControlRequest::CreateService(Box::new(spec)))
+        .expect_err("taken");
+    assert!(failure.message.contains("data path port"), "{failure}");
+}
+
+#[test]
 fn clashing_ports_are_refused_in_swarms_words() {
     let mut world = World::new(1);
     let publishing = |name: &str, mode: PublishMode| {

@@ -7,8 +7,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
-    EndpointMode, EndpointSpec, Placement, PublishMode, ResourceAmount, ServiceMode, ServiceSpec,
-    TaskSpec, UpdateConfig,
+    EndpointMode, EndpointSpec, Placement, Protocol, PublishMode, ResourceAmount, ServiceMode,
+    ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 use super::{container, dns_name, size};
@@ -250,12 +250,35 @@ fn networks(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Fails if a service begins to publish the port of the overlay networks, whose packets it would then get.
+fn spares_data_path(
+    spec: &ServiceSpec,
+    own: Option<&Service>,
+    store: &Store,
+) -> Result<(), Failure> {
+    let Some(port) = store.cluster().map(|cluster| cluster.pools.data_path_port) else {
+        return Ok(());
+    };
+    let takes = |spec: &ServiceSpec| {
+        let mut all = ingress_ports(&spec.endpoint.ports).chain(host_ports(&spec.endpoint.ports));
+        all.any(|taken| taken == (Protocol::Udp, port))
+    };
+    if takes(spec) && !own.is_some_and(|service| takes(&service.spec)) {
+        return Err(Failure::invalid(format!(
+            "port '{port}/udp' is the data path port of the cluster's overlay networks: publish another one"
+        )));
+    }
+    Ok(())
+}
+
 /// Fails if another service uses a requested port, or if the spec leaves the choice of a port to
 /// the cluster and none is free.
 fn ports_are_free(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(), Failure> {
     if spec.endpoint.ports.is_empty() {
         return Ok(());
     }
+
+    spares_data_path(spec, own, store)?;
 
     let own_id = own.map(|service| service.id);
     let in_use = |port: u16, user: &Service, how: &str| {
