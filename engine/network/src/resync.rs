@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use shoal_engine_sys::netlink::link::{self, Link};
-use shoal_engine_sys::netlink::{Family, NetlinkSocket};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, address};
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::{Ruleset, Verified};
 use shoal_proto::error::Failure;
@@ -136,7 +136,7 @@ impl Core {
         }
     }
 
-    /// Creates missing bridges, attaches links to them again, and removes links that belong to no
+    /// Creates missing bridges and their addresses, attaches links to them again, and removes links that belong to no
     /// endpoint.
     fn resync_links(&self) -> Result<usize> {
         let _defining = lock(&self.defining);
@@ -144,17 +144,21 @@ impl Core {
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
         let links = link::list(&mut lock(&self.route))?;
+        let addresses = address::list(&mut lock(&self.route))?;
+        let addresses = BTreeSet::from_iter(addresses.iter().map(|one| (one.link, one.addr)));
         let mut count = 0;
         let missing: Vec<_> = {
             let state = lock(&self.state);
             let up = links.iter().filter(|link| link.up);
-            let present: BTreeSet<&str> = up.map(|link| link.name.as_str()).collect();
-            let missing = state
-                .bridges()
-                .filter(|(_, bridge)| !present.contains(bridge.link.as_str()))
-                .map(|(_, bridge)| bridge.clone());
+            let present = BTreeMap::from_iter(up.map(|link| (link.name.as_str(), link.index)));
+            let missing = state.bridges().map(|(_, bridge)| bridge).filter(|bridge| {
+                let has_address = |link: &u32| {
+                    bridge.has_no_address || addresses.contains(&(*link, bridge.gateway))
+                };
+                !present.get(bridge.link.as_str()).is_some_and(has_address)
+            });
 
-            missing.collect()
+            missing.cloned().collect()
         };
 
         for bridge in &missing {

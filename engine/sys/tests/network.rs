@@ -440,6 +440,7 @@ fn tampering_is_found_and_undone_and_strangers_are_left_alone() {
             "delete element ip shoal published { tcp . 8080 }",
             "delete table ip shoal",
             "add chain ip shoal extra",
+            "add table ip shoal { flags dormant; }",
         ] {
             nft(&["-f", "-"], tampering);
             assert_eq!(table.verify().unwrap(), Verified::Repaired, "{tampering}");

@@ -52,6 +52,43 @@ fn containers_leave_networks_whose_files_are_lost() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("unsaved", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let network = lab.ok("m1", "network create -d overlay --attachable wide")?;
+    let base = image::NAME;
+    let mut records = Vec::new();
+    for (name, network) in [("named", "wide"), ("numbered", &network)] {
+        let id = lab.ok(
+            "m1",
+            &format!("create --name {name} --network {network} {base} sleep 1000"),
+        )?;
+        let path = format!("{}/m1/data/containers/{id}/config.json", lab.dir());
+        records.push((fs::read(&path)?, path));
+        lab.ok("m1", &format!("start {name}"))?;
+    }
+
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    for (before, path) in records {
+        fs::write(path, before)?;
+    }
+    lab.shoal(&["start", "m1"])?.ok()?;
+    until(30, "the manager answers", || {
+        lab.ok("m1", "node ls").map(drop)
+    })?;
+    for name in ["named", "numbered"] {
+        lab.ok(
+            "m1",
+            &format!("run --rm --network wide {base} ping -c 1 -W 5 {name}"),
+        )?;
+    }
+    lab.down()
+}
+
+#[test]
 fn the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

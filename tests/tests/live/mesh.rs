@@ -78,6 +78,16 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
     until(20, "the route is written again", reaches_both_tasks)?;
     shell(&lab, "w1", &format!("ip link delete $({link})"))?;
     until(20, "the link is created again", reaches_both_tasks)?;
+    let bridge = "$(ip -o link | grep -o 'sh_[0-9a-f]*' | head -n 1)";
+    shell(&lab, "w1", &format!("ip addr flush dev {bridge}"))?;
+    until(20, "the bridge gets its address again", || {
+        shell(
+            &lab,
+            "w1",
+            &format!("ip -4 addr show dev {bridge} | grep inet"),
+        )
+        .map(drop)
+    })?;
 
     shell(&lab, "m1", "ip link set eth0 mtu 1400")?;
     until(20, "the router follows the MTU of the host", || {

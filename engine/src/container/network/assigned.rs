@@ -8,6 +8,7 @@ use shoal_network::EndpointInfo;
 
 use super::super::instance::Container;
 use super::super::ports;
+use super::super::record::{ClusterEndpoint, Record};
 use super::{Mode, mode, replace_ids};
 use crate::engine::Inner;
 
@@ -18,11 +19,42 @@ pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
         return host_endpoint(inner, container);
     }
     for endpoint in inner.networks.endpoints(&container.id) {
+        if !inner.networks.has_network(&endpoint.network_id) {
+            recall_place(&mut container.record(), &endpoint);
+        }
         if let Some(settings) = container.record().networks.get_mut(&endpoint.network_name) {
             fill(settings, &endpoint);
         }
     }
     store_ports(inner, container);
+}
+
+/// Records a standalone container's address on a cluster network. The node would otherwise give it back.
+fn recall_place(record: &mut Record, endpoint: &EndpointInfo) {
+    let (Ok(network), Some(addr), None) = (
+        endpoint.network_id.parse(),
+        endpoint.ip,
+        &record.internal.task,
+    ) else {
+        return;
+    };
+    let name = &endpoint.network_name;
+    // Until its first start, a container may know the network by its id.
+    let asked = record
+        .networks
+        .keys()
+        .find(|asked| endpoint.network_id.starts_with(*asked))
+        .cloned();
+    if !record.networks.contains_key(name)
+        && let Some(settings) = asked.and_then(|asked| record.networks.remove(&asked))
+    {
+        record.networks.insert(name.clone(), settings);
+    }
+    if record.networks.contains_key(name) {
+        record
+            .places
+            .insert(name.clone(), ClusterEndpoint { network, addr });
+    }
 }
 
 /// Stores the ports that the container's networks publish now in its record. A change of networks can

@@ -240,7 +240,9 @@ impl Table {
     /// when a set grows. The hash is zero if there is no table. This is the expected state after an
     /// empty ruleset was applied.
     fn read_fingerprint(&mut self) -> Result<u64, NetlinkError> {
-        let mut sum = 0u64;
+        // The flag `dormant` switches a whole table off.
+        let tables = wire::message(wire::GETTABLE, 0, "list tables".to_owned());
+        let mut sum = self.hash_dump(&tables, false)?;
         let chains =
             wire::message(wire::GETCHAIN, 0, "list chains".to_owned()).attr_str(1, &self.name);
         sum = sum.wrapping_add(self.hash_dump(&chains, false)?);
