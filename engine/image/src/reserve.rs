@@ -21,8 +21,15 @@ pub(super) fn release(root: &Directory) -> bool {
 /// Creates the file if it is missing and the disk has space. It grows with the catalog, which has `catalog_bytes` and
 /// is written anew when an image is deleted.
 pub(super) fn fill(root: &Directory, catalog_bytes: usize) {
+    // The smallest size comes first, in case the disk has no space for more.
+    grow(root, SIZE);
+    if 2 * catalog_bytes > SIZE {
+        grow(root, (2 * catalog_bytes).next_power_of_two());
+    }
+}
+
+fn grow(root: &Directory, size: usize) {
     let name = OsStr::new(NAME);
-    let size = (2 * catalog_bytes).next_power_of_two().max(SIZE);
     if matches!(root.stat(name), Ok(Some(file)) if file.size >= size as u64) {
         return;
     }

@@ -150,12 +150,15 @@ impl Core {
         let missing: Vec<_> = {
             let state = lock(&self.state);
             let up = links.iter().filter(|link| link.up);
-            let present = BTreeMap::from_iter(up.map(|link| (link.name.as_str(), link.index)));
+            let present = BTreeMap::from_iter(up.map(|link| (link.name.as_str(), link)));
             let missing = state.bridges().map(|(_, bridge)| bridge).filter(|bridge| {
-                let has_address = |link: &u32| {
-                    bridge.has_no_address || addresses.contains(&(*link, bridge.gateway))
+                // The address of an administrator's bridge may have changed on purpose.
+                let is_whole = |link: &&Link| {
+                    link.group != self.group
+                        || bridge.has_no_address
+                        || addresses.contains(&(link.index, bridge.gateway))
                 };
-                !present.get(bridge.link.as_str()).is_some_and(has_address)
+                !present.get(bridge.link.as_str()).is_some_and(is_whole)
             });
 
             missing.cloned().collect()

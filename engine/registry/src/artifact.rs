@@ -45,7 +45,11 @@ pub(crate) async fn find(
     let wanted = name.digest().map(Digest::to_string);
     let wanted = wanted.as_deref().or(name.tag()).unwrap_or("latest");
     let mut last = None;
-    for (position, repository) in operation.repositories.iter().enumerate() {
+    for (position, repository) in Vec::from_iter(
+        operation
+            .resolvers(name)
+            .map(|(at, one)| (at, Arc::clone(one))),
+    ) {
         match repository.manifest(wanted, name.digest()).await {
             Ok(manifest) => {
                 return Ok(Artifact {

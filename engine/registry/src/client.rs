@@ -252,10 +252,11 @@ impl Repository {
                 .request(call.method.clone(), url.clone())
                 .headers(call.headers.clone());
             if url.origin() == self.endpoint.base.origin() {
-                request = request.headers(self.endpoint.headers.clone());
+                let mut headers = self.endpoint.headers.clone();
                 if let Some(header) = authorization {
-                    request = request.header(AUTHORIZATION, header);
+                    headers.insert(AUTHORIZATION, header.clone());
                 }
+                request = request.headers(headers);
             }
             if let Some(body) = call.body {
                 request = request.body(body()?);

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use reqwest::{NoProxy, Proxy, Url};
 use shoal_proto::error::Failure;
 
-use crate::hosts::{self, Host};
+use crate::hosts::{self, Host, Hosts};
 use crate::options::RegistryOptions;
 use crate::tls::{self, Files};
 
@@ -57,6 +57,11 @@ impl Endpoint {
     /// Returns the name of the server, with the port if it has one.
     pub(crate) fn host(&self) -> String {
         host_of(&self.base)
+    }
+
+    /// Returns whether this is the registry under its own name. Another server is told that name in a parameter.
+    pub(crate) fn gets_login(&self) -> bool {
+        self.role == Role::Registry && self.parameter.is_none()
     }
 
     /// Returns the URL of a path of the distribution specification, which is given without `/v2/`.
@@ -115,7 +120,14 @@ pub(crate) async fn endpoints(
             endpoints.push(endpoint(options, base, None, &Host::default(), Role::Mirror).await?);
         }
     }
-    let hosts = hosts::find(&options.certificates, domain)?;
+    let hosts = match hosts::find(&options.certificates, domain) {
+        // Without the file, TLS is only stricter.
+        Err(failure) if !with_mirrors => {
+            tracing::debug!(%failure, "ignoring the settings of a registry");
+            Hosts::default()
+        }
+        found => found?,
+    };
     // Another server may have images of several registries.
     let namespace = || Some(("ns", domain.to_owned()));
     for (url, host) in hosts.mirrors.into_iter().filter(|_| with_mirrors) {
@@ -130,13 +142,17 @@ pub(crate) async fn endpoints(
         domain
     };
     // containerd's own examples name Docker Hub's server so.
-    let server = hosts.server.filter(|url| host_of(url) != DOCKER_HUB);
+    let named = hosts.server.filter(|url| host_of(url) != DOCKER_HUB);
     let own = base_of(host)?;
-    let base = server.unwrap_or_else(|| own.clone());
+    let base = named.unwrap_or_else(|| own.clone());
     let spelled = (host_of(&base) == host_of(&own)).then_some(host);
-    endpoints.push(Endpoint {
-        parameter: namespace().filter(|_| spelled.is_none()),
-        ..endpoint(options, base, spelled, &hosts.own, Role::Registry).await?
+    endpoints.push(match spelled {
+        Some(_) => endpoint(options, base, spelled, &hosts.own, Role::Registry).await?,
+        None if with_mirrors => Endpoint {
+            parameter: namespace(),
+            ..endpoint(options, base, None, &hosts.own, Role::Registry).await?
+        },
+        None => server(options, host).await?,
     });
     Ok(endpoints)
 }

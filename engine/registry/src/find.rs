@@ -91,12 +91,7 @@ pub(crate) async fn find(
     }
 
     let mut last = None;
-    for position in 0..operation.repositories.len() {
-        if reference.digest().is_none()
-            && operation.repositories[position].endpoint().is_for_digests
-        {
-            continue;
-        }
+    for (position, _) in operation.resolvers(reference) {
         match find_at(operation, position, &known, platform).await {
             Ok(found) => return Ok(found),
             Err(RegistryError::Content(failure))

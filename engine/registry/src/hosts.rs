@@ -24,18 +24,22 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    /// Takes the last mirror for the registry itself if it has that address. It then gets logins and pushes.
+    /// Takes the last mirror for the registry itself if it has that address and all capabilities. It then gets
+    /// logins and pushes.
     fn find_own(&mut self, domain: &str) {
-        let Some(server) = self.server.clone().or_else(|| url_of(domain).ok()) else {
-            return;
-        };
         let is_own = |(url, host): &mut (Url, Host)| {
-            url.authority() == server.authority()
-                && url.path() == server.path()
-                && !host.is_for_digests
+            let plain = format!("{}://{domain}", url.scheme());
+            let server = self.server.clone().or_else(|| url_of(&plain).ok());
+            server.as_ref() == Some(url) && host.takes_pushes && !host.is_for_digests
         };
-        if let Some((url, host)) = self.mirrors.pop_if(is_own) {
-            (self.server, self.own) = (Some(url), host);
+        if let Some((url, mut host)) = self.mirrors.pop_if(is_own) {
+            let top = std::mem::take(&mut self.own);
+            host.skips_verify |= top.skips_verify;
+            host.files.authorities.extend(top.files.authorities);
+            host.files.identity = host.files.identity.or(top.files.identity);
+            let mut headers = top.headers;
+            headers.extend(host.headers);
+            (self.server, self.own) = (Some(url), Host { headers, ..host });
         }
     }
 }
@@ -47,6 +51,7 @@ pub(crate) struct Host {
     pub(crate) skips_verify: bool,
     /// Whether the server is not trusted to say what a tag means.
     pub(crate) is_for_digests: bool,
+    takes_pushes: bool,
     /// Whether the path of the URL takes the place of `/v2`.
     pub(crate) overrides_path: bool,
     /// Headers of all requests to the server, such as its own credentials.
@@ -99,6 +104,7 @@ impl Written {
         Ok(Host {
             skips_verify: self.skip_verify,
             is_for_digests: !self.can("resolve"),
+            takes_pushes: self.can("push"),
             overrides_path: self.override_path,
             headers: headers(&self.header)?,
             files: Files {
@@ -216,6 +222,27 @@ mod tests {
             [found[0].1.skips_verify, found[1].1.skips_verify],
             [false, true]
         );
+    }
+
+    #[test]
+    fn only_an_equal_host_that_takes_pushes_is_the_registry_itself() {
+        for (text, is_own) in [
+            ("[host.'http://reg.test']", true),
+            ("server = 'https://reg.test'\n[host.'reg.test']", true),
+            (
+                "server = 'https://reg.test'\n[host.'http://reg.test']",
+                false,
+            ),
+            (
+                "[host.'reg.test']\ncapabilities = ['pull', 'resolve']",
+                false,
+            ),
+            ("[host.'reg.test/cache']", false),
+        ] {
+            let mut hosts = read(Path::new("/"), text).unwrap();
+            hosts.find_own("reg.test");
+            assert_eq!(hosts.mirrors.is_empty(), is_own, "{text}");
+        }
     }
 
     #[test]

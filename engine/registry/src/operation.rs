@@ -8,7 +8,7 @@ use shoal_proto::error::Failure;
 use crate::auth::Auth;
 use crate::client::Repository;
 use crate::credentials::{Account, Credentials};
-use crate::endpoint::{Role, endpoints};
+use crate::endpoint::endpoints;
 use crate::helper;
 use crate::layers::{Sources, Transfer};
 use crate::options::RegistryOptions;
@@ -105,9 +105,10 @@ impl Operation {
             .into_iter()
             .map(|endpoint| {
                 // Only the registry itself gets the credentials.
-                let account = match endpoint.role {
-                    Role::Registry => account.clone(),
-                    Role::Mirror | Role::Peer => Account::default(),
+                let account = if endpoint.gets_login() {
+                    account.clone()
+                } else {
+                    Account::default()
                 };
                 let auth = Auth::new(Arc::clone(&shared.tokens), account);
                 let attempts = options.max_attempts;
@@ -167,6 +168,16 @@ impl Operation {
     pub(crate) fn repository(&self) -> Result<&Arc<Repository>, Failure> {
         let last = self.repositories.last();
         last.ok_or_else(|| Failure::not_found("no registry to ask"))
+    }
+
+    /// Returns the servers that are asked what a name means, with their positions.
+    pub(crate) fn resolvers(
+        &self,
+        name: &Reference,
+    ) -> impl Iterator<Item = (usize, &Arc<Repository>)> {
+        let has_digest = name.digest().is_some();
+        let servers = self.repositories.iter().enumerate();
+        servers.filter(move |(_, server)| has_digest || !server.endpoint().is_for_digests)
     }
 
     /// Returns the repository at each server before the last one.

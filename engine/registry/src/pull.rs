@@ -105,7 +105,7 @@ pub(crate) fn parse(name: &str, tag: &str) -> Result<Reference, Failure> {
 
 async fn all_tags(operation: &Operation, name: &Reference) -> Result<Vec<Reference>, Failure> {
     let mut last = None;
-    for repository in operation.repositories.iter() {
+    for (_, repository) in operation.resolvers(name) {
         match repository.tags().await {
             Ok(tags) => {
                 let tags = tags

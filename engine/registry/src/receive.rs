@@ -61,9 +61,14 @@ impl Receiver {
                 // The disk has failed. Its error comes below.
                 Err(None) => break,
             };
+            let has_other = source + 1 < self.sources.len();
+            // Nothing has shown yet that such a mirror works.
+            if has_other && repository.endpoint().is_for_digests {
+                source += 1;
+                continue;
+            }
             let has_moved = current - before >= PROGRESS;
             failures = if has_moved { 1 } else { failures + 1 };
-            let has_other = source + 1 < self.sources.len();
             let wait = match error.retry_after() {
                 Some(wait) if !has_other => wait,
                 _ if has_moved => PAUSE,

@@ -211,7 +211,7 @@ impl Log {
         }
     }
 
-    /// Returns at least the size in bytes of the catalog's file.
+    /// Returns at least the size in bytes of the catalog's file, or zero until a torn or older one is written anew.
     pub(crate) fn catalog_bytes(&self) -> usize {
         self.limit
     }
@@ -376,9 +376,9 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Returns whether the store has had a newer catalog than this one, which somebody has restored.
+    /// Returns whether the store may have had a newer catalog than this one, which somebody has restored.
     pub(crate) fn is_outdated(&self, directory: &Directory) -> bool {
-        last_generation(directory) > self.log.generation
+        last_generation(directory).is_none_or(|last| last > self.log.generation)
     }
 
     /// Parses stored names, and leaves out those that refer to no image.
@@ -453,7 +453,11 @@ impl Catalog {
             origins: self.origins.iter().copied().collect(),
             dropped: self.dropped.iter().copied().collect(),
             pinned: self.pinned.iter().map(Reference::to_string).collect(),
-            generation: self.log.generation.max(last_generation(directory)) + 1,
+            generation: self
+                .log
+                .generation
+                .max(last_generation(directory).unwrap_or(0))
+                + 1,
         };
 
         let json = serde_json::to_vec(&stored).map_err(io::Error::other)?;
@@ -477,10 +481,10 @@ impl Catalog {
     }
 }
 
-/// Returns the generation of the last catalog that the store has written, or zero.
-fn last_generation(directory: &Directory) -> u64 {
+/// Returns the generation of the last catalog that the store has written, if that is known.
+fn last_generation(directory: &Directory) -> Option<u64> {
     let text = read_file(directory, GENERATION).ok().flatten();
-    serde_json::from_slice(&text.unwrap_or_default()).unwrap_or(0)
+    serde_json::from_slice(&text.unwrap_or_default()).ok()
 }
 
 /// Returns the boot ID of the machine, which is different after each restart.

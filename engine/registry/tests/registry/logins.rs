@@ -298,9 +298,24 @@ async fn servers_of_a_registry_can_have_paths() {
             server.address, mirror.address
         );
         let (node, _folder) = node_with_hosts(&registry.address, &hosts);
-        node.pull(&registry.name("app:1")).await.unwrap();
+        let name = registry.name("app:1");
+        node.pull(&name).await.unwrap();
         assert!(mirror.seen()[0].path.starts_with(asked), "{path}");
         assert!(registry.seen().is_empty());
+
+        // The other server gets neither the login nor pushes.
+        server.on_request(|_| {
+            Some(Reply::error(401, "UNAUTHORIZED").header("www-authenticate", "Basic realm=a"))
+        });
+        assert!(node.pull_as(&name, password("user", "pass")).await.is_err());
+        assert!(
+            server
+                .seen()
+                .iter()
+                .all(|seen| seen.header("authorization").is_empty())
+        );
+        node.push(&name).await.unwrap();
+        assert!(registry.stored("app", "1").is_some());
     }
 }
 

@@ -9,6 +9,7 @@ use shoal_network::EndpointInfo;
 use super::super::instance::Container;
 use super::super::ports;
 use super::super::record::{ClusterEndpoint, Record};
+use super::names::SHORT_ID;
 use super::{Mode, mode, replace_ids};
 use crate::engine::Inner;
 
@@ -43,7 +44,7 @@ fn recall_place(record: &mut Record, endpoint: &EndpointInfo) {
     let asked = record
         .networks
         .keys()
-        .find(|asked| endpoint.network_id.starts_with(*asked))
+        .find(|asked| asked.len() >= SHORT_ID && endpoint.network_id.starts_with(*asked))
         .cloned();
     if !record.networks.contains_key(name)
         && let Some(settings) = asked.and_then(|asked| record.networks.remove(&asked))
