@@ -27,6 +27,9 @@ use crate::error::{RegistryError, read_error};
 /// Time to wait for the beginning of an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Time to wait for the beginning of a blob from the registry itself, which may first load it or scan it for viruses.
+const BLOB_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Time to wait for the next bytes of an answer.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -243,6 +246,14 @@ impl Repository {
         call: &Call<'_>,
         authorization: Option<&HeaderValue>,
     ) -> Result<Response, RegistryError> {
+        let is_read = matches!(call.method, Method::GET | Method::HEAD);
+        let is_download = is_read && call.url.path().rsplit('/').nth(1) == Some("blobs");
+        let is_last_source = call.method == Method::GET && self.endpoint.role == Role::Registry;
+        let limit = if is_download && is_last_source {
+            BLOB_TIMEOUT
+        } else {
+            ANSWER_TIMEOUT
+        };
         let mut url = call.url.clone();
         for _ in 0..=MOST_REDIRECTS {
             let host = host_of(&url);
@@ -264,7 +275,7 @@ impl Repository {
             let answer = if call.is_upload {
                 request.send().await
             } else {
-                timeout(ANSWER_TIMEOUT, request.send())
+                timeout(limit, request.send())
                     .await
                     .map_err(|_| RegistryError::Silent(host.clone()))?
             };
@@ -275,12 +286,10 @@ impl Repository {
                 status,
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
             );
-            let is_read = matches!(call.method, Method::GET | Method::HEAD);
             if !(keeps_method || is_read && status.is_redirection()) {
                 return Ok(response);
             }
             // The digest protects a blob, and other servers get no credentials.
-            let is_download = is_read && call.url.path().rsplit('/').nth(1) == Some("blobs");
             url = self.location(&response, is_download)?;
         }
         Err(RegistryError::Redirect)

@@ -2,11 +2,11 @@
 //! the administrator has placed in the registry's folder.
 
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
-use shoal_kit::tls::{provider, trust};
+use shoal_kit::tls::{Identities, provider, trust};
 use shoal_proto::error::{Failure, chain};
 
 /// The certificate authorities of the host. As in Go programs, changes count after a restart.
@@ -39,7 +39,7 @@ pub(crate) fn settings(
         .identity
         .as_ref()
         .map(|(chain, key)| read_identity(chain, key));
-    let mut identity = named.transpose()?;
+    let mut found = Vec::from_iter(named.transpose()?);
     // A registry may present a self-signed certificate that is among those of the host.
     let mut trusted = match accept_invalid {
         true => Vec::new(),
@@ -56,7 +56,7 @@ pub(crate) fn settings(
     {
         let own = read_folder(&folder)?;
         trusted.extend(own.authorities);
-        identity = identity.or(own.identity);
+        found.extend(own.identities);
     }
 
     let builder = if accept_invalid {
@@ -72,13 +72,13 @@ pub(crate) fn settings(
             .dangerous()
             .with_custom_certificate_verifier(verifier)
     };
-    let Some((certificates, key)) = identity else {
-        return Ok(builder.with_no_client_auth());
-    };
-    let identity = shoal_kit::tls::identity(certificates, key).map_err(|error| {
-        Failure::invalid(format!("invalid client certificate for {host}: {error}"))
-    })?;
-    Ok(builder.with_client_cert_resolver(identity))
+    let mut identities = Identities::default();
+    for (certificates, key) in found {
+        identities.add(certificates, key).map_err(|error| {
+            Failure::invalid(format!("invalid client certificate for {host}: {error}"))
+        })?;
+    }
+    Ok(builder.with_client_cert_resolver(Arc::new(identities)))
 }
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -87,8 +87,8 @@ type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 #[derive(Default)]
 struct Own {
     authorities: Vec<CertificateDer<'static>>,
-    /// Certificate and key of the client.
-    identity: Option<Identity>,
+    /// Certificates and keys of the client.
+    identities: Vec<Identity>,
 }
 
 /// Reads a folder as dockerd does: `*.crt` files are certificate authorities, and `NAME.cert` and
@@ -113,7 +113,7 @@ fn read_folder(folder: &Path) -> Result<Own, Failure> {
                         path.display()
                     )));
                 }
-                own.identity = Some(read_identity(path, &key)?);
+                own.identities.push(read_identity(path, &key)?);
             }
             Some("key") if !path.with_extension("cert").exists() => {
                 return Err(Failure::invalid(format!(

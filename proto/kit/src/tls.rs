@@ -32,7 +32,7 @@ pub use channel::{
     CONNECTION_WINDOW, Connector, DialError, DialOptions, MOST_STREAMS, ManagerStream,
     STREAM_WINDOW, connect, dial, lazy_channel, node_client_config,
 };
-pub use key::{CertificatesError, KeyError, certificates, identity, private_key};
+pub use key::{CertificatesError, Identities, KeyError, certificates, identity, private_key};
 pub use listener::{Listener, ListenerOptions, PeerInfo, PeerStream};
 pub use verifier::TrustError;
 

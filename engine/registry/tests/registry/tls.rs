@@ -18,7 +18,14 @@ pub(crate) struct Authority(pub(crate) CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     pub(crate) fn new() -> Self {
+        Self::named("authority")
+    }
+
+    fn named(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
@@ -152,6 +159,11 @@ async fn certificates_are_read_for_each_registry() {
     let error = node.pull(&name).await.unwrap_err();
     assert!(error.starts_with("missing key"), "{error}");
     std::fs::write(own.join("client.key"), key).unwrap();
+    for other in ["a", "z"] {
+        let (certificate, key) = Authority::named(other).issue("client");
+        std::fs::write(own.join(format!("{other}.cert")), certificate).unwrap();
+        std::fs::write(own.join(format!("{other}.key")), key).unwrap();
+    }
     node.pull(&name).await.unwrap();
 
     let stranger = folder.path().join("other");

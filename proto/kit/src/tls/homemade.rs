@@ -68,10 +68,7 @@ impl Check<'_> {
 
     /// Returns whether a certificate is valid now, serves the purpose, and demands nothing that is not checked here.
     fn is_usable(&self, certificate: &X509Certificate<'_>) -> bool {
-        let validity = certificate.validity();
-        let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
-        let is_current = i64::try_from(self.now.as_secs()).is_ok_and(|now| period.contains(&now));
-        is_current
+        is_current(certificate, self.now)
             && certificate.extensions_map().is_ok()
             && certificate
                 .extensions()
@@ -93,7 +90,19 @@ impl Check<'_> {
     }
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+/// Returns whether a certificate may sign others now. `webpki` asks neither this of a trusted one, nor for the key
+/// usage of an intermediate one.
+pub(super) fn is_fit_issuer(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
+    parse(certificate).is_none_or(|parsed| is_current(&parsed, now) && may_issue(&parsed, 0))
+}
+
+pub(super) fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    let validity = certificate.validity();
+    let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+    i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
+}
+
+pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let (rest, parsed) = X509Certificate::from_der(certificate).ok()?;
     rest.is_empty().then_some(parsed)
 }

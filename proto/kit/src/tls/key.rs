@@ -4,9 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+
+use super::homemade;
 
 /// Error of [`private_key`].
 #[derive(Debug, thiserror::Error)]
@@ -131,14 +135,60 @@ pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<SingleCertAndKey>, rustls::Error> {
+    Ok(Arc::new(pair(chain, key)?.into()))
+}
+
+fn pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
     let key = super::provider().key_provider.load_private_key(key)?;
     let certified = CertifiedKey::new(chain, key);
     match certified.keys_match() {
         // `Other` stands for the version.
         Ok(()) | Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(_))) => {
-            Ok(Arc::new(certified.into()))
+            Ok(certified)
         }
         Err(error) => Err(error),
+    }
+}
+
+/// The certificates of a client. A server gets the first valid one from an authority that it names.
+#[derive(Debug, Default)]
+pub struct Identities(Vec<Arc<CertifiedKey>>);
+
+impl Identities {
+    /// Adds a chain of certificates with its key.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`identity`].
+    pub fn add(
+        &mut self,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<(), rustls::Error> {
+        self.0.push(Arc::new(pair(chain, key)?));
+        Ok(())
+    }
+}
+
+impl ResolvesClientCert for Identities {
+    fn resolve(&self, authorities: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let flaws = |identity: &&Arc<CertifiedKey>| {
+            let chain = Vec::from_iter(identity.cert.iter().filter_map(homemade::parse));
+            let is_named = chain
+                .iter()
+                .any(|one| authorities.contains(&one.issuer().as_raw()));
+            let is_current = chain
+                .first()
+                .is_some_and(|own| homemade::is_current(own, UnixTime::now()));
+            (!is_named, !is_current)
+        };
+        self.0.iter().min_by_key(flaws).cloned()
+    }
+
+    fn has_certs(&self) -> bool {
+        !self.0.is_empty()
     }
 }
 

@@ -18,6 +18,9 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::homemade::{self, Check, Purpose};
 use super::provider;
 
+const UNFIT_ISSUER: &str =
+    "is from an authority that has expired, is not valid yet, or may not sign certificates";
+
 /// Returns a verifier that accepts the servers of `authorities`. A server may also use the certificate of
 /// one of them as its own, as Docker's documentation recommends for private registries.
 ///
@@ -45,6 +48,32 @@ pub fn accept_all() -> Arc<dyn ServerCertVerifier> {
     })
 }
 
+/// Repeats a check that `webpki` has passed without the issuers that may not sign now, if there are any.
+fn check_issuers(
+    authorities: &[CertificateDer<'static>],
+    (certificate, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+    now: UnixTime,
+    passes: impl FnOnce(Arc<RootCertStore>, &[CertificateDer<'_>]) -> bool,
+) -> Result<(), Error> {
+    let is_fit = |issuer: &&CertificateDer<'_>| homemade::is_fit_issuer(issuer, now);
+    let trusted: Vec<_> = authorities.iter().filter(is_fit).cloned().collect();
+    let shown: Vec<_> = intermediates.iter().filter(is_fit).cloned().collect();
+    let are_all_fit = trusted.len() == authorities.len() && shown.len() == intermediates.len();
+    if are_all_fit || authorities.contains(certificate) {
+        return Ok(());
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(trusted);
+    if passes(Arc::new(roots), &shown) {
+        return Ok(());
+    }
+    Err(invalid(UNFIT_ISSUER))
+}
+
+fn invalid(reason: &'static str) -> Error {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
+}
+
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts every certificate.
@@ -67,6 +96,20 @@ impl ServerCertVerifier for Verifier {
         };
         let Err(error) = inner.verify_server_cert(certificate, intermediates, name, ocsp, now)
         else {
+            check_issuers(
+                &self.authorities,
+                (certificate, intermediates),
+                now,
+                |roots, shown| {
+                    let strict =
+                        WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
+                    strict.is_ok_and(|strict| {
+                        strict
+                            .verify_server_cert(certificate, shown, name, ocsp, now)
+                            .is_ok()
+                    })
+                },
+            )?;
             return Ok(ServerCertVerified::assertion());
         };
         // As in Go, a trusted certificate needs no issuer. `Other` stands for the refusal of an
@@ -166,11 +209,25 @@ impl ClientCertVerifier for ClientVerifier {
                 Ok(ClientCertVerified::assertion())
             }
             // This is about the form of the certificate, which is not the reason.
-            Err(Error::InvalidCertificate(CertificateError::Other(_))) => {
-                let reason = "it is not from the authority, not valid now, or not for clients";
-                Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into())
+            Err(Error::InvalidCertificate(CertificateError::Other(_))) => Err(invalid(
+                "it is not from the authority, not valid now, or not for clients",
+            )),
+            Err(error) => Err(error),
+            Ok(verified) => {
+                check_issuers(
+                    &self.authorities,
+                    (certificate, intermediates),
+                    now,
+                    |roots, shown| {
+                        let strict =
+                            WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+                        strict.is_ok_and(|strict| {
+                            strict.verify_client_cert(certificate, shown, now).is_ok()
+                        })
+                    },
+                )?;
+                Ok(verified)
             }
-            result => result,
         }
     }
 
@@ -247,6 +304,9 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
         {
             "has a critical extension that is not supported, such as certificatePolicies".to_owned()
         }
+        CertificateError::Other(reason) if reason.to_string().contains(UNFIT_ISSUER) => {
+            UNFIT_ISSUER.to_owned()
+        }
         CertificateError::NotValidForName => format!("is not valid for the name {host}"),
         CertificateError::NotValidForNameContext { presented, .. }
             if presented.contains(&format!("DnsName({host:?})")) =>
@@ -287,7 +347,7 @@ fn names(presented: &[String]) -> String {
 mod tests {
     use std::time::Duration;
 
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
     use super::*;
 
@@ -357,6 +417,58 @@ mod tests {
             Err(Refusal::UnknownAuthority)
         );
         assert_eq!(check(&accept_all(), &unknown, "other.test", late), Ok(()));
+    }
+
+    #[test]
+    fn issuers_must_be_valid_and_allowed_to_sign() {
+        type Change = fn(&mut CertificateParams);
+        let make = |name: &str, issuer: Option<&CertifiedIssuer<'_, KeyPair>>, change: Change| {
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            change(&mut params);
+            let key = KeyPair::generate().unwrap();
+            match issuer {
+                Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer).unwrap(),
+                None => CertifiedIssuer::self_signed(params, key).unwrap(),
+            }
+        };
+        let same: Change = |_| ();
+        let expired: Change = |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        let plain: Change = |params| params.is_ca = IsCa::ExplicitNoCa;
+        let signless: Change =
+            |params| params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
+        for (of_root, of_middle, is_accepted) in [
+            (same, same, true),
+            (expired, same, false),
+            (plain, same, false),
+            (same, signless, false),
+        ] {
+            let root = make("root", None, of_root);
+            let middle = make("middle", Some(&root), of_middle);
+            let own = make("reg.test", Some(&middle), plain);
+            // Another authority that has expired does no harm.
+            let trusted = vec![make("old", None, expired).der().clone(), root.der().clone()];
+            let (shown, now) = (
+                [middle.der().clone()],
+                UnixTime::since_unix_epoch(Duration::from_hours(500_000)),
+            );
+            let name = ServerName::try_from("reg.test").unwrap();
+            let server = verifier(trusted.clone()).unwrap().verify_server_cert(
+                own.der(),
+                &shown,
+                &name,
+                &[],
+                now,
+            );
+            let client =
+                client_verifier(trusted)
+                    .unwrap()
+                    .verify_client_cert(own.der(), &shown, now);
+            assert_eq!([server.is_ok(), client.is_ok()], [is_accepted; 2]);
+        }
     }
 
     #[test]
