@@ -90,7 +90,8 @@ impl Options {
         let new = self.source.merged()?;
         // Check the whole file, including options that need a restart, because otherwise the next
         // start could fail.
-        read(&new, self.as_dockerd, &self.source)?;
+        let whole = read(&new, self.as_dockerd, &self.source)?;
+        shoal_engine::Engine::check(&whole.engine)?;
         let (directives, late) = merge::reloaded(&self.directives, &new);
         let settings = read(&directives, self.as_dockerd, &self.source)?;
         Ok((
