@@ -89,6 +89,35 @@ fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyho
 }
 
 #[test]
+fn a_connection_that_a_crash_has_interrupted_is_completed() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("halfnet", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.ok("m1", "network create local")?;
+    lab.ok("m1", "network create -d overlay --attachable wide")?;
+    let base = image::NAME;
+    let id = lab.ok("m1", &format!("run -d --name half {base} sleep 1000"))?;
+    let path = format!("{}/m1/data/containers/{id}/config.json", lab.dir());
+
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
+    for network in ["local", "wide"] {
+        record["networks"][network] = serde_json::json!({});
+    }
+    fs::write(path, record.to_string())?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    for network in ["local", "wide"] {
+        let ping = format!("run --rm --network {network} {base} ping -c 1 -W 2 half");
+        until(30, &format!("the container is on {network}"), || {
+            lab.ok("m1", &ping).map(drop)
+        })?;
+    }
+    lab.down()
+}
+
+#[test]
 fn the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

@@ -13,7 +13,7 @@ use super::names::SHORT_ID;
 use super::{Mode, mode, replace_ids};
 use crate::engine::Inner;
 
-/// Completes the record of a running container whose start the previous daemon has not recorded.
+/// Completes the record of a running container whose start or connection the previous daemon has not recorded.
 pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
     replace_ids(inner, &mut container.record());
     if !matches!(mode(&container.record()), Mode::Own(_)) {

@@ -12,7 +12,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
-use super::{Mode, endpoint, fill, mode, store_ports, tell};
+use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
@@ -322,16 +322,16 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
     container.store().await;
 }
 
-/// Returns the names of the networks that a running standalone container has [`lost`].
+/// Returns the names of the networks on which a running standalone container lacks an endpoint. It has [`lost`] them,
+/// or a crash of the daemon has interrupted their connection.
 pub(crate) fn lost_networks(record: &Record) -> Vec<String> {
-    if record.internal.task.is_some() || !record.state.phase.has_process() {
+    let is_own = matches!(mode(record), Mode::Own(_));
+    if record.internal.task.is_some() || !record.state.phase.has_process() || !is_own {
         return Vec::new();
     }
-    let is_lost = |name: &&String| {
-        let settings = record.networks.get(*name);
-        settings.is_some_and(|settings| settings.endpoint_id.is_empty())
-    };
-    record.places.keys().filter(is_lost).cloned().collect()
+    let networks = record.networks.iter().filter(|(name, _)| *name != "none");
+    let lost = networks.filter(|(_, settings)| settings.endpoint_id.is_empty());
+    lost.map(|(name, _)| name.clone()).collect()
 }
 
 /// Connects a running container again to a network that it has [`lost`]. Tries again while no manager answers.
@@ -339,7 +339,9 @@ pub(crate) async fn regain(inner: Arc<Inner>, container: Arc<Container>, name: S
     let failure = loop {
         match join_again(&inner, &container, &name).await {
             Ok(()) => return,
-            Err(failure) if failure.kind == ErrorKind::Unavailable => {}
+            Err(failure)
+                if failure.kind == ErrorKind::Unavailable && !inner.networks.has_network(&name) => {
+            }
             Err(failure) => break failure,
         }
         tokio::time::sleep(REGAIN_DELAY).await;
@@ -365,7 +367,12 @@ async fn join_again(
     }
 
     let _keeps_attachments = Cluster::hold(inner, &container.id);
-    let got = join(inner, container, name, Vec::new()).await?;
+    let got = if inner.networks.has_network(name) {
+        let record = container.record().clone();
+        vec![attach_one(inner, &record, name, Vec::new()).await?]
+    } else {
+        join(inner, container, name, Vec::new()).await?
+    };
     publish_endpoints(inner, container, &got);
     container.store().await;
     tracing::info!(
