@@ -313,7 +313,9 @@ fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
             "echo started >> /data/starts; exec sleep 100000",
         ],
     )?;
-    lab.service("m1", "s", "--network app", &["sleep", "100000"])?;
+    // Scaling up waits only for those removed tasks that have data.
+    let with_data = "--network app --mount type=volume,source=slots,target=/data";
+    lab.service("m1", "s", with_data, &["sleep", "100000"])?;
     converged(lab, "m1", "web", "4/4")?;
     converged(lab, "m1", "agent", "5/5")?;
     let before = steady(&cluster);
