@@ -121,31 +121,35 @@ pub(crate) async fn endpoints(
         }
     }
     let hosts = match hosts::find(&options.certificates, domain) {
-        // Without the file, TLS is only stricter.
+        // A mistake in the settings of a mirror must not stop pushes and logins.
         Err(failure) if !with_mirrors => {
-            tracing::debug!(%failure, "ignoring the settings of a registry");
+            tracing::warn!(%failure, "ignoring the settings of a registry");
             Hosts::default()
         }
         found => found?,
     };
     // Another server may have images of several registries.
     let namespace = || Some(("ns", domain.to_owned()));
-    for (url, host) in hosts.mirrors.into_iter().filter(|_| with_mirrors) {
-        endpoints.push(Endpoint {
-            parameter: namespace(),
-            ..endpoint(options, url, None, &host, Role::Mirror).await?
-        });
-    }
     let host = if domain == DOCKER_HUB {
         DOCKER_HUB_HOST
     } else {
         domain
     };
+    let own = base_of(host)?;
+    let address = hosts.server.as_ref().unwrap_or(&own);
+    for (url, host) in hosts.mirrors.iter().filter(|_| with_mirrors) {
+        // The registry itself may be listed with settings for pulls only. It then needs the login.
+        let is_own = url == address && is_same_server(url, &own);
+        let role = if is_own { Role::Registry } else { Role::Mirror };
+        endpoints.push(Endpoint {
+            parameter: namespace().filter(|_| !is_own),
+            ..endpoint(options, url.clone(), None, host, role).await?
+        });
+    }
     // containerd's own examples name Docker Hub's server so.
     let named = hosts.server.filter(|url| host_of(url) != DOCKER_HUB);
-    let own = base_of(host)?;
     let base = named.unwrap_or_else(|| own.clone());
-    let spelled = (host_of(&base) == host_of(&own)).then_some(host);
+    let spelled = is_same_server(&base, &own).then_some(host);
     endpoints.push(match spelled {
         Some(_) => endpoint(options, base, spelled, &hosts.own, Role::Registry).await?,
         None if with_mirrors => Endpoint {
@@ -170,6 +174,13 @@ pub(crate) async fn server(options: &RegistryOptions, host: &str) -> Result<Endp
         Role::Registry,
     )
     .await
+}
+
+/// Returns whether two URLs name the same server, with or without TLS.
+fn is_same_server(one: &Url, other: &Url) -> bool {
+    one.host() == other.host()
+        && (one.port() == other.port()
+            || one.port_or_known_default() == other.port_or_known_default())
 }
 
 fn base_of(host: &str) -> Result<Url, Failure> {

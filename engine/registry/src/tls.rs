@@ -73,10 +73,18 @@ pub(crate) fn settings(
             .with_custom_certificate_verifier(verifier)
     };
     let mut identities = Identities::default();
-    for (certificates, key) in found {
-        identities.add(certificates, key).map_err(|error| {
-            Failure::invalid(format!("invalid client certificate for {host}: {error}"))
-        })?;
+    let count = found.len();
+    let added = found
+        .into_iter()
+        .map(|(certificates, key)| identities.add(certificates, key));
+    let errors = Vec::from_iter(added.filter_map(Result::err));
+    if let Some(error) = errors.first() {
+        if errors.len() == count {
+            return Err(Failure::invalid(format!(
+                "invalid client certificate for {host}: {error}"
+            )));
+        }
+        tracing::warn!(host, %error, "skipping an invalid client certificate");
     }
     Ok(builder.with_client_cert_resolver(Arc::new(identities)))
 }

@@ -281,6 +281,25 @@ async fn a_mirror_that_may_not_resolve_sends_only_layers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_registry_gets_the_login_as_its_own_mirror() {
+    let registry = Server::start().await;
+    registry.image("app", "1", "amd64", &[layer("a", b"1")]);
+    registry.on_request(|seen| {
+        let is_let_in = seen.header("x-team") == "a" && !seen.header("authorization").is_empty();
+        (!is_let_in)
+            .then(|| Reply::error(401, "UNAUTHORIZED").header("www-authenticate", "Basic realm=a"))
+    });
+    let url = format!("http://{}", registry.address);
+    let hosts = format!(
+        "server = '{url}'\n[host.'{url}']\ncapabilities = ['pull', 'resolve']\nheader.x-team = 'a'"
+    );
+    let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+    node.pull_as(&registry.name("app:1"), password("user", "pass"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn servers_of_a_registry_can_have_paths() {
     for (path, more, asked) in [
         ("/art", "", "/art/v2/app/"),

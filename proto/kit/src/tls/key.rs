@@ -173,7 +173,11 @@ impl Identities {
 }
 
 impl ResolvesClientCert for Identities {
-    fn resolve(&self, authorities: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+    fn resolve(
+        &self,
+        authorities: &[&[u8]],
+        schemes: &[SignatureScheme],
+    ) -> Option<Arc<CertifiedKey>> {
         let flaws = |identity: &&Arc<CertifiedKey>| {
             let chain = Vec::from_iter(identity.cert.iter().filter_map(homemade::parse));
             let is_named = chain
@@ -182,7 +186,11 @@ impl ResolvesClientCert for Identities {
             let is_current = chain
                 .first()
                 .is_some_and(|own| homemade::is_current(own, UnixTime::now()));
-            (!is_named, !is_current)
+            (
+                identity.key.choose_scheme(schemes).is_none(),
+                !is_named,
+                !is_current,
+            )
         };
         self.0.iter().min_by_key(flaws).cloned()
     }
