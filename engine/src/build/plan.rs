@@ -63,6 +63,7 @@ pub(super) fn record(
         networks,
         asked_macs: Default::default(),
         places: Default::default(),
+        networks_before: None,
         ports: Default::default(),
         mounts: Vec::new(),
         internal: Default::default(),

@@ -240,6 +240,7 @@ fn plan(
             .collect(),
         networks,
         places: Default::default(),
+        networks_before: None,
         ports: Default::default(),
         mounts,
         internal,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::capabilities;
 
-pub(super) use assigned::{fill, recall};
+pub(super) use assigned::{fill, recall, settle_connection};
 use assigned::{host_endpoint, store, store_ports};
 pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
 use names::primary;
@@ -636,6 +636,7 @@ pub(crate) async fn connect(
         record
             .asked_macs
             .insert(found.name.clone(), settings.mac_address.clone());
+        record.networks_before = running.then(|| record.networks.keys().cloned().collect());
         record.networks.insert(found.name.clone(), settings);
         replace_ids(inner, &mut record);
     }
@@ -651,11 +652,14 @@ pub(crate) async fn connect(
                     fill(settings, &endpoint);
                 }
                 store_ports(inner, container);
+                container.record().networks_before = None;
                 super::files::rewrite_hosts(inner, container);
                 tell(inner, "connect", &found.id, &found.name, &container.id);
             }
             Err(failure) => {
-                container.record().networks.remove(&found.name);
+                let mut record = container.record();
+                record.networks.remove(&found.name);
+                record.networks_before = None;
                 return Err(failure);
             }
         }

@@ -64,6 +64,9 @@ pub struct Record {
     /// task receives its addresses from the manager.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub places: BTreeMap<String, ClusterEndpoint>,
+    /// The former keys of `networks` while the running container is being connected to another network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub networks_before: Option<Vec<String>>,
     /// Ports that are published while the container runs.
     #[serde(default)]
     pub ports: BTreeMap<String, Option<Vec<shoal_model::PortBinding>>>,
@@ -339,6 +342,7 @@ pub(crate) mod tests {
             networks: BTreeMap::new(),
             asked_macs: BTreeMap::new(),
             places: BTreeMap::new(),
+            networks_before: None,
             ports: BTreeMap::new(),
             mounts: vec![MountRecord::new(MountKind::Bind, "/a", "/b")],
             internal: InternalOptions::default(),

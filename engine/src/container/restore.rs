@@ -87,10 +87,10 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
         claim_volumes(inner, container);
     }
     for (container, found) in found {
+        network::settle_connection(inner, &container);
         adopt(inner, &container, found).await;
     }
     leave_lost_networks(inner).await;
-    rejoin_local_networks(inner).await;
     clean_orphans(inner).await;
     let blocking = Arc::clone(inner);
     let cleaned = tokio::task::spawn_blocking(move || {
@@ -123,26 +123,13 @@ async fn leave_lost_networks(inner: &Arc<Inner>) {
         tracing::error!(
             container = name,
             network,
-            "the container has lost a network whose file is missing in network/local"
+            "the file of the container's network is missing in network/local: restart the container when the \
+             network exists"
         );
         let is_task = container.record().internal.task.is_some();
         if is_task && let Ok(shim) = container.running_shim() {
             // The task may have ended meanwhile.
             drop(shim.signal(signal::KILL, true).await);
-        }
-    }
-}
-
-/// Connects running containers to the local networks that their records list and that they lack. The node does the
-/// same for cluster networks when it has reached a manager.
-async fn rejoin_local_networks(inner: &Arc<Inner>) {
-    for container in inner.containers.all() {
-        let lost = network::lost_networks(&container.record());
-        for name in lost
-            .into_iter()
-            .filter(|name| inner.networks.has_network(name))
-        {
-            network::regain(Arc::clone(inner), Arc::clone(&container), name).await;
         }
     }
 }
@@ -411,13 +398,11 @@ async fn adopt_running(
     status: &protocol::ShimStatus,
 ) {
     let _operation = container.operation.lock().await;
-    let is_missed = !container.phase().has_process();
-    let lacks_endpoints = !network::lost_networks(&container.record()).is_empty();
-    if is_missed || lacks_endpoints {
+    if !container.phase().has_process() {
         network::recall(inner, container);
-    }
-    if is_missed && !record_missed_start(inner, container, status.pid, inner.now()).await {
-        return;
+        if !record_missed_start(inner, container, status.pid, inner.now()).await {
+            return;
+        }
     }
     container.record().state.pid = status.pid;
     container.set_shim(Some(shim.clone()));

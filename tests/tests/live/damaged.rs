@@ -89,7 +89,7 @@ fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyho
 }
 
 #[test]
-fn a_connection_that_a_crash_has_interrupted_is_completed() -> anyhow::Result<()> {
+fn a_connection_that_a_crash_has_interrupted_counts_if_it_has_an_endpoint() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
@@ -100,20 +100,28 @@ fn a_connection_that_a_crash_has_interrupted_is_completed() -> anyhow::Result<()
     let base = image::NAME;
     let id = lab.ok("m1", &format!("run -d --name half {base} sleep 1000"))?;
     let path = format!("{}/m1/data/containers/{id}/config.json", lab.dir());
+    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
+    lab.ok("m1", "network connect wide half")?;
 
     lab.shoal(&["kill", "m1", "-9"])?.ok()?;
-    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
+    record["networks_before"] = serde_json::json!(["bridge"]);
     for network in ["local", "wide"] {
         record["networks"][network] = serde_json::json!({});
     }
     fs::write(path, record.to_string())?;
     lab.shoal(&["start", "m1"])?.ok()?;
-    for network in ["local", "wide"] {
-        let ping = format!("run --rm --network {network} {base} ping -c 1 -W 2 half");
-        until(30, &format!("the container is on {network}"), || {
-            lab.ok("m1", &ping).map(drop)
-        })?;
-    }
+    let networks = &lab.get("m1", "/containers/half/json")?["NetworkSettings"]["Networks"];
+    ensure!(
+        networks["local"].is_null() && networks["wide"]["IPAddress"] != "",
+        "{networks}"
+    );
+    until(30, "the manager answers", || {
+        lab.ok("m1", "node ls").map(drop)
+    })?;
+    lab.ok(
+        "m1",
+        &format!("run --rm --network wide {base} ping -c 1 -W 5 half"),
+    )?;
     lab.down()
 }
 

@@ -13,7 +13,7 @@ use super::names::SHORT_ID;
 use super::{Mode, mode, replace_ids};
 use crate::engine::Inner;
 
-/// Completes the record of a running container whose start or connection the previous daemon has not recorded.
+/// Completes the record of a running container whose start the previous daemon has not recorded.
 pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
     replace_ids(inner, &mut container.record());
     if !matches!(mode(&container.record()), Mode::Own(_)) {
@@ -28,6 +28,27 @@ pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
         }
     }
     store_ports(inner, container);
+}
+
+/// Settles a connection that a crash of the daemon has interrupted. It counts if the container has got its endpoint.
+pub(crate) fn settle_connection(inner: &Arc<Inner>, container: &Arc<Container>) {
+    if container.record().networks_before.is_some() {
+        recall(inner, container);
+        let endpoints = inner.networks.endpoints(&container.id);
+        undo_connection(&mut container.record(), &endpoints);
+    }
+}
+
+/// Removes what an unfinished connection has added to a record, unless it is among `endpoints`.
+pub(super) fn undo_connection(record: &mut Record, endpoints: &[EndpointInfo]) {
+    let Some(before) = record.networks_before.take() else {
+        return;
+    };
+    let stays = |name: &String| {
+        before.contains(name) || endpoints.iter().any(|one| one.network_name == *name)
+    };
+    record.networks.retain(|name, _| stays(name));
+    record.places.retain(|name, _| stays(name));
 }
 
 /// Records a standalone container's address on a cluster network. The node would otherwise give it back.

@@ -12,7 +12,8 @@ use shoal_proto::error::{ErrorKind, Failure};
 use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
-use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
+use super::assigned::undo_connection;
+use super::{Mode, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
@@ -176,30 +177,21 @@ pub(super) async fn connect(
     }
 
     let _keeps_attachments = Cluster::hold(inner, &container.id);
-    container
-        .record()
-        .networks
-        .insert(network.to_owned(), settings);
+    {
+        let mut record = container.record();
+        record.networks_before = running.then(|| record.networks.keys().cloned().collect());
+        record.networks.insert(network.to_owned(), settings);
+    }
 
     if running {
-        let before = container.record().networks.clone();
         match join(inner, container, network, Vec::new()).await {
             Ok(got) => publish_endpoints(inner, container, &got),
             Err(failure) => {
-                let mut record = container.record();
-                let joined: Vec<_> = record
-                    .networks
-                    .keys()
-                    .filter(|name| !before.contains_key(*name))
-                    .cloned()
-                    .collect();
-                for name in joined.iter().map(String::as_str).chain([network]) {
-                    record.networks.remove(name);
-                    record.places.remove(name);
-                }
+                undo_connection(&mut container.record(), &[]);
                 return Err(failure);
             }
         }
+        container.record().networks_before = None;
     }
 
     container.store().await;
@@ -322,16 +314,16 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
     container.store().await;
 }
 
-/// Returns the names of the networks on which a running standalone container lacks an endpoint. It has [`lost`] them,
-/// or a crash of the daemon has interrupted their connection.
+/// Returns the names of the networks that a running standalone container has [`lost`].
 pub(crate) fn lost_networks(record: &Record) -> Vec<String> {
-    let is_own = matches!(mode(record), Mode::Own(_));
-    if record.internal.task.is_some() || !record.state.phase.has_process() || !is_own {
+    if record.internal.task.is_some() || !record.state.phase.has_process() {
         return Vec::new();
     }
-    let networks = record.networks.iter().filter(|(name, _)| *name != "none");
-    let lost = networks.filter(|(_, settings)| settings.endpoint_id.is_empty());
-    lost.map(|(name, _)| name.clone()).collect()
+    let is_lost = |name: &&String| {
+        let settings = record.networks.get(*name);
+        settings.is_some_and(|settings| settings.endpoint_id.is_empty())
+    };
+    record.places.keys().filter(is_lost).cloned().collect()
 }
 
 /// Connects a running container again to a network that it has [`lost`]. Tries again while no manager answers.
@@ -339,9 +331,7 @@ pub(crate) async fn regain(inner: Arc<Inner>, container: Arc<Container>, name: S
     let failure = loop {
         match join_again(&inner, &container, &name).await {
             Ok(()) => return,
-            Err(failure)
-                if failure.kind == ErrorKind::Unavailable && !inner.networks.has_network(&name) => {
-            }
+            Err(failure) if failure.kind == ErrorKind::Unavailable => {}
             Err(failure) => break failure,
         }
         tokio::time::sleep(REGAIN_DELAY).await;
@@ -367,12 +357,7 @@ async fn join_again(
     }
 
     let _keeps_attachments = Cluster::hold(inner, &container.id);
-    let got = if inner.networks.has_network(name) {
-        let record = container.record().clone();
-        vec![attach_one(inner, &record, name, Vec::new()).await?]
-    } else {
-        join(inner, container, name, Vec::new()).await?
-    };
+    let got = join(inner, container, name, Vec::new()).await?;
     publish_endpoints(inner, container, &got);
     container.store().await;
     tracing::info!(
