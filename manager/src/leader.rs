@@ -23,6 +23,7 @@ use shoal_proto::control::{ControlRequest, Report};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeState;
 use shoal_proto::time::Timestamp;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::dispatcher::standing::RETURN;
@@ -44,6 +45,8 @@ const CORRECTIONS: usize = 5;
 const CORRECTION_BATCH: usize = 50;
 /// Time after which the health reports that a plan waits for a majority.
 const WRITE: Duration = Duration::from_secs(10);
+/// Pause before the loops start again after one of them has panicked.
+const AFTER_PANIC: Duration = Duration::from_secs(5);
 
 /// The reason why the reconcile loop stopped.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +57,16 @@ enum PassError {
     Planner(String),
     #[error("cannot commit a plan: {0}")]
     Write(String),
+}
+
+/// Waits until one of the loops panics. Loops that end in another way do not count.
+async fn first_panic(loops: &mut JoinSet<()>) -> JoinError {
+    while let Some(end) = loops.join_next().await {
+        if let Err(error) = end {
+            return error;
+        }
+    }
+    std::future::pending().await
 }
 
 impl Inner {
@@ -71,18 +84,26 @@ impl Inner {
                 continue;
             };
             let acted = Arc::new(AtomicBool::new(false));
-            let mut loops = tokio::task::JoinSet::new();
+            let mut loops = JoinSet::new();
             loops.spawn(Arc::clone(&self).run_reconcile(term, Arc::clone(&acted)));
             loops.spawn(Arc::clone(&self).run_membership(term));
             loops.spawn(Arc::clone(&self).run_node_watch(term));
             loops.spawn(Arc::clone(&self).run_levels(term));
             let mut ended = self.raft.views();
-            tokio::select! {
+            let panic = tokio::select! {
                 () = self.stop.cancelled() => return,
-                _ = ended.wait_for(|view| !view.leads || view.term != term) => {}
-            }
+                _ = ended.wait_for(|view| !view.leads || view.term != term) => None,
+                error = first_panic(&mut loops) => Some(error),
+            };
             loops.shutdown().await;
-            if acted.load(Ordering::Relaxed) {
+            if let Some(error) = panic {
+                tracing::error!(%error, "a loop of the leader has a defect; all of them will be restarted");
+                self.health
+                    .send_modify(|health| health.reconcile = Some(error.to_string()));
+                self.stop
+                    .run_until_cancelled(tokio::time::sleep(AFTER_PANIC))
+                    .await;
+            } else if acted.load(Ordering::Relaxed) {
                 tracing::info!(term, "this manager is not the leader any more");
             }
         }

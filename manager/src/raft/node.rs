@@ -388,7 +388,7 @@ impl RaftNode {
             .raft()
             .map_err(|failure| ProposeError::Down(failure.message))?;
         let batch = Batch::new(body);
-        let timeout = timeout + transfer_time(batch.encoded_len());
+        let timeout = timeout.saturating_add(transfer_time(batch.encoded_len()));
         let written = tokio::time::timeout(timeout, raft.client_write(batch));
         match unless_stopped(&raft, written).await? {
             Err(_) => Err(ProposeError::Unknown(format!(

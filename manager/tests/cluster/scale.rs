@@ -1,4 +1,5 @@
-//! Many agents on one manager. Slow in debug builds: run with `--release -- --ignored --nocapture`.
+//! Many tasks and agents on one manager. The measurement is slow in debug builds: run it with
+//! `--release -- --ignored --nocapture`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,16 @@ use tokio::time::Instant;
 
 use crate::agents::{create, service};
 use crate::harness::{Agent, Cluster, clock, eventually, join_with};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_of_several_large_entries_is_committed() {
+    let cluster = Cluster::with_spec(3, ClusterSpec::default()).await;
+    let id = create(&cluster, service("web", 2500)).await;
+    eventually("all tasks exist", async || {
+        (cluster.any().local().tasks_of_service(id).count() == 2500).then_some(())
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: 1,000 agents and 10,000 tasks"]
