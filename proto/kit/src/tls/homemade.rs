@@ -1,9 +1,11 @@
 //! Checks certificates as people make them with `openssl`. Docker accepts them, but the rules of the web do not: they
-//! have version 1, the mark of an authority, or the usage "any".
+//! have version 1, the mark of an authority, or the usage "any", or their authority has [`constraints`].
 //!
 //! ## Design notes
 //! This is a second look at what `webpki` has refused, and never applies to the cluster's own certificates. It
-//! refuses what it cannot check, such as constraints on names.
+//! refuses what it cannot check, such as a required policy.
+
+mod constraints;
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::verify_tls13_signature_with_raw_key;
@@ -40,30 +42,34 @@ impl Check<'_> {
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
     ) -> bool {
-        let Some(mut last) = parse(certificate).filter(|own| self.is_usable(own)) else {
+        let Some(own) = parse(certificate).filter(|own| self.is_usable(own)) else {
             return false;
         };
         let authorities: Vec<_> = self.authorities.iter().filter_map(parse).collect();
         let shown = intermediates.iter().take(MOST_INTERMEDIATES);
         // Only a trusted certificate can be an authority without saying so.
         let mut shown: Vec<_> = shown.filter_map(parse).filter(|one| one.is_ca()).collect();
+        let mut chain = vec![own];
         let mut below = 0;
-        loop {
+        while let Some(last) = chain.last() {
             let has_issued = |issuer: &X509Certificate<'_>| {
                 issuer.subject().as_raw() == last.issuer().as_raw()
                     && self.is_usable(issuer)
                     && may_issue(issuer, below)
-                    && has_signed(issuer, &last)
+                    && has_signed(issuer, last)
             };
-            if authorities.iter().any(has_issued) {
-                return true;
+            // Constraints come last, because many names and limits cost much time. Strangers do not get so far.
+            let mut trusted = authorities.iter().filter(|one| has_issued(one));
+            if trusted.any(|root| constraints::are_kept(root, &chain)) {
+                return (1..chain.len()).all(|at| constraints::are_kept(&chain[at], &chain[..at]));
             }
             let Some(next) = shown.iter().position(has_issued) else {
-                return false;
+                break;
             };
-            last = shown.swap_remove(next);
+            chain.push(shown.swap_remove(next));
             below += 1;
         }
+        false
     }
 
     /// Returns whether a certificate is valid now, serves the purpose, and demands nothing that is not checked here.
@@ -78,10 +84,15 @@ impl Check<'_> {
                         Purpose::Server => usage.any || usage.server_auth,
                         Purpose::Client => usage.any || usage.client_auth,
                     },
-                    ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. } => {
-                        false
+                    // The other limits of policies have an effect only where a policy is required.
+                    ParsedExtension::PolicyConstraints(limits) => {
+                        limits.require_explicit_policy.is_none()
                     }
+                    ParsedExtension::ParseError { .. } => false,
                     ParsedExtension::BasicConstraints(_)
+                    | ParsedExtension::NameConstraints(_)
+                    | ParsedExtension::PolicyMappings(_)
+                    | ParsedExtension::InhibitAnyPolicy(_)
                     | ParsedExtension::KeyUsage(_)
                     | ParsedExtension::SubjectAlternativeName(_)
                     | ParsedExtension::CertificatePolicies(_) => true,

@@ -112,11 +112,15 @@ impl ServerCertVerifier for Verifier {
             )?;
             return Ok(ServerCertVerified::assertion());
         };
-        // As in Go, a trusted certificate needs no issuer. `Other` stands for the refusal of an
+        // As in Go, a trusted certificate needs no issuer and no signature. `Other` stands for the refusal of an
         // authority's certificate. The verifier checks the dates first, and has an error of its own for them.
         let is_trusted = matches!(
             error,
-            Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer)
+            Error::InvalidCertificate(
+                CertificateError::Other(_)
+                    | CertificateError::UnknownIssuer
+                    | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            )
         ) && self.authorities.contains(certificate);
         let check = Check {
             authorities: &self.authorities,
@@ -210,7 +214,7 @@ impl ClientCertVerifier for ClientVerifier {
             }
             // This is about the form of the certificate, which is not the reason.
             Err(Error::InvalidCertificate(CertificateError::Other(_))) => Err(invalid(
-                "it is not from the authority, not valid now, or not for clients",
+                "it is not from the authority, outside its constraints, not valid now, or not for clients",
             )),
             Err(error) => Err(error),
             Ok(verified) => {
@@ -304,6 +308,11 @@ pub fn refusal(why: &CertificateError, host: &str) -> Refusal {
         {
             "has a critical extension that is not supported, such as certificatePolicies".to_owned()
         }
+        CertificateError::Other(reason)
+            if reason.to_string().contains("NameConstraintViolation") =>
+        {
+            "has a name that the nameConstraints of its authority do not allow".to_owned()
+        }
         CertificateError::Other(reason) if reason.to_string().contains(UNFIT_ISSUER) => {
             UNFIT_ISSUER.to_owned()
         }
@@ -389,6 +398,24 @@ mod tests {
         assert_eq!(check(&verifier, &leaf, "reg.test", 1_800_000_000), Ok(()));
         assert!(check(&verifier, &leaf, "other.test", 1_800_000_000).is_err());
         assert!(check(&verifier, &leaf, "reg.test", 200_000_000_000).is_err());
+    }
+
+    #[test]
+    fn a_trusted_certificate_may_have_an_unsupported_signature() {
+        // The last number of the identifier of ECDSA with SHA-256 becomes that of SHA-224.
+        let algorithm = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
+        let mut bytes = certificate("reg.test", false).to_vec();
+        for end in algorithm.len()..bytes.len() {
+            if bytes[..end].ends_with(&algorithm) {
+                bytes[end - 1] = 1;
+            }
+        }
+        let own = CertificateDer::from(bytes);
+        for (trusted, expected) in [(own.clone(), true), (certificate("reg.test", false), false)] {
+            let verifier = verifier(vec![trusted]).unwrap();
+            let result = check(&verifier, &own, "reg.test", 1_800_000_000);
+            assert_eq!(result.is_ok(), expected, "{result:?}");
+        }
     }
 
     #[test]

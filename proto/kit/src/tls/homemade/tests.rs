@@ -3,7 +3,7 @@ use std::time::Duration;
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType, GeneralSubtree,
-    IsCa, KeyPair, KeyUsagePurpose, NameConstraints,
+    IsCa, KeyPair, KeyUsagePurpose, NameConstraints, SanType,
 };
 
 use super::*;
@@ -12,7 +12,7 @@ type Made = CertifiedIssuer<'static, KeyPair>;
 type Change = fn(&mut CertificateParams);
 
 /// Makes a certificate with the mark of an authority, as `openssl req -x509` does.
-fn make(name: &str, issuer: Option<&Made>, change: Change) -> Made {
+fn make(name: &str, issuer: Option<&Made>, change: impl FnOnce(&mut CertificateParams)) -> Made {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -50,16 +50,10 @@ fn accepts_with(place: usize, change: Change) -> bool {
 
 #[test]
 fn each_certificate_of_a_chain_has_to_be_usable() {
-    let refused: [Change; 5] = [
+    let refused: [Change; 4] = [
         |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1),
         |params| params.not_before = rcgen::date_time_ymd(2999, 1, 1),
         |params| params.extended_key_usages = vec![ClientAuth],
-        |params| {
-            params.name_constraints = Some(NameConstraints {
-                permitted_subtrees: vec![GeneralSubtree::DnsName("other.test".to_owned())],
-                excluded_subtrees: Vec::new(),
-            });
-        },
         |params| {
             let mut unknown = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
             unknown.set_criticality(true);
@@ -95,4 +89,115 @@ fn an_authority_of_the_same_name_does_not_count() {
     assert!(accepts(&theirs, &[&own]));
     assert!(!accepts(&ours, &[&own]));
     assert!(!accepts(&ours, &[&own, &theirs, &theirs, &ours]));
+}
+
+/// Returns whether a name is accepted below a limit of the root, and below the same limit of an intermediate authority.
+fn accepts_name(
+    name: &SanType,
+    permitted: &[GeneralSubtree],
+    excluded: &[GeneralSubtree],
+) -> [bool; 2] {
+    [0, 1].map(|place| {
+        let limit = |here| {
+            move |params: &mut CertificateParams| {
+                params.name_constraints = (here == place).then(|| NameConstraints {
+                    permitted_subtrees: permitted.to_vec(),
+                    excluded_subtrees: excluded.to_vec(),
+                });
+            }
+        };
+        let root = make("root", None, limit(0));
+        let middle = make("middle", Some(&root), limit(1));
+        let own = make("own", Some(&middle), |params| {
+            params.subject_alt_names = vec![name.clone()]
+        });
+        accepts(&root, &[&own, &middle])
+    })
+}
+
+#[test]
+fn names_keep_to_the_limits_of_their_authorities() {
+    let dns = |name: &str| SanType::DnsName(name.try_into().unwrap());
+    let mail = |name: &str| SanType::Rfc822Name(name.try_into().unwrap());
+    let ip = |address: &str| SanType::IpAddress(address.parse().unwrap());
+    let domain = |name: &str| GeneralSubtree::DnsName(name.to_owned());
+    let mailbox = |name: &str| GeneralSubtree::Rfc822Name(name.to_owned());
+    let subnet = || GeneralSubtree::IpAddress("10.0.0.0/8".parse().unwrap());
+    for (name, limit, is_inside) in [
+        (dns("a.Corp.test"), domain(".corp.test"), true),
+        (dns("corp.test"), domain("corp.test"), true),
+        (dns("*.corp.test"), domain("corp.test"), true),
+        (dns("corp.test"), domain(".corp.test"), false),
+        (dns("othercorp.test"), domain("corp.test"), false),
+        (mail("me@a.corp.test"), mailbox(".corp.test"), true),
+        (mail("a.corp.test@other.test"), mailbox(".corp.test"), false),
+        (mail("you@corp.test"), mailbox("me@corp.test"), false),
+        (ip("10.1.2.3"), subnet(), true),
+        (ip("11.1.2.3"), subnet(), false),
+        (ip("a00::1"), subnet(), false),
+    ] {
+        let limit = [limit];
+        assert_eq!(
+            accepts_name(&name, &limit, &[]),
+            [is_inside; 2],
+            "{name:?} in {limit:?}"
+        );
+        assert_eq!(
+            accepts_name(&name, &[], &limit),
+            [!is_inside; 2],
+            "{name:?} outside of {limit:?}"
+        );
+    }
+    for malformed in ["corp.test.", "*.corp.test"] {
+        assert_eq!(
+            accepts_name(&dns("a.corp.test"), &[], &[domain(malformed)]),
+            [false; 2]
+        );
+    }
+    let one = [domain("vault.corp.test")];
+    assert_eq!(accepts_name(&dns("*.corp.test"), &one, &[]), [false; 2]);
+    assert_eq!(accepts_name(&dns("*.corp.test"), &[], &one), [false; 2]);
+    assert_eq!(accepts_name(&ip("10.1.2.3"), &one, &[]), [true; 2]);
+}
+
+#[test]
+fn limits_of_policies_pass_unless_a_policy_is_required() {
+    for (field, expected) in [(0x81, true), (0x80, false)] {
+        let root = make("root", None, |_| ());
+        let middle = make("middle", Some(&root), |params| {
+            let mut limits =
+                CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, field, 1, 0]);
+            limits.set_criticality(true);
+            params.custom_extensions.push(limits);
+        });
+        let own = make("own", Some(&middle), |_| ());
+        assert_eq!(accepts(&root, &[&own, &middle]), expected);
+    }
+}
+
+#[test]
+fn subjects_and_uris_keep_to_the_limits_of_their_authority() {
+    let element =
+        |tag: u8, content: &[u8]| [&[tag, u8::try_from(content.len()).unwrap()], content].concat();
+    let common_name = [element(6, &[0x55, 4, 3]), element(0x0c, b"Our  Name")].concat();
+    let subject = element(0x30, &element(0x31, &element(0x30, &common_name)));
+    let subtrees =
+        [element(0xa4, &subject), element(0x86, b".corp.test")].map(|base| element(0x30, &base));
+    let limits = element(0x30, &element(0xa0, &subtrees.concat()));
+    let root = make("root", None, |params| {
+        params
+            .custom_extensions
+            .push(CustomExtension::from_oid_content(&[2, 5, 29, 30], limits));
+    });
+    for (name, uri, expected) in [
+        ("our name", "spiffe://a.corp.test/x", true),
+        ("their name", "spiffe://a.corp.test/x", false),
+        ("our name", "https://a.corp.test@other.test/", false),
+        ("our name", "urn:a:b", false),
+    ] {
+        let own = make(name, Some(&root), |params| {
+            params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+        });
+        assert_eq!(accepts(&root, &[&own]), expected, "{name} {uri}");
+    }
 }
