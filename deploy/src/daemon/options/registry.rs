@@ -58,11 +58,7 @@ impl Registries {
             Some(number) => Ok(number),
         };
         Ok(Self {
-            mirrors: reader
-                .list("registry-mirrors")
-                .iter()
-                .map(|mirror| self::mirror(mirror))
-                .collect::<Result<_, _>>()?,
+            mirrors: mirrors(&reader.list("registry-mirrors"))?,
             insecure,
             helpers: reader.pairs("credential-helpers"),
             shares_helper_logins: reader.switch("share-helper-logins").unwrap_or(false),
@@ -207,6 +203,18 @@ fn check_proxy(url: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the URLs of mirrors in their order, each only once.
+fn mirrors(texts: &[String]) -> anyhow::Result<Vec<String>> {
+    let mut urls = Vec::new();
+    for text in texts {
+        let url = mirror(text)?;
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+    Ok(urls)
+}
+
 fn mirror(text: &str) -> anyhow::Result<String> {
     let Ok(parsed) = text.parse::<http::Uri>() else {
         bail!("invalid mirror: {text:?} is not a valid URI")
@@ -270,6 +278,11 @@ mod tests {
         assert_eq!(
             mirror("https://mirror.local/hub").expect("mirror"),
             "https://mirror.local/hub/"
+        );
+        let twice = ["http://b", "http://a", "http://b/"].map(str::to_owned);
+        assert_eq!(
+            mirrors(&twice).expect("mirrors"),
+            ["http://b/", "http://a/"]
         );
         for (text, expected) in [
             ("ftp://x", "unsupported scheme \"ftp\" in \"ftp://x\""),

@@ -30,6 +30,27 @@ fn refused(json: &str, words: &[&str]) -> String {
 }
 
 #[test]
+fn named_tls_files_are_used() {
+    let all = r#""tlscacert": "/a", "tlscert": "/c", "tlskey": "/k""#;
+    for (switch, files, expected) in [
+        (r#""tls": true"#, all, Some(true)),
+        (
+            r#""tls": true"#,
+            r#""tlscert": "/c", "tlskey": "/k""#,
+            Some(false),
+        ),
+        (r#""tls": true, "tlsverify": false"#, all, Some(false)),
+        (r#""tlsverify": false"#, all, Some(false)),
+        (r#""tlsverify": false"#, r#""debug": false"#, None),
+        (r#""tls": false"#, all, None),
+    ] {
+        let file = format!("{{{switch}, {files}}}");
+        let tls = with_file(&file, &[]).expect("settings").settings.tls;
+        assert_eq!(tls.map(|tls| tls.authority.is_some()), expected, "{file}");
+    }
+}
+
+#[test]
 fn the_file_sets_options_that_the_command_line_does_not_set() {
     let file =
         r#"{"labels": ["zone=a"], "hosts": ["unix:///x.sock"], "runtimes": {"a": {"path": "/a"}}}"#;
