@@ -20,6 +20,7 @@ use shoal_proto::level::LEVEL;
 use tokio::time::timeout;
 
 use crate::auth::Auth;
+use crate::body::next_chunk;
 use crate::challenge::Challenge;
 use crate::endpoint::{Endpoint, Role, host_of};
 use crate::error::{RegistryError, read_error};
@@ -655,7 +656,7 @@ pub(crate) async fn read_whole(
     let host = host_of(response.url());
     let mut bytes = Vec::new();
     loop {
-        let chunk = timeout(READ_TIMEOUT, response.chunk())
+        let chunk = timeout(READ_TIMEOUT, next_chunk(&mut response))
             .await
             .map_err(|_| RegistryError::Silent(host.clone()))?
             .map_err(|error| RegistryError::unreachable(&host, error))?;

@@ -102,7 +102,11 @@ impl RegistryError {
         };
         let cause = format!(
             "no connection through the daemon's proxy {proxy} (add the registry to no-proxy if it needs none): {}",
-            chain(&error.without_url())
+            // The library does not tell the status of the refusal.
+            chain(&error.without_url()).replace(
+                "tunnel error: unsuccessful",
+                "the proxy has refused CONNECT, and its log may say why"
+            )
         );
         let host = host.to_owned();
         Self::Unreachable { host, cause }

@@ -29,6 +29,7 @@
 
 pub mod artifact;
 mod auth;
+mod body;
 mod challenge;
 mod client;
 pub mod credentials;

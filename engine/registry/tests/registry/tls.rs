@@ -9,6 +9,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use shoal_registry::RegistryOptions;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::node::{Node, layer, options};
@@ -114,6 +116,49 @@ async fn only_blobs_may_come_from_a_server_without_tls() {
             ),
         }
     }
+}
+
+/// Passes on one request. The answer has no length, and ends with the connection but without the end of TLS.
+async fn relay_abruptly(
+    acceptor: TlsAcceptor,
+    client: TcpStream,
+    server: String,
+) -> std::io::Result<()> {
+    let mut client = acceptor.accept(client).await?;
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        request.push(client.read_u8().await?);
+    }
+    let request =
+        String::from_utf8_lossy(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);
+    let mut server = TcpStream::connect(server).await?;
+    server.write_all(request.as_bytes()).await?;
+    let mut answer = Vec::new();
+    server.read_to_end(&mut answer).await?;
+    let name = b"content-length";
+    let at = answer
+        .windows(name.len())
+        .position(|word| word.eq_ignore_ascii_case(name));
+    answer[at.unwrap()] = b'x';
+    client.write_all(&answer).await?;
+    client.flush().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answer_without_a_length_may_lack_the_end_of_tls() {
+    let (certificate, key) = Authority::new().issue("127.0.0.1");
+    let acceptor = acceptor(WebPkiClientVerifier::no_client_auth(), &certificate, &key);
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name = format!("{}/app:1", listener.local_addr().unwrap());
+    let address = server.address.clone();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(relay_abruptly(acceptor.clone(), client, address.clone()));
+        }
+    });
+    Node::with(options()).pull(&name).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
