@@ -110,7 +110,7 @@ impl Core {
         match (&found, wanted) {
             (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
                 self.write_route(self.host_address(found.index, wanted))?;
-                return Ok(false);
+                return self.follow_mtu(found, wanted.network);
             }
             (None, None) if !self.router_path().exists() => return Ok(false),
             _ => {}
@@ -138,7 +138,7 @@ impl Core {
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
             && addresses.contains(&self.host_address(found.index, wanted))
-            && self.has_ingress_port(wanted.network, found.mtu)?)
+            && self.has_ingress_port(wanted.network)?)
     }
 
     /// Writes the route to the subnet of the host's link, which another program may have removed. This costs less
@@ -157,18 +157,42 @@ impl Core {
         }))?)
     }
 
-    /// Returns whether the network's bridge has this MTU and a port for the host. The port is missing after
-    /// the network was created again.
-    fn has_ingress_port(&self, network: NetworkId, mtu: u32) -> Result<bool> {
+    /// Returns whether the network's bridge has a port for the host. The port is missing after the network was
+    /// created again.
+    fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
         let mut overlays = lock(&self.overlays);
         let Some(overlay) = overlays.get_mut(&network) else {
             return Ok(false);
         };
 
-        let bridge = link::find(&mut overlay.route, BRIDGE)?;
         let port = link::find(&mut overlay.route, INGRESS_PORT)?;
-        Ok(bridge.is_some_and(|bridge| bridge.mtu == mtu)
-            && port.is_some_and(|port| port.master == overlay.bridge && port.up))
+        Ok(port.is_some_and(|port| port.master == overlay.bridge && port.up))
+    }
+
+    /// Gives the links from the host to the mesh the MTU of the mesh's bridge. New links would end the open
+    /// connections. Returns whether anything was changed.
+    fn follow_mtu(&self, found: &Link, network: NetworkId) -> Result<bool> {
+        let mtu = {
+            let mut overlays = lock(&self.overlays);
+            let Some(overlay) = overlays.get_mut(&network) else {
+                return Ok(false);
+            };
+            let bridge = link::find(&mut overlay.route, BRIDGE)?;
+            let mtu = bridge.ok_or_else(|| vanished(BRIDGE))?.mtu;
+            let port = link::find(&mut overlay.route, INGRESS_PORT)?;
+            let port = port.ok_or_else(|| vanished(INGRESS_PORT))?;
+            if mtu == found.mtu && mtu == port.mtu {
+                return Ok(false);
+            }
+            overlay.route.request(link::set_mtu(port.index, mtu))?;
+            mtu
+        };
+        if !self.is_mesh_direct.load(Ordering::Acquire) {
+            router::set_mtu(&self.router_path(), mtu)?;
+        }
+        // This link comes last, so an interrupted change is repeated.
+        lock(&self.route).request(link::set_mtu(found.index, mtu))?;
+        Ok(true)
     }
 
     /// Lets the kernel remove the router and its links, which takes a moment.

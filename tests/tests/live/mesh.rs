@@ -89,10 +89,16 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
         .map(drop)
     })?;
 
+    let numbered_link = || shell(&lab, "m1", "ip -o link | grep -o '^[0-9]*: ing_'");
+    let before = numbered_link()?;
     shell(&lab, "m1", "ip link set eth0 mtu 1400")?;
     until(20, "the router follows the MTU of the host", || {
         shell(&lab, "m1", "ip -o link | grep 'ing_.* mtu 1350'").map(drop)
     })?;
+    ensure!(
+        numbered_link()? == before,
+        "a new link has ended the connections"
+    );
     lab.down()
 }
 

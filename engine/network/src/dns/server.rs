@@ -21,7 +21,7 @@ use crate::rules::sandbox::NAME_SERVER;
 
 /// Maximum number of forwarded UDP queries that wait for an answer. Further queries are dropped,
 /// and the client repeats them.
-const MAX_FORWARDED: u32 = 256;
+const MAX_FORWARDED: u32 = 1024;
 /// Maximum number of TCP connections.
 const MAX_STREAMS: u32 = 64;
 /// A TCP connection is closed after this time without a query.

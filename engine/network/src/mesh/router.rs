@@ -34,6 +34,18 @@ fn prepare_namespace() -> std::io::Result<(NetlinkSocket, NetlinkSocket)> {
     Ok((route, NetlinkSocket::open(Family::Netfilter)?))
 }
 
+/// Sets the MTU of both links of the router whose namespace is bound to `path`.
+pub(super) fn set_mtu(path: &Path, mtu: u32) -> Result<()> {
+    let mut route = Namespace::open(path)
+        .and_then(|namespace| namespace.enter(|| NetlinkSocket::open(Family::Route))?)
+        .map_err(NetworkError::io("enter the router of the routing mesh"))?;
+    for name in [MESH_LINK, HOST_LINK] {
+        let found = link::find(&mut route, name)?.ok_or_else(|| vanished(name))?;
+        route.request(link::set_mtu(found.index, mtu))?;
+    }
+    Ok(())
+}
+
 impl Router {
     /// Creates the namespace with its rules, and binds it to `path`.
     pub(super) fn create(path: &Path, addr: Ipv4Net, group: u32) -> Result<Self> {
