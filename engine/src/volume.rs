@@ -231,7 +231,7 @@ impl Inner {
 
     /// Creates the volume's directory under a temporary name, then renames it.
     fn create_directory(&self, name: &str, record: &Record) -> io::Result<()> {
-        let temporary = format!(".new-{name}");
+        let temporary = name::hidden("new", name);
         let temporary = OsStr::new(&temporary);
 
         remove_leftover(&self.root, temporary);
@@ -249,7 +249,7 @@ impl Inner {
 
     /// Renames the volume's directory, then removes it. If some data cannot be deleted, the volume stays with the rest.
     fn remove_directory(&self, name: &str) -> io::Result<()> {
-        let hidden = format!(".gone-{name}");
+        let hidden = name::hidden("gone", name);
         let gone = OsStr::new(&hidden);
 
         remove_leftover(&self.root, gone);

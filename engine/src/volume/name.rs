@@ -34,6 +34,14 @@ pub(super) fn check(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the name that a volume's folder has while it is made or removed. Only one volume is in this state at a time,
+/// so the end of a long name may be cut off.
+pub(super) fn hidden(state: &str, name: &str) -> String {
+    let mut hidden = format!(".{state}-{name}");
+    hidden.truncate(hidden.floor_char_boundary(LONGEST));
+    hidden
+}
+
 /// Returns a random name for an anonymous volume: 64 hexadecimal digits.
 pub(super) fn random(entropy: &Entropy) -> String {
     let mut bytes = [0; 32];

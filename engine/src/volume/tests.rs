@@ -265,6 +265,16 @@ fn a_volume_whose_folder_was_deleted_can_be_removed() {
 }
 
 #[test]
+fn the_longest_name_can_be_created_and_removed() {
+    let fixture = Fixture::new();
+    let name = "a".repeat(255);
+    let volume = fixture.store.create(request(&name, &[])).unwrap();
+    assert!(Path::new(&volume.mountpoint).is_dir());
+    fixture.store.remove(&name, false).unwrap();
+    assert!(!Path::new(&volume.mountpoint).exists());
+}
+
+#[test]
 fn subpaths_stay_inside() {
     let fixture = Fixture::new();
     let volume = fixture.store.create(request("data", &[])).unwrap();
