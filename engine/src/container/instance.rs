@@ -46,7 +46,8 @@ pub(crate) struct Container {
     pub(crate) folder: PathBuf,
     pub(crate) operation: tokio::sync::Mutex<()>,
     record: Mutex<Record>,
-    saving: Mutex<()>,
+    /// Held while the record is saved. False once the folder is being removed.
+    has_folder: Mutex<bool>,
     /// Whether the last attempt to save the record has failed, see [`super::unsaved`].
     is_unsaved: AtomicBool,
     progress: watch::Sender<Progress>,
@@ -156,7 +157,7 @@ impl Container {
             folder,
             operation: tokio::sync::Mutex::new(()),
             record: Mutex::new(record),
-            saving: Mutex::new(()),
+            has_folder: Mutex::new(true),
             is_unsaved: AtomicBool::new(false),
             progress: watch::Sender::new(progress),
             shim: Mutex::new(None),
@@ -255,7 +256,10 @@ impl Container {
 
     /// Saves the current record to disk. Logs the first of several failures in a row. Blocks.
     pub(crate) fn save(&self) -> io::Result<()> {
-        let _one_at_a_time = locked(&self.saving);
+        let has_folder = locked(&self.has_folder);
+        if !*has_folder {
+            return Ok(());
+        }
         let record = self.record().clone();
         let saved = record.save(&self.folder);
         let had_failed = self.is_unsaved.swap(saved.is_err(), Ordering::Relaxed);
@@ -268,6 +272,17 @@ impl Container {
             _ => {}
         }
         saved
+    }
+
+    /// Runs `remove` while no save is in progress. If it succeeds, later saves do nothing. Blocks.
+    pub(super) fn end_saving(
+        &self,
+        remove: fn(&Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut has_folder = locked(&self.has_folder);
+        remove(self)?;
+        *has_folder = false;
+        Ok(())
     }
 
     async fn save_in_thread(self: &Arc<Self>) -> io::Result<()> {

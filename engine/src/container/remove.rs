@@ -223,7 +223,7 @@ fn remove_from_disk(
     inner.snapshots.remove(&container.id)?;
     inner.images.note_use(&container.record().image);
     files::remove(&inner.files_folder(&container.id));
-    remove_record(container)?;
+    container.end_saving(remove_record)?;
     remove_folder(&container.folder);
     remove_folder(&inner.shim_folder(&container.id));
     // First delete the volumes from the container's list of mounts. A volume cannot be removed
