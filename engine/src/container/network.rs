@@ -361,7 +361,7 @@ pub(crate) fn owner(inner: &Arc<Inner>, container: &Arc<Container>) -> Arc<Conta
 /// addresses in its record.
 #[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
-    replace_ids(inner, &mut container.record());
+    names::replace_prefixes(inner, &mut container.record());
     let record = container.record().clone();
     let Mode::Own(networks) = mode(&record) else {
         host_endpoint(inner, container);

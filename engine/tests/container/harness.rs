@@ -111,6 +111,7 @@ const TESTS: &[(&str, Test)] = tests![
     options::working_directories_are_made_in_read_only_roots,
     options::failed_starts_name_their_cause,
     options::edited_network_files_survive_a_change_of_networks,
+    options::a_few_digits_of_its_id_name_a_network,
     options::isolated_networks_do_not_reach_the_host,
     options::copied_users_belong_to_one_container,
     options::a_mounted_passwd_file_names_the_home,

@@ -133,6 +133,29 @@ pub(crate) async fn edited_network_files_survive_a_change_of_networks(host: Host
     host
 }
 
+pub(crate) async fn a_few_digits_of_its_id_name_a_network(host: Host) -> Host {
+    let networks = host.engine.networks();
+    let created = networks
+        .create(internal_network("brief", 85))
+        .await
+        .unwrap();
+    let id = start_on(&host, &created.id[..6]).await;
+    let at_once = shoal_engine::container::StopOptions {
+        timeout_s: Some(0),
+        ..Default::default()
+    };
+    host.engine
+        .containers()
+        .restart(&id, at_once)
+        .await
+        .unwrap();
+    let listed = host.inspect(&id).await.network_settings.networks;
+    let listed = serde_json::json!(listed);
+    let names = Vec::from_iter(listed.as_object().unwrap().keys());
+    assert_eq!(names, ["brief"]);
+    host
+}
+
 pub(crate) async fn isolated_networks_do_not_reach_the_host(host: Host) -> Host {
     let mode = "com.docker.network.bridge.gateway_mode_ipv4";
     let isolated = |internal| NetworkCreate {

@@ -9,13 +9,13 @@ use shoal_network::EndpointInfo;
 use super::super::instance::Container;
 use super::super::ports;
 use super::super::record::{ClusterEndpoint, Record};
-use super::names::SHORT_ID;
-use super::{Mode, mode, replace_ids};
+use super::names::{SHORT_ID, replace_prefixes};
+use super::{Mode, mode};
 use crate::engine::Inner;
 
 /// Completes the record of a running container whose start the previous daemon has not recorded.
 pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
-    replace_ids(inner, &mut container.record());
+    replace_prefixes(inner, &mut container.record());
     if !matches!(mode(&container.record()), Mode::Own(_)) {
         return host_endpoint(inner, container);
     }

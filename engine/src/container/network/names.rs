@@ -11,7 +11,24 @@ pub(super) const SHORT_ID: usize = 12;
 
 /// Lists the local networks that a client has given by their ids under their names.
 pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
-    let asked = record.networks.keys().filter(|key| key.len() >= SHORT_ID);
+    replace(inner, record, SHORT_ID);
+}
+
+/// Does the same as [`replace_ids`] for a container that starts. Its networks must exist, so each prefix counts.
+/// A task names overlay networks, which may begin like the id of a local one.
+pub(super) fn replace_prefixes(inner: &Inner, record: &mut Record) {
+    let is_task = record.internal.task.is_some() || !record.internal.attachments.is_empty();
+    replace(inner, record, if is_task { SHORT_ID } else { 1 });
+}
+
+fn replace(inner: &Inner, record: &mut Record, shortest: usize) {
+    // A short key under which the container has joined a network is that network's name.
+    let is_unused = |key: &String| {
+        record.networks[key].network_id.is_empty() && !record.places.contains_key(key)
+    };
+    let may_be_id =
+        |key: &&String| key.len() >= SHORT_ID || (key.len() >= shortest && is_unused(key));
+    let asked = record.networks.keys().filter(may_be_id);
     let found: Vec<_> = asked
         .filter_map(|key| Some((key.clone(), inner.networks.id_and_name(key)?)))
         .filter(|(key, (_, name))| key != name)
