@@ -154,10 +154,10 @@ fn parse_instant(text: &str) -> Option<Timestamp> {
     }
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = seconds.parse().ok()?;
-    if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let nanoseconds: i64 = format!("{fraction:0<9}").parse().ok()?;
+    let nanoseconds: i64 = format!("{fraction:0<9.9}").parse().ok()?;
     // Clients send the first and the last day of their calendar for "always".
     let whole = seconds.saturating_mul(1_000_000_000);
     Some(Timestamp(whole.saturating_add(nanoseconds)))
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(instant("-62135596800.000000000"), Ok(None));
         assert_eq!(instant("253402300799"), Ok(Some(Timestamp(i64::MAX))));
         assert!(instant("yesterday").is_err());
-        assert!(instant("1.0000000001").is_err());
+        assert_eq!(instant("1.0000000019"), Ok(Some(Timestamp(1_000_000_001))));
     }
 
     #[test]

@@ -28,7 +28,9 @@ const ALLOWED: [&str; 11] = [
 /// # Errors
 /// Fails with dockerd's messages if an instruction is not allowed or malformed.
 pub(super) fn apply_changes(config: &mut ImageConfig, changes: &[String]) -> Result<(), Failure> {
-    let instructions = parse::parse_changes(&changes.join("\n"), &ALLOWED);
+    // A script may have read the changes from a file with a byte-order mark.
+    let text = changes.join("\n");
+    let instructions = parse::parse_changes(text.trim_start_matches('\u{feff}'), &ALLOWED);
     let instructions = instructions.map_err(|error| Failure::invalid(error.message))?;
     let mut has_command = false;
     for instruction in &instructions {
@@ -176,6 +178,11 @@ mod tests {
         let changes: Vec<_> = changes.iter().map(|change| (*change).to_owned()).collect();
         apply_changes(&mut config, &changes).map_err(|failure| failure.message)?;
         Ok(config)
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        assert_eq!(changed(&["\u{feff}USER app"]).unwrap().user, "app");
     }
 
     #[test]
