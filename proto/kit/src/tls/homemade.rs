@@ -14,7 +14,9 @@ use rustls_pki_types::{
     CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
 };
 use webpki::RawPublicKeyEntity;
-use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{
+    ExtendedKeyUsage, FromDer, ParsedExtension, X509Certificate, X509Version,
+};
 
 use super::provider;
 
@@ -25,6 +27,15 @@ const MOST_INTERMEDIATES: usize = 4;
 pub(super) enum Purpose {
     Server,
     Client,
+}
+
+impl Purpose {
+    fn is_in(self, usage: &ExtendedKeyUsage<'_>) -> bool {
+        match self {
+            Self::Server => usage.any || usage.server_auth,
+            Self::Client => usage.any || usage.client_auth,
+        }
+    }
 }
 
 /// What a certificate is checked against.
@@ -80,10 +91,7 @@ impl Check<'_> {
                 .extensions()
                 .iter()
                 .all(|extension| match extension.parsed_extension() {
-                    ParsedExtension::ExtendedKeyUsage(usage) => match self.purpose {
-                        Purpose::Server => usage.any || usage.server_auth,
-                        Purpose::Client => usage.any || usage.client_auth,
-                    },
+                    ParsedExtension::ExtendedKeyUsage(usage) => self.purpose.is_in(usage),
                     // The other limits of policies have an effect only where a policy is required.
                     ParsedExtension::PolicyConstraints(limits) => {
                         limits.require_explicit_policy.is_none()
@@ -99,12 +107,18 @@ impl Check<'_> {
                     _ => !extension.critical,
                 })
     }
-}
 
-/// Returns whether a certificate may sign others now. `webpki` asks neither this of a trusted one, nor for the key
-/// usage of an intermediate one.
-pub(super) fn is_fit_issuer(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-    parse(certificate).is_none_or(|parsed| is_current(&parsed, now) && may_issue(&parsed, 0))
+    /// Returns whether a certificate may sign others for the purpose now, with `below` authorities below it. `webpki`
+    /// asks nothing of this of a trusted certificate, and ignores the key usage of an intermediate one.
+    pub(super) fn is_fit_issuer(&self, certificate: &CertificateDer<'_>, below: u32) -> bool {
+        let Some(issuer) = parse(certificate) else {
+            return true;
+        };
+        let usage = issuer.extended_key_usage();
+        is_current(&issuer, self.now)
+            && may_issue(&issuer, below)
+            && usage.is_ok_and(|usage| usage.is_none_or(|usage| self.purpose.is_in(usage.value)))
+    }
 }
 
 pub(super) fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {

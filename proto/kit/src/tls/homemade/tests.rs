@@ -1,12 +1,13 @@
 use std::time::Duration;
 
-use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth};
+use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType, GeneralSubtree,
     IsCa, KeyPair, KeyUsagePurpose, NameConstraints, SanType,
 };
 
 use super::*;
+use crate::tls::trust;
 
 type Made = CertifiedIssuer<'static, KeyPair>;
 type Change = fn(&mut CertificateParams);
@@ -51,7 +52,7 @@ fn accepts_with(place: usize, change: Change) -> bool {
 #[test]
 fn each_certificate_of_a_chain_has_to_be_usable() {
     let refused: [Change; 4] = [
-        |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1),
+        expire,
         |params| params.not_before = rcgen::date_time_ymd(2999, 1, 1),
         |params| params.extended_key_usages = vec![ClientAuth],
         |params| {
@@ -200,4 +201,63 @@ fn subjects_and_uris_keep_to_the_limits_of_their_authority() {
         });
         assert_eq!(accepts(&root, &[&own]), expected, "{name} {uri}");
     }
+}
+
+/// Returns whether an ordinary certificate from `issuer` is accepted from a server, and from a client.
+fn verdicts(root: &Made, issuer: &Made, shown: &[&Made]) -> [bool; 2] {
+    let own = make("own", Some(issuer), |params| {
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.subject_alt_names = vec![SanType::DnsName("reg.test".try_into().unwrap())];
+    });
+    // Another authority that has expired does no harm.
+    let trusted = vec![make("old", None, expire).der().clone(), root.der().clone()];
+    let shown = Vec::from_iter(shown.iter().map(|made| made.der().clone()));
+    let now = UnixTime::since_unix_epoch(Duration::from_hours(500_000));
+    let name = "reg.test".try_into().unwrap();
+    let of_servers = trust::verifier(trusted.clone()).unwrap();
+    let of_clients = trust::client_verifier(trusted).unwrap();
+    [
+        of_servers
+            .verify_server_cert(own.der(), &shown, &name, &[], now)
+            .is_ok(),
+        of_clients
+            .verify_client_cert(own.der(), &shown, now)
+            .is_ok(),
+    ]
+}
+
+fn expire(params: &mut CertificateParams) {
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+}
+
+#[test]
+fn issuers_must_be_valid_and_allowed_to_sign() {
+    let same: Change = |_| ();
+    let plain: Change = |params| params.is_ca = IsCa::ExplicitNoCa;
+    let signless: Change = |params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    let for_servers: Change = |params| params.extended_key_usages = vec![ServerAuth];
+    let for_clients: Change = |params| params.extended_key_usages = vec![ClientAuth];
+    for (of_root, of_middle, expected) in [
+        (same, same, [true; 2]),
+        (expire, same, [false; 2]),
+        (plain, same, [false; 2]),
+        (same, signless, [false; 2]),
+        (for_servers, same, [true, false]),
+        (for_clients, same, [false, true]),
+    ] {
+        let root = make("root", None, of_root);
+        let middle = make("middle", Some(&root), of_middle);
+        assert_eq!(verdicts(&root, &middle, &[&middle]), expected);
+    }
+}
+
+#[test]
+fn the_path_length_of_a_trusted_authority_counts_only_the_used_chain() {
+    let root = make("root", None, |params| {
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))
+    });
+    let middle = make("middle", Some(&root), |_| ());
+    assert_eq!(verdicts(&root, &middle, &[&middle]), [false; 2]);
+    assert_eq!(verdicts(&root, &root, &[]), [true; 2]);
+    assert_eq!(verdicts(&root, &root, &[&middle, &root]), [true; 2]);
 }
