@@ -136,6 +136,18 @@ impl std::fmt::Debug for Account {
 }
 
 impl Account {
+    /// Returns the user and the password in a header `Authorization`; `None` if it has another form.
+    pub(crate) fn from_basic(header: &http::HeaderValue) -> Option<Self> {
+        let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
+        let both = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+        let (user, password) = both.split_once(':')?;
+        scheme.eq_ignore_ascii_case("basic").then(|| Self {
+            user: user.to_owned(),
+            password: password.to_owned(),
+            ..Self::default()
+        })
+    }
+
     pub(crate) fn has_password(&self) -> bool {
         !self.user.is_empty() || !self.password.is_empty()
     }

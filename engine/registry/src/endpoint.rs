@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use reqwest::{NoProxy, Proxy, Url};
 use shoal_proto::error::Failure;
 
+use crate::credentials::Account;
 use crate::hosts::{self, Host, Hosts};
 use crate::options::RegistryOptions;
 use crate::tls::{self, Files};
@@ -59,9 +60,14 @@ impl Endpoint {
         host_of(&self.base)
     }
 
-    /// Returns whether this is the registry under its own name. Another server is told that name in a parameter.
-    pub(crate) fn gets_login(&self) -> bool {
-        self.role == Role::Registry && self.parameter.is_none()
+    /// Returns the account for this server and its token service. Only the registry under its own name gets the
+    /// user's `login`; another server is told that name in a parameter. The server's headers may name an account, too.
+    pub(crate) fn account(&self, login: &Account) -> Account {
+        if self.role == Role::Registry && self.parameter.is_none() && !login.is_anonymous() {
+            return login.clone();
+        }
+        let header = self.headers.get(http::header::AUTHORIZATION);
+        header.and_then(Account::from_basic).unwrap_or_default()
     }
 
     /// Returns the URL of a path of the distribution specification, which is given without `/v2/`.

@@ -104,13 +104,7 @@ impl Operation {
             .await?
             .into_iter()
             .map(|endpoint| {
-                // Only the registry itself gets the credentials.
-                let account = if endpoint.gets_login() {
-                    account.clone()
-                } else {
-                    Account::default()
-                };
-                let auth = Auth::new(Arc::clone(&shared.tokens), account);
+                let auth = Auth::new(Arc::clone(&shared.tokens), endpoint.account(&account));
                 let attempts = options.max_attempts;
                 Arc::new(Repository::new(endpoint, path, auth, attempts))
             })

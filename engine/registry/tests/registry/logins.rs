@@ -238,6 +238,24 @@ async fn every_registry_can_have_mirrors_with_their_own_credentials() {
     assert!(origin.await.is_err(), "only the mirror has the image");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_exchanges_its_own_password_for_a_token() {
+    let registry = Server::start().await;
+    let mirror = Server::start().await;
+    mirror.image("app", "1", "amd64", &[layer("a", b"1")]);
+    with_tokens(&mirror);
+    let address = &mirror.address;
+    let hosts = format!("[host.\"http://{address}\".header]\nauthorization = \"{BASIC}\"\n");
+    let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+    let name = registry.name("app:1");
+    node.pull_as(&name, password("other", "secret"))
+        .await
+        .unwrap();
+    for seen in mirror.seen() {
+        assert!([BASIC, "Bearer good"].contains(&seen.header("authorization")));
+    }
+}
+
 /// Returns a node with this `hosts.toml` for a registry, and the folder that has the file.
 fn node_with_hosts(registry: &str, hosts: &str) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
