@@ -78,6 +78,9 @@ pub(crate) struct Parameter {
 /// What a target can use.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Outline {
+    /// Name of the target; empty if its stage has none.
+    pub(crate) name: String,
+    pub(crate) description: String,
     pub(crate) arguments: Vec<Parameter>,
     pub(crate) secrets: Vec<Parameter>,
     pub(crate) agents: Vec<Parameter>,
@@ -222,7 +225,20 @@ pub(crate) fn outline(outline: &Outline, request: &Request) -> Result<Answer, Er
         json!([STANDARD.encode(&request.text)]),
     );
 
-    let mut text = String::new();
+    for (key, value) in [
+        ("name", &outline.name),
+        ("description", &outline.description),
+    ] {
+        if !value.is_empty() {
+            result.insert(key.to_owned(), json!(value));
+        }
+    }
+
+    let mut text = match (outline.name.as_str(), outline.description.as_str()) {
+        ("", _) => String::new(),
+        (name, "") => format!("TARGET: {name}\n\n"),
+        (name, about) => format!("TARGET:      {name}\nDESCRIPTION: {about}\n\n"),
+    };
     if !outline.arguments.is_empty() {
         let rows = outline.arguments.iter().map(|argument| {
             let Parameter {

@@ -43,6 +43,14 @@ impl Converter<'_> {
     /// Returns what the target can use, in the order of the file.
     pub(super) fn outline(&self, target: StageId) -> Result<Outline, Error> {
         let mut outline = self.outline.clone();
+        if let Some(from) = &self.stages[target].from
+            && let Kind::From {
+                name: Some(name), ..
+            } = &from.kind
+        {
+            outline.name.clone_from(name);
+            outline.description = description(&from.comments, name);
+        }
         outline.arguments.extend(self.used_globals(target)?);
         for parameters in [
             &mut outline.arguments,

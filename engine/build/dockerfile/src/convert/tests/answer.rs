@@ -57,6 +57,13 @@ default
 }
 
 #[test]
+fn the_outline_names_its_target() {
+    let (json, text) = ask("# app is ours\nFROM base AS app\n", "frontend.outline");
+    assert_eq!(text, "TARGET:      app\nDESCRIPTION: is ours\n\n");
+    assert_eq!(json["name"], "app");
+}
+
+#[test]
 fn the_targets_are_the_stages() {
     let (json, text) = ask(FILE, "frontend.targets");
     let expected = "\
