@@ -2,7 +2,6 @@
 //! service that a registry names.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use http::{HeaderValue, StatusCode};
 use reqwest::Url;
 use serde::Deserialize;
 use shoal_proto::error::Failure;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::challenge::Challenge;
@@ -86,7 +86,8 @@ pub(crate) struct Auth {
     account: Account,
     /// What the endpoint has asked for; `None` before its first answer.
     challenge: Mutex<Option<Challenge>>,
-    pinged: AtomicBool,
+    /// Result of [`Self::learn_once`].
+    pinged: OnceCell<bool>,
 }
 
 impl Auth {
@@ -95,14 +96,15 @@ impl Auth {
             tokens,
             account,
             challenge: Mutex::new(None),
-            pinged: AtomicBool::new(false),
+            pinged: OnceCell::new(),
         }
     }
 
-    /// Returns whether there are credentials, for which the endpoint's challenge is worth a request of its
-    /// own. Returns true at most once.
-    pub(crate) fn may_ping(&self) -> bool {
-        !self.account.is_anonymous() && !self.pinged.swap(true, Ordering::Relaxed)
+    /// Learns the challenge from a request of its own, if there are credentials. Only the first caller sends its
+    /// `ping`, and the others wait for the result. Returns whether the credentials are sent from now on.
+    pub(crate) async fn learn_once(&self, ping: impl Future<Output = Option<Challenge>>) -> bool {
+        let learn = || async { self.learn(ping.await, None) };
+        !self.account.is_anonymous() && *self.pinged.get_or_init(learn).await
     }
 
     /// Makes the next request send the password although the endpoint has not asked for it. Returns

@@ -219,7 +219,9 @@ impl Repository {
                 continue;
             }
             let may_be_hidden = matches!(status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND);
-            if may_be_hidden && is_own && header.is_none() && self.learn_challenge().await {
+            let is_first = header.is_none() && refusals == 0;
+            if may_be_hidden && is_own && is_first && self.learn_challenge().await {
+                refusals += 1;
                 continue;
             }
             return Err(read_error(&self.endpoint, response).await);
@@ -229,16 +231,13 @@ impl Repository {
     /// Asks the registry once how to log in. Some hide their repositories from anonymous clients, and ask for
     /// a login only at `/v2/`. Returns whether the credentials are sent from now on.
     async fn learn_challenge(&self) -> bool {
-        let url = self.endpoint.url("");
-        let is_registry = self.endpoint.role == Role::Registry;
-        let Some(url) = url.filter(|_| is_registry && self.auth.may_ping()) else {
-            return false;
+        let ping = async {
+            let request = self.endpoint.http.get(self.endpoint.url("")?);
+            let response = request.timeout(ANSWER_TIMEOUT).send().await.ok()?;
+            Challenge::of(response.headers())
+                .filter(|_| response.status() == StatusCode::UNAUTHORIZED)
         };
-        let request = self.endpoint.http.get(url).timeout(ANSWER_TIMEOUT);
-        request.send().await.is_ok_and(|response| {
-            response.status() == StatusCode::UNAUTHORIZED
-                && self.auth.learn(Challenge::of(response.headers()), None)
-        })
+        self.endpoint.role == Role::Registry && self.auth.learn_once(ping).await
     }
 
     /// Sends a request and follows redirects. Other servers never see the credentials.

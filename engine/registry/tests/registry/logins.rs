@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
-use shoal_registry::{Credentials, RegistryOptions};
+use shoal_registry::{Credentials, PushRequest, RegistryOptions};
 
-use super::node::{Node, layer, options, password};
+use super::node::{Node, layer, messages, options, password};
 use super::server::{Reply, Seen, Server};
 
 /// Base64 of `user:pass`.
@@ -413,7 +413,12 @@ async fn a_program_on_the_node_can_know_the_credentials() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_may_hide_its_repositories_from_strangers() {
     let server = Server::start().await;
-    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    server.image(
+        "app",
+        "1",
+        "amd64",
+        &["a", "b", "c"].map(|path| layer(path, b"1")),
+    );
     server.on_request(|seen| {
         (seen.header("authorization") != BASIC).then(|| match seen.path.as_str() {
             "/v2/" => Reply::error(401, "UNAUTHORIZED").header("www-authenticate", "Basic"),
@@ -423,7 +428,17 @@ async fn a_registry_may_hide_its_repositories_from_strangers() {
     let name = server.name("app:1");
     assert!(Node::new().pull(&name).await.is_err());
     let login = password("user", "pass");
-    Node::new().pull_as(&name, login).await.unwrap();
+    let node = Node::new();
+    node.pull_as(&name, login.clone()).await.unwrap();
+
+    // A push asks for all layers at once.
+    let request = PushRequest {
+        name,
+        credentials: login,
+        ..PushRequest::default()
+    };
+    messages(node.registry.push(request).await).await.unwrap();
+    assert!(server.seen().iter().all(|seen| seen.method != "POST"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
