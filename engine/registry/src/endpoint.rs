@@ -6,12 +6,13 @@ use std::sync::Arc;
 use http::HeaderMap;
 use hyper_util::client::proxy::matcher::Matcher;
 use ipnet::IpNet;
-use reqwest::{NoProxy, Proxy, Url};
+use reqwest::Url;
 use shoal_proto::error::Failure;
 
 use crate::credentials::Account;
 use crate::hosts::{self, Host, Hosts};
 use crate::options::RegistryOptions;
+use crate::proxy::Proxies;
 use crate::tls::{self, Files};
 
 /// Name of Docker Hub in references.
@@ -208,10 +209,6 @@ async fn endpoint(
     let is_listed = is_insecure(options, spelled.unwrap_or(&host)).await;
     let insecure = is_listed || settings.skips_verify || !has_tls;
     let redirects = reqwest::redirect::Policy::none();
-    let proxies = Matcher::builder()
-        .http(options.http_proxy.clone())
-        .https(options.https_proxy.clone())
-        .no(without_proxy(&options.no_proxy));
     let has_prefix = settings.overrides_path || base.path().ends_with("/v2/");
     let endpoint = Endpoint {
         base,
@@ -222,7 +219,7 @@ async fn endpoint(
         parameter: None,
         headers: settings.headers.clone(),
         http: client(options, &host, &settings.files, insecure, redirects)?,
-        proxies: Some(Arc::new(proxies.build())),
+        proxies: Some(Arc::new(Proxies::of(options).into_matcher())),
     };
     Ok(if role == Role::Registry && is_listed && has_tls {
         with_scheme(endpoint).await
@@ -243,43 +240,20 @@ pub(crate) fn client(
     redirect: reqwest::redirect::Policy,
 ) -> Result<reqwest::Client, Failure> {
     let tls = tls::settings(&options.certificates, host, files, insecure)?;
-    let mut builder = reqwest::Client::builder()
+    let builder = reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(redirect)
         .referer(false)
         .connect_timeout(CONNECT_TIMEOUT)
-        .user_agent(&options.user_agent)
-        .no_proxy();
-    let direct = NoProxy::from_string(&without_proxy(&options.no_proxy));
-    let invalid = |error: reqwest::Error| Failure::invalid(format!("invalid proxy: {error}"));
-    if !options.http_proxy.is_empty() {
-        let proxy = Proxy::http(&options.http_proxy).map_err(invalid)?;
-        builder = builder.proxy(proxy.no_proxy(direct.clone()));
-    }
-    if !options.https_proxy.is_empty() {
-        let proxy = Proxy::https(&options.https_proxy).map_err(invalid)?;
-        builder = builder.proxy(proxy.no_proxy(direct));
-    }
+        .user_agent(&options.user_agent);
+    let builder = Proxies::of(options)
+        .apply(builder)
+        .map_err(|error| Failure::invalid(format!("invalid proxy: {error}")))?;
     builder.build().map_err(|error| Failure::internal(&error))
 }
 
-/// Translates Go's list of hosts that need no proxy for the HTTP library, which knows neither `*.` nor ports.
-/// An entry with a port counts for all ports. Loopback addresses never need a proxy.
-fn without_proxy(list: &str) -> String {
-    let entries = list.split(',').map(str::trim).filter_map(|entry| {
-        if entry == "*" {
-            return Some("*,0.0.0.0/0,::/0");
-        }
-        Some(without_port(entry.trim_start_matches('*'))).filter(|name| !name.is_empty())
-    });
-    let all = ["localhost", "127.0.0.0/8", "::1"]
-        .into_iter()
-        .chain(entries);
-    Vec::from_iter(all).join(",")
-}
-
 /// Returns the name in `name[:port]`, without the brackets around an IPv6 address.
-fn without_port(host: &str) -> &str {
+pub(crate) fn without_port(host: &str) -> &str {
     let name = host.rsplit_once(':').map(|(name, _)| name);
     let name = name.filter(|name| name.ends_with(']') || !name.contains(':'));
     name.unwrap_or(host).trim_matches(['[', ']'])
@@ -346,15 +320,6 @@ async fn with_scheme(registry: Endpoint) -> Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn exceptions_from_the_proxy_may_have_stars_and_ports() {
-        let list = "*.corp.test, reg.test:5000,10.0.0.0/8,fd00::1,[fd00::2]:5000,";
-        assert_eq!(
-            without_proxy(list),
-            "localhost,127.0.0.0/8,::1,.corp.test,reg.test,10.0.0.0/8,fd00::1,fd00::2"
-        );
-    }
 
     #[tokio::test]
     async fn loopback_and_configured_registries_may_lack_tls() {

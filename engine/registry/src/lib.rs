@@ -47,6 +47,7 @@ mod own;
 pub mod peers;
 pub mod platform_list;
 mod progress;
+mod proxy;
 mod pull;
 mod push;
 mod receive;

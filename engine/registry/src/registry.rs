@@ -24,6 +24,7 @@ use crate::peers::offers::{Offers, Search};
 use crate::peers::pace::Pace;
 use crate::peers::{FindPeers, Peer, PeerGuard, serve};
 use crate::platform_list::{self, ListRequest};
+use crate::proxy::Proxies;
 use crate::remote::{FindRequest, Located};
 use crate::restore::{Restored, restore_images};
 use crate::search::{SearchRequest, SearchResult};
@@ -251,6 +252,11 @@ impl Registry {
             false,
             redirects,
         )
+    }
+
+    /// Returns the environment variables that tell a program such as `git` the daemon's proxies.
+    pub fn proxy_variables(&self) -> Vec<(String, String)> {
+        Proxies::of(&self.0.settings.load().options).into_variables()
     }
 
     /// Starts to push an image. Dropping the stream stops the push.

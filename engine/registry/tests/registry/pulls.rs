@@ -292,7 +292,7 @@ async fn missing_images_are_named_as_dockerd_names_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_is_away_is_named_without_its_password() {
-    let proxy = "http://ann:secret@127.0.0.1:1";
+    let proxy = "http://ann:top@secret@127.0.0.1:1";
     let node = Node::with(RegistryOptions {
         http_proxy: proxy.to_owned(),
         https_proxy: proxy.to_owned(),

@@ -30,17 +30,8 @@ const LONGEST_OUTPUT: u64 = 16 << 20;
 /// Maximum length of an error message of `git` in characters.
 const LONGEST: usize = 2000;
 
-/// Variables of the daemon that `git` gets. They name its program files, and the way to the network.
-const KEPT: [&str; 8] = [
-    "PATH",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "no_proxy",
-    "SSL_CERT_FILE",
-];
+/// Variables of the daemon that `git` gets. They name its program files, and the trusted certificates.
+const KEPT: [&str; 2] = ["PATH", "SSL_CERT_FILE"];
 
 /// Configuration that counts instead of all files.
 const CONFIGURATION: [(&str, &str); 12] = [
@@ -157,6 +148,7 @@ impl Git {
                 environment.push((name.to_owned(), value));
             }
         }
+        environment.extend(context.services.registry.proxy_variables());
         environment.push(("GIT_SSH_COMMAND".to_owned(), ssh(&folder.0, access)?));
         let agent = match access.agent.as_str() {
             "" => None,

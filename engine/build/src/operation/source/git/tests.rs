@@ -241,3 +241,30 @@ async fn commits_can_have_digests_of_sha256() {
         .unwrap();
     assert_eq!(files["top"], "long");
 }
+
+#[tokio::test]
+async fn the_proxy_of_the_daemon_is_asked() {
+    let world = World::new();
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    world
+        .services
+        .registry
+        .configure(shoal_registry::RegistryOptions {
+            https_proxy: format!("http://ann:p@ss@{}", proxy.local_addr().unwrap()),
+            ..Default::default()
+        });
+    let source = GitSource::new(&pb::SourceOp {
+        identifier: "git://git.invalid/app.git".to_owned(),
+        attrs: [(
+            "git.fullurl".to_owned(),
+            "https://git.invalid/app.git".to_owned(),
+        )]
+        .into(),
+    })
+    .unwrap();
+    tokio::select! {
+        biased;
+        connection = proxy.accept() => drop(connection.unwrap()),
+        result = get(&world, &source) => panic!("git has ended without the proxy: {result:?}"),
+    }
+}
