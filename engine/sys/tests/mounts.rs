@@ -32,6 +32,20 @@ fn an_overlay_of_many_layers_lives_by_its_handle() {
         lower_ids: None,
     };
 
+    // The files of a new volume come from such an overlay.
+    let read_only = Overlay {
+        upper: None,
+        volatile: false,
+        ..overlay.clone()
+    };
+    let root = read_only.open().unwrap();
+    assert_eq!(
+        std::fs::read_dir(handle_path(root.as_fd()))
+            .unwrap()
+            .count(),
+        200
+    );
+
     let root = overlay.open().unwrap();
     let path = handle_path(root.as_fd());
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 200);
