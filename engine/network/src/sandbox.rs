@@ -102,6 +102,8 @@ impl Core {
             .into());
         }
 
+        // The container keeps its `resolv.conf`, and DHCP may have changed the host's file a moment ago.
+        self.read_host_servers();
         self.prepare_netns_folder()?;
         let path = self.netns_folder().join(id);
         let NewNamespace {

@@ -12,7 +12,7 @@ use shoal_engine::model::{HostConfig, PortBinding};
 use shoal_engine_sys::netns::Namespace;
 
 use super::habits::serve_names;
-use super::harness::Host;
+use super::harness::{Host, host_config, patience};
 
 /// Runs a program of the host and returns its output.
 #[expect(
@@ -453,5 +453,27 @@ pub(crate) async fn a_range_of_ports_is_published(host: Host) -> Host {
     assert_eq!(companions(&host).len(), 1);
     let sockets = output("ss", "-ltnH sport >= :20000 and sport < :22000");
     assert_eq!(sockets.lines().count(), 4000);
+    host
+}
+
+pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Host {
+    let server = tokio::net::UdpSocket::bind("[::1]:53").await.unwrap();
+    let file = host.folder.path().join("resolv.conf");
+    std::fs::write(&file, b"# G\xe9n\xe9r\xe9\r\nnameserver ::1\r\n").unwrap();
+    // The tests have a mount namespace of their own.
+    let of_host = std::fs::canonicalize("/etc/resolv.conf").unwrap();
+    shoal_engine_sys::mount::bind(&file, &of_host).unwrap();
+
+    let on_bridge = host_config(|host| "bridge".clone_into(&mut host.network_mode));
+    let id = host
+        .create("", &["busybox", "nslookup", "outside.test"], on_bridge)
+        .await;
+    host.engine.containers().start(&id).await.unwrap();
+    let mut query = [0; 512];
+    let asked = tokio::time::timeout(patience(20), server.recv(&mut query)).await;
+    shoal_engine_sys::mount::detach(&of_host).unwrap();
+
+    asked.expect("no query has arrived").unwrap();
+    assert!(String::from_utf8_lossy(&query).contains("outside"));
     host
 }

@@ -183,6 +183,7 @@ const TESTS: &[(&str, Test)] = tests![
     neighbour::ports_wait_for_the_first_network,
     neighbour::what_is_published_on_loopback_is_for_this_host_alone,
     companion::names_resolve_without_the_daemon,
+    companion::a_new_name_server_on_ipv6_is_asked_at_once,
     companion::published_ports_have_sockets,
     companion::published_ports_follow_the_default_route,
     companion::several_networks_keep_the_default_address_of_ports,

@@ -212,8 +212,14 @@ impl Companion {
         update: Update,
         sockets: &[BorrowedFd<'_>],
     ) -> io::Result<Result<(), String>> {
+        let host_servers = update.host_servers.clone();
         match self.request(&Request::Update(update), sockets)?.0 {
-            Response::Done => Ok(Ok(())),
+            Response::Done => {
+                if let Some(servers) = host_servers {
+                    self.known.host_servers = Some(Arc::new(servers));
+                }
+                Ok(Ok(()))
+            }
             Response::Failed(why) => Ok(Err(why)),
             other => Err(io::Error::other(format!("unexpected response {other:?}"))),
         }

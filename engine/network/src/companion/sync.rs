@@ -305,7 +305,7 @@ impl Core {
             return Ok(Err(why));
         }
 
-        companion.remember(zones, &self.host_servers.load_full());
+        companion.remember(zones);
         let served = served(id, table, sockets, companion.known.containers.get(id))?;
         let table = Some(table.clone());
         let known = KnownContainer { served, table };
@@ -376,7 +376,7 @@ impl Core {
         }
 
         match companion.update(update, &[]) {
-            Ok(_) => companion.remember(zones, &self.host_servers.load_full()),
+            Ok(_) => companion.remember(zones),
             // A companion that has ended holds no sockets. `run` starts a new one if it is needed.
             Err(_) => companion.replace(),
         }
@@ -445,8 +445,7 @@ impl Companion {
     }
 
     /// Stores what the companion has confirmed.
-    fn remember(&mut self, zones: &Zones, servers: &Arc<Vec<SocketAddr>>) {
-        self.known.host_servers = Some(Arc::clone(servers));
+    fn remember(&mut self, zones: &Zones) {
         let sent = self.known.sent_zones.as_ref();
         if sent.is_some_and(|sent| Arc::ptr_eq(sent, zones)) {
             return;
