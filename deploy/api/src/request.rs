@@ -2,14 +2,13 @@
 
 use http::HeaderMap;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::body::RequestBody;
 use crate::error::ApiError;
 use crate::query::Query;
 use crate::server::Upgrade;
 use crate::version::ApiVersion;
-use shoal_engine::model::go_json::{self, Folded, JsonError};
+use shoal_engine::model::go_json::{self, Folded, JsonError, Tree};
 
 /// Longest JSON body in bytes. The longest valid one creates a config of 1000 KiB in base64.
 pub(crate) const JSON_LIMIT_BYTES: usize = 4 << 20;
@@ -66,8 +65,8 @@ impl Request {
 
     /// Reads a JSON body and treats members that are `null` as absent.
     pub(crate) async fn json_without_nulls<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {
-        let mut value: Value = self.json().await?;
-        strip_nulls(&mut value);
+        let mut value: Tree = self.json().await?;
+        value.strip_nulls();
         decode_value(value)
     }
 
@@ -109,21 +108,9 @@ pub(crate) fn decode_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiErro
     })
 }
 
-pub(crate) fn decode_value<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
+pub(crate) fn decode_value<T: DeserializeOwned>(value: impl Into<Tree>) -> Result<T, ApiError> {
     T::deserialize(Folded::new(value))
         .map_err(|mismatch| ApiError::invalid(format!("invalid JSON: {mismatch}")))
-}
-
-/// Removes members that are `null` from all objects in a value. Lists keep their `null` elements.
-pub(crate) fn strip_nulls(value: &mut Value) {
-    match value {
-        Value::Object(members) => {
-            members.retain(|_, member| !member.is_null());
-            members.values_mut().for_each(strip_nulls);
-        }
-        Value::Array(elements) => elements.iter_mut().for_each(strip_nulls),
-        _ => {}
-    }
 }
 
 #[cfg(test)]
@@ -134,10 +121,9 @@ mod tests {
 
     #[test]
     fn nulls_mean_absent() {
-        let mut value: Value = decode_json(br#"{"a":null,"b":{"c":null,"d":1}}"#).expect("json");
-        strip_nulls(&mut value);
-        let map: BTreeMap<String, BTreeMap<String, u8>> =
-            serde_json::from_value(value).expect("map");
+        let mut value: Tree = decode_json(br#"{"a":null,"b":{"c":null,"d":1}}"#).expect("json");
+        value.strip_nulls();
+        let map: BTreeMap<String, BTreeMap<String, u8>> = decode_value(value).expect("map");
         assert_eq!(
             map,
             BTreeMap::from([("b".to_owned(), BTreeMap::from([("d".to_owned(), 1)]))])
@@ -158,7 +144,7 @@ mod tests {
     #[test]
     fn errors_say_what_is_wrong_with_the_body() {
         let message = |body: &[u8]| {
-            decode_json::<Value>(body)
+            decode_json::<Tree>(body)
                 .expect_err("accepted")
                 .message()
                 .to_owned()

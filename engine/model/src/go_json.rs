@@ -14,6 +14,10 @@
 //! The deserializer also knows which member has a wrong value. Its errors ([`Mismatch`]) contain
 //! the name of this member, and the names of types in JSON instead of those in Rust.
 
+mod syntax;
+mod tree;
+
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::DeserializeOwned;
@@ -21,8 +25,10 @@ use serde::de::value::SeqDeserializer;
 use serde::de::{
     DeserializeSeed, Deserializer, Expected, IntoDeserializer, MapAccess, Unexpected, Visitor,
 };
-use serde::forward_to_deserialize_any;
-use serde_json::{Map, Value};
+use serde::{Deserialize, forward_to_deserialize_any};
+use serde_json::Value;
+
+pub use self::tree::Tree;
 
 /// A value of the wrong type or outside its range.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +108,7 @@ fn kind(found: Unexpected<'_>) -> String {
 /// struct's.
 #[derive(Debug)]
 pub struct Folded {
-    value: Value,
+    value: Tree,
     /// Whether the value belongs to an object or a list, so that `null` means the zero value.
     is_member: bool,
 }
@@ -122,9 +128,10 @@ pub enum JsonError {
 /// # Errors
 /// Fails if the text is not JSON, or if a member has a value of the wrong type.
 pub fn from_slice<T: DeserializeOwned>(text: &[u8]) -> Result<T, JsonError> {
-    let value = serde_json::from_slice(text).or_else(|_| {
+    let value: Tree = serde_json::from_slice(text).or_else(|_| {
         let repaired = without_broken_characters(text);
-        serde_json::from_str(&repaired).map_err(|error| syntax(repaired.as_bytes(), &error))
+        serde_json::from_str(&repaired)
+            .map_err(|error| JsonError::Syntax(syntax::describe(&repaired, &error)))
     })?;
     Ok(T::deserialize(Folded::new(value))?)
 }
@@ -156,35 +163,15 @@ fn without_broken_characters(text: &[u8]) -> String {
     repaired + rest
 }
 
-/// Describes a syntax error with the words of Go's decoder.
-fn syntax(text: &[u8], error: &serde_json::Error) -> JsonError {
-    let message = error.to_string();
-    let line = text
-        .split(|byte| *byte == b'\n')
-        .nth(error.line().saturating_sub(1));
-    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
-    let letter = rest.and_then(|rest| String::from_utf8_lossy(rest).chars().next());
-    JsonError::Syntax(match letter {
-        _ if error.is_eof() => "unexpected EOF".to_owned(),
-        _ if message.starts_with("trailing characters") => {
-            "unexpected content after JSON".to_owned()
-        }
-        Some(letter) if message.starts_with("expected value") => {
-            format!("invalid character {letter:?} looking for beginning of value")
-        }
-        _ => message,
-    })
-}
-
 impl Folded {
-    pub fn new(value: Value) -> Self {
+    pub fn new(value: impl Into<Tree>) -> Self {
         Self {
-            value,
+            value: value.into(),
             is_member: false,
         }
     }
 
-    fn member(value: Value) -> Self {
+    fn member(value: Tree) -> Self {
         Self {
             value,
             is_member: true,
@@ -192,7 +179,7 @@ impl Folded {
     }
 
     /// Replaces the `null` of a member.
-    fn or(self, zero: Value) -> Self {
+    fn or(self, zero: impl Into<Tree>) -> Self {
         if self.is_member && self.value.is_null() {
             Self::new(zero)
         } else {
@@ -220,43 +207,31 @@ impl<'de> IntoDeserializer<'de, Mismatch> for Folded {
     }
 }
 
-/// Renames members to the spelling in `names`. If several members match a name, the member that is
-/// spelled exactly like the name is used.
-fn rename(members: Map<String, Value>, names: &[&str]) -> Map<String, Value> {
-    let mut renamed = Map::new();
-    let mut others = Vec::new();
-    for (name, value) in members {
-        if names.contains(&name.as_str()) {
-            renamed.insert(name, value);
-        } else {
-            others.push((name, value));
-        }
-    }
-    for (name, value) in others {
-        let known = names.iter().find(|known| known.eq_ignore_ascii_case(&name));
-        let name = known.map_or(name, |known| (*known).to_owned());
-        if !renamed.contains_key(&name) {
-            renamed.insert(name, value);
-        }
-    }
-    renamed
-}
-
 /// Members of dockerd's `HostConfig` that are lists, but may be written as one string.
 const STRING_OR_LIST: [&str; 2] = ["CapAdd", "CapDrop"];
 
-fn with_lists(mut members: Map<String, Value>) -> Map<String, Value> {
-    for name in STRING_OR_LIST {
-        if let Some(one) = members.get_mut(name).filter(|value| value.is_string()) {
-            *one = Value::Array(vec![one.take()]);
+/// Returns each member of a struct once, with the spelling in `names`.
+fn fields(members: Vec<(String, Tree)>, names: &[&str]) -> Vec<(String, Tree)> {
+    let mut fields = BTreeMap::new();
+    for (mut name, mut value) in members {
+        if !names.contains(&name.as_str())
+            && let Some(known) = names.iter().find(|known| known.eq_ignore_ascii_case(&name))
+        {
+            name = (*known).to_owned();
         }
+        if STRING_OR_LIST.contains(&name.as_str())
+            && matches!(value, Tree::Scalar(Value::String(_)))
+        {
+            value = Tree::List(vec![value]);
+        }
+        fields.entry(name).or_insert(Tree::NULL).assign(value);
     }
-    members
+    fields.into_iter().collect()
 }
 
 struct Members {
-    rest: serde_json::map::IntoIter,
-    current: Option<(String, Value)>,
+    rest: std::vec::IntoIter<(String, Tree)>,
+    current: Option<(String, Tree)>,
 }
 
 impl<'de> MapAccess<'de> for Members {
@@ -288,7 +263,7 @@ impl<'de> MapAccess<'de> for Members {
 }
 
 fn visit_map<'de, V: Visitor<'de>>(
-    members: Map<String, Value>,
+    members: Vec<(String, Tree)>,
     visitor: V,
 ) -> Result<V::Value, Mismatch> {
     visitor.visit_map(Members {
@@ -302,21 +277,23 @@ impl<'de> Deserializer<'de> for Folded {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match self.value {
-            Value::Object(members) => visit_map(members, visitor),
-            Value::Array(elements) => {
+            Tree::Object(members) => visit_map(members, visitor),
+            Tree::List(elements) => {
                 let mut sequence = SeqDeserializer::new(elements.into_iter().map(Folded::member));
                 let value = visitor.visit_seq(&mut sequence)?;
                 sequence.end()?;
                 Ok(value)
             }
-            Value::Null => visitor.visit_unit(),
-            Value::Bool(given) => visitor.visit_bool(given),
-            Value::String(given) => visitor.visit_string(given),
-            Value::Number(given) => match (given.as_u64(), given.as_i64(), given.as_f64()) {
-                (Some(given), ..) => visitor.visit_u64(given),
-                (_, Some(given), _) => visitor.visit_i64(given),
-                (.., given) => visitor.visit_f64(given.unwrap_or(f64::NAN)),
-            },
+            Tree::Scalar(Value::Bool(given)) => visitor.visit_bool(given),
+            Tree::Scalar(Value::String(given)) => visitor.visit_string(given),
+            Tree::Scalar(Value::Number(given)) => {
+                match (given.as_u64(), given.as_i64(), given.as_f64()) {
+                    (Some(given), ..) => visitor.visit_u64(given),
+                    (_, Some(given), _) => visitor.visit_i64(given),
+                    (.., given) => visitor.visit_f64(given.unwrap_or(f64::NAN)),
+                }
+            }
+            Tree::Scalar(_) => visitor.visit_unit(),
         }
     }
 
@@ -342,7 +319,7 @@ impl<'de> Deserializer<'de> for Folded {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        Ok(self.value.deserialize_enum(name, variants, visitor)?)
+        Ok(Value::deserialize(self)?.deserialize_enum(name, variants, visitor)?)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -351,11 +328,11 @@ impl<'de> Deserializer<'de> for Folded {
         names: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        match self.or(Value::Object(Map::new())).value {
-            Value::Object(members) => visit_map(with_lists(rename(members, names)), visitor),
+        match self.or(Tree::Object(Vec::new())).value {
+            Tree::Object(members) => visit_map(fields(members, names), visitor),
             // Refuse lists, because serde would otherwise decode a list as the values of the
             // struct's members in their order.
-            Value::Array(_) => Err(serde::de::Error::invalid_type(
+            Tree::List(_) => Err(serde::de::Error::invalid_type(
                 Unexpected::Seq,
                 &"an object",
             )),
@@ -370,10 +347,10 @@ impl<'de> Deserializer<'de> for Folded {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        match self.or(Value::Array(Vec::new())).value {
-            Value::Array(mut elements) => {
-                elements.resize(length, Value::Null);
-                Self::new(Value::Array(elements)).deserialize_any(visitor)
+        match self.or(Tree::List(Vec::new())).value {
+            Tree::List(mut elements) => {
+                elements.resize(length, Tree::NULL);
+                Self::new(Tree::List(elements)).deserialize_any(visitor)
             }
             other => Self::new(other).deserialize_any(visitor),
         }
@@ -381,20 +358,20 @@ impl<'de> Deserializer<'de> for Folded {
 
     with_zero! {
         deserialize_bool: Value::Bool(false),
-        deserialize_i8: 0.into(),
-        deserialize_i16: 0.into(),
-        deserialize_i32: 0.into(),
-        deserialize_i64: 0.into(),
-        deserialize_u8: 0.into(),
-        deserialize_u16: 0.into(),
-        deserialize_u32: 0.into(),
-        deserialize_u64: 0.into(),
-        deserialize_f32: 0.into(),
-        deserialize_f64: 0.into(),
+        deserialize_i8: Value::from(0),
+        deserialize_i16: Value::from(0),
+        deserialize_i32: Value::from(0),
+        deserialize_i64: Value::from(0),
+        deserialize_u8: Value::from(0),
+        deserialize_u16: Value::from(0),
+        deserialize_u32: Value::from(0),
+        deserialize_u64: Value::from(0),
+        deserialize_f32: Value::from(0),
+        deserialize_f64: Value::from(0),
         deserialize_str: Value::String(String::new()),
         deserialize_string: Value::String(String::new()),
-        deserialize_seq: Value::Array(Vec::new()),
-        deserialize_map: Value::Object(Map::new()),
+        deserialize_seq: Tree::List(Vec::new()),
+        deserialize_map: Tree::Object(Vec::new()),
     }
 
     forward_to_deserialize_any! {
@@ -404,9 +381,6 @@ impl<'de> Deserializer<'de> for Folded {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use serde::Deserialize;
     use serde_json::json;
 
     use super::*;
@@ -447,7 +421,7 @@ mod tests {
         let given = json!({
             "HealthCheck": { "retries": 3, "RATIO": 0.5 },
             "labels": { "Healthcheck": "a", "healthCheck": "b" },
-            "List": [{ "retries": 1, "Retries": 2 }],
+            "List": [{ "retries": 2 }],
             "rest": { "Any": [1] },
             "unknown": true,
         });
@@ -463,7 +437,7 @@ mod tests {
             outer.labels.keys().collect::<Vec<_>>(),
             ["Healthcheck", "healthCheck"]
         );
-        assert_eq!(outer.list[0].retries, 2, "the exact name wins");
+        assert_eq!(outer.list[0].retries, 2);
         assert_eq!(outer.rest, Some(json!({ "Any": [1] })));
     }
 
@@ -494,19 +468,20 @@ mod tests {
     }
 
     #[test]
-    fn syntax_errors_have_the_words_of_go() {
-        for (text, expected) in [
-            ("{\"Image\":", "unexpected EOF"),
-            ("{\"a\":1}{}", "unexpected content after JSON"),
-            ("x", "invalid character 'x' looking for beginning of value"),
-            (
-                "{\n\"a\": y}",
-                "invalid character 'y' looking for beginning of value",
-            ),
-        ] {
-            let error = from_slice::<Value>(text.as_bytes()).expect_err("accepted");
-            assert_eq!(error.to_string(), expected, "{text}");
-        }
+    fn a_repeated_member_replaces_a_value_and_adds_to_an_object() {
+        let text = br#"{"List": [], "list": [{"retries": 1, "Retries": 2, "RETRIES": null}],
+            "Healthcheck": {"Retries": 1, "Ratio": 0.5}, "Healthcheck": {"retries": 3},
+            "Labels": {"a": "1", "A": "2"}, "labels": {"a": "3"}}"#;
+        let outer: Outer = from_slice(text).unwrap();
+        assert_eq!(outer.list[0].retries, 2);
+        assert_eq!(
+            outer.healthcheck,
+            Some(Inner {
+                retries: 3,
+                ratio: 0.5
+            })
+        );
+        assert_eq!(json!(outer.labels), json!({"a": "3", "A": "2"}));
     }
 
     #[test]

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use shoal_engine::container::{ListOptions, RemoveOptions, StopOptions};
+use shoal_engine::model::go_json::Tree;
 use shoal_engine::model::{CreateRequest, HostConfig, NetworkingConfig, UpdateRequest};
 use shoal_engine::stats::Cgroups;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -42,36 +43,13 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
     json(&list)
 }
 
-/// Removes the member `name` from an object and returns its value. The object may spell the name in
-/// any case. If several members match, all are removed, and the value of the member that is spelled
-/// exactly like `name` is returned.
-fn take(members: &mut Map<String, Value>, name: &str) -> Value {
-    let spellings: Vec<String> = members
-        .keys()
-        .filter(|key| key.eq_ignore_ascii_case(name))
-        .cloned()
-        .collect();
-    let mut taken: Vec<_> = spellings
-        .iter()
-        .filter_map(|key| Some((key == name, members.remove(key)?)))
-        .collect();
-    taken.sort_by_key(|(exact, _)| !exact);
-    taken
-        .into_iter()
-        .next()
-        .map_or(Value::Null, |(_, value)| value)
-}
-
 /// Decodes the body of a create request. The body has the members of a
 /// [`shoal_engine::model::ContainerConfig`] and a few more, which are decoded separately.
-fn create_request(mut body: Value) -> Result<CreateRequest, ApiError> {
-    let mut other = |name: &str| {
-        body.as_object_mut()
-            .map_or(Value::Null, |members| take(members, name))
-    };
-    let host_config = other("HostConfig");
-    let networking_config = other("NetworkingConfig");
-    let runtime = other("Runtime");
+fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
+    let mut body = body.into();
+    let host_config = body.take("HostConfig");
+    let networking_config = body.take("NetworkingConfig");
+    let runtime = decode_value(body.take("Runtime"))?;
     let mut host_config = decode_value::<Option<HostConfig>>(host_config)?.unwrap_or_default();
     // docker-py sends `Runtime` beside `HostConfig` instead of inside it. dockerd ignores this
     // member and starts the container with the default runtime. Shoal uses the runtime that the
@@ -96,7 +74,7 @@ fn create_request(mut body: Value) -> Result<CreateRequest, ApiError> {
 }
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
-    let mut body = create_request(request.json().await?)?;
+    let mut body = create_request(request.json::<Tree>().await?)?;
     body.platform = request.query.text("platform").to_owned();
     if body.config.image.is_empty() {
         return Err(ApiError::invalid(
@@ -243,7 +221,8 @@ pub(super) async fn rename(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(super) async fn update(context: Arc<Context>, mut request: Request) -> Answer {
-    let mut body: UpdateRequest = request.json().await?;
+    let body: Option<UpdateRequest> = request.json_or_default().await?;
+    let mut body = body.unwrap_or_default();
     gate::update(&mut body, request.version);
     json(
         &context
@@ -314,7 +293,8 @@ mod tests {
         let body = r#"{"image":"a","Cmd":"sh","Labels":{"Image":"b"},"healthCheck":{"RETRIES":3},
             "hostConfig":{"pidsLimit":5,"restartpolicy":{"name":"always"}},
             "NetworkingConfig":{"endpointsConfig":{"net":{"ipamConfig":{"IPv4Address":"10.0.0.9"}}}}}"#;
-        let made = create_request(serde_json::from_str(body).expect("json")).expect("request");
+        let made =
+            create_request(serde_json::from_str::<Tree>(body).expect("json")).expect("request");
         assert_eq!(
             (
                 made.config.image.as_str(),
@@ -356,13 +336,10 @@ mod tests {
         assert!(create_request(serde_json::json!({ "Runtime": null })).is_ok());
         let error = create_request(serde_json::json!({ "Runtime": 5 })).expect_err("no text");
         assert!(error.message().contains("Runtime"), "{}", error.message());
-        let twice = serde_json::json!({ "hostconfig": { "PidsLimit": 1 }, "HostConfig": { "PidsLimit": 2 } });
-        assert_eq!(
-            create_request(twice)
-                .expect("request")
-                .host_config
-                .pids_limit,
-            Some(2)
-        );
+        let twice =
+            r#"{"hostconfig": {"PidsLimit": 1, "Memory": 9}, "HostConfig": {"PidsLimit": 2}}"#;
+        let twice: Tree = serde_json::from_str(twice).expect("json");
+        let host = create_request(twice).expect("request").host_config;
+        assert_eq!((host.pids_limit, host.memory), (Some(2), 9));
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use serde_json::Value;
+use shoal_engine::model::go_json::Tree;
 use shoal_engine::model::volume::VolumeCreate;
 
 use crate::context::Context;
@@ -19,11 +19,9 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
 }
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
-    let body: Option<Value> = request.json_or_default().await?;
-    let body = body.unwrap_or_else(|| serde_json::json!({}));
-    let is_cluster_spec = |name: &String| name.eq_ignore_ascii_case("ClusterVolumeSpec");
-    let mut members = body.as_object().into_iter().flatten();
-    if members.any(|(name, spec)| is_cluster_spec(name) && !spec.is_null()) {
+    let body: Option<Tree> = request.json_or_default().await?;
+    let mut body = body.unwrap_or(Tree::Object(Vec::new()));
+    if !body.take("ClusterVolumeSpec").is_null() {
         return Err(ApiError::not_implemented(
             "Shoal does not support cluster volumes: leave ClusterVolumeSpec out",
         ));
