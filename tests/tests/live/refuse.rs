@@ -361,6 +361,23 @@ fn invalid_numbers_are_refused() -> anyhow::Result<()> {
 }
 
 #[test]
+fn services_take_only_the_local_networks_of_every_node() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("localnet", 1, 0)?;
+    lab.ok("m1", "network create own")?;
+    for (name, expected) in [("host", 201), ("bridge", 201), ("own", 403)] {
+        let network = lab.get("m1", &format!("/networks/{name}"))?;
+        let networks = json!([{ "Target": network["Id"] }]);
+        let body = spec(name, &[("TaskTemplate.Networks", networks)]).to_string();
+        let (status, answer) = lab.request("POST", "m1", "/services/create", &body)?;
+        ensure!(status == expected, "{name}: {status} {answer}");
+    }
+    lab.down()
+}
+
+#[test]
 fn tasks_with_a_missing_image_are_retried_with_growing_delays() -> anyhow::Result<()> {
     if !live() {
         return Ok(());

@@ -10,6 +10,7 @@ use shoal_engine::model::Filters;
 use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -125,18 +126,32 @@ fn tell_failure(service: &Service, shown: &mut model::Service) {
     }
 }
 
-async fn spec(context: &Context, request: &mut Request) -> Result<model::ServiceSpec, ApiError> {
+async fn spec(
+    context: &Context,
+    store: &Store,
+    request: &mut Request,
+) -> Result<model::ServiceSpec, ApiError> {
     let mut spec: model::ServiceSpec = request.json_without_nulls().await?;
     gate::service_spec(&mut spec, request.version);
-    // Each node has its own IDs for these networks, and the cluster knows them by name.
-    let local = ["host", "none"].map(|name| (context.engine.networks().inspect(name), name));
     let networks = spec.networks.iter_mut();
     for network in networks.chain(&mut spec.task_template.networks) {
-        for (found, name) in &local {
-            if found.as_ref().is_ok_and(|found| found.id == network.target) {
-                (*name).clone_into(&mut network.target);
-            }
+        if find::network(store, &network.target).is_ok() {
+            continue;
         }
+        let local = context.engine.networks().inspect(&network.target);
+        let Some(local) = local.ok().filter(|found| found.scope == "local") else {
+            continue;
+        };
+        // Each node has its own IDs for these networks, and the cluster knows them by name.
+        if !matches!(local.name.as_str(), "host" | "bridge") {
+            let text = format!(
+                "The network {} cannot be used with services. Only networks scoped to the swarm can be \
+                 used, such as those created with the overlay driver.",
+                local.name
+            );
+            return Err(Failure::new(ErrorKind::PermissionDenied, text).into());
+        }
+        network.target = local.name;
     }
     Ok(spec)
 }
@@ -191,7 +206,7 @@ fn all_warnings(mut all: Vec<String>, own: Option<String>) -> Option<Vec<String>
 
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    let mut spec = spec(&context, &mut request).await?;
+    let mut spec = spec(&context, &cluster, &mut request).await?;
     if spec.name.is_empty() {
         spec.name = free_name(&context, &cluster);
     }
@@ -228,7 +243,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let mut warning = None;
     let change = match request.query.text("rollback") {
         "" | "none" => {
-            let spec = spec(&context, &mut request).await?;
+            let spec = spec(&context, &cluster, &mut request).await?;
             // An update must contain the service's name. Only `create` generates a name.
             if spec.name.is_empty() {
                 return Err(ApiError::invalid("meta: name must be provided"));
