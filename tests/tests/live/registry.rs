@@ -521,6 +521,18 @@ fn a_single_node_keeps_the_digest_while_the_registry_is_away() -> anyhow::Result
     lab.down()
 }
 
+/// Creates a service whose login is no longer valid.
+fn create_with_wrong_password(lab: &Lab, registry: &str, image: &str) -> anyhow::Result<()> {
+    let folder = format!("{}/stale", lab.dir());
+    std::fs::create_dir(&folder)?;
+    // Base64 of `tester:wrong`.
+    let logins = serde_json::json!({"auths": {registry: {"auth": "dGVzdGVyOndyb25n"}}});
+    std::fs::write(format!("{folder}/config.json"), logins.to_string())?;
+    let create = "service create -d --with-registry-auth --replicas 0 --name stale";
+    lab.ok("m1", &format!("--config {folder} {create} {image}"))
+        .map(drop)
+}
+
 /// The credentials of cloud registries expire after some hours. A program on the managers' hosts renews them.
 #[test]
 fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
@@ -545,6 +557,8 @@ fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
         "service create -d --with-registry-auth --replicas 0 --constraint node.role==worker";
     ok(&lab, &format!("{create} --name web {page} sleep 1000"))?;
     ok(&lab, &format!("rmi {page}"))?;
+
+    create_with_wrong_password(&lab, &address, &page)?;
 
     // An update without `--with-registry-auth` finds the next image with the service's login.
     let image = || {

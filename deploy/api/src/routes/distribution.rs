@@ -1,6 +1,8 @@
 //! The digest and the platforms that a tag stands for. `docker service create` and `docker stack deploy` add the
 //! digest to the image of a service, so that all nodes run the same image.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,9 @@ use crate::tags::{Question, decide, exchanges_images, has_own_image, is_denied, 
 
 /// Time that a registry and its mirrors have for an answer. A deployment waits so long for each service.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Maximum number of stored logins that are tried. Registries lock accounts after many wrong passwords.
+const MOST_LOGINS: usize = 4;
 
 pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let name = request.id();
@@ -69,12 +74,11 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
         None
     } else {
         let mut found = ask(context, name, login).await;
-        if is_anonymous
-            && found.as_ref().is_err_and(is_denied)
-            && let Some(login) = reference
-                .as_ref()
-                .and_then(|name| stored_login(context, name))
-        {
+        let without_login = reference.iter().filter(|_| is_anonymous);
+        for login in Vec::from_iter(without_login.flat_map(|name| stored_logins(context, name))) {
+            if !found.as_ref().is_err_and(is_denied) {
+                break;
+            }
             is_anonymous = false;
             found = ask(context, name, login).await;
         }
@@ -130,20 +134,27 @@ async fn ask(context: &Context, name: &str, login: Credentials) -> Result<Distri
     })
 }
 
-/// Returns the login of the newest service with an image of this repository. An update without
-/// `--with-registry-auth` keeps that login, so it must also find the new image.
-fn stored_login(context: &Context, name: &Reference) -> Option<Credentials> {
-    let store = context.node.manager()?.local();
+/// Returns the different logins of the services with an image of this repository, the newest first. An update without
+/// `--with-registry-auth` keeps its service's login, so it must also find the new image. The client names no service.
+fn stored_logins(context: &Context, name: &Reference) -> Vec<Credentials> {
+    let Some(store) = context.node.manager().map(|manager| manager.local()) else {
+        return Vec::new();
+    };
     let has_login = |service: &&Arc<Service>| {
         let container = &service.spec.task.container;
         !container.registry_auth.is_empty()
             && Reference::parse(&container.image).is_ok_and(|image| image.name() == name.name())
     };
-    let services = store.services().filter(has_login);
-    let newest = services.max_by_key(|service| service.meta.updated_at)?;
-    Some(Credentials::from_header(
-        newest.spec.task.container.registry_auth.header(),
-    ))
+    let mut services = Vec::from_iter(store.services().filter(has_login));
+    services.sort_by_key(|service| Reverse(service.meta.updated_at));
+    let mut seen = BTreeSet::new();
+    services
+        .iter()
+        .map(|service| service.spec.task.container.registry_auth.header())
+        .filter(|header| seen.insert(*header))
+        .take(MOST_LOGINS)
+        .map(Credentials::from_header)
+        .collect()
 }
 
 fn answer(media_type: &str, digest: &str, size: u64, platforms: &[Platform]) -> Value {
