@@ -43,15 +43,21 @@ fn changes(before: &Store, now: &Store) -> Vec<Event> {
 }
 
 fn log_node(earlier: &Node, node: &Node, store: &Store) {
+    let addr = node.status.addr.map(tracing::field::display);
     match (earlier.status.state, node.status.state) {
         (NodeState::Down, NodeState::Down) => {}
         (_, NodeState::Down) => tracing::warn!(
             node = store.node_name(node.id),
+            addr,
             reason = node.status.message,
             "a node is down: its tasks are replaced"
         ),
         (NodeState::Down, NodeState::Ready) => {
-            tracing::info!(node = store.node_name(node.id), "a node is ready again");
+            tracing::info!(
+                node = store.node_name(node.id),
+                addr,
+                "a node is ready again"
+            );
         }
         _ => {}
     }

@@ -254,6 +254,7 @@ impl Manager {
             ))
         })?;
         let listen_addr = listener.local_addr().map_err(|error| internal(&error))?;
+        tracing::info!(addr = %listen_addr, "the manager listens");
         let peers = Arc::new(Peers::new(
             Arc::clone(&options.identity),
             CONNECT,

@@ -143,6 +143,11 @@ impl Inner {
         }
     }
 
+    fn log_member(&self, member: &RaftMember, event: &str) {
+        let manager = self.store().node_name(member.node_id);
+        tracing::info!(manager, %member, "{event}");
+    }
+
     async fn take(&self, step: &Step, term: u64) -> Result<(), Failure> {
         match step {
             Step::HandOver => self.step_down().await,
@@ -150,7 +155,7 @@ impl Inner {
                 let member = self.raft.view().member(*id).cloned();
                 self.remove_member(*id).await?;
                 if let Some(member) = member {
-                    tracing::info!(%member, "removed a manager from the raft group");
+                    self.log_member(&member, "removed a manager from the raft group");
                     self.peers.forget(member.node_id);
                 }
 
@@ -159,14 +164,15 @@ impl Inner {
             Step::GiveVote(id) => {
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([*id])))
                     .await?;
-                tracing::info!(raft_id = id, "a new manager got its vote");
+                if let Some(member) = self.raft.view().member(*id) {
+                    self.log_member(member, "a new manager got its vote");
+                }
                 Ok(())
             }
             Step::Move(id, member) => {
-                let text = member.to_string();
                 let moved = BTreeMap::from([(*id, member.clone())]);
                 self.change_members(ChangeMembers::SetNodes(moved)).await?;
-                tracing::info!(member = text, "stored the new address of a manager");
+                self.log_member(member, "stored the new address of a manager");
                 Ok(())
             }
             Step::Complete => {
@@ -366,7 +372,7 @@ impl Inner {
             }
         };
 
-        tracing::info!(%node, raft_id, "a manager joins the raft group");
+        self.log_member(&member, "a manager joins the raft group");
         Ok(JoinRaftResponse {
             raft_id,
             members: self.members_here(),

@@ -132,7 +132,10 @@ async fn open(
             ..ListenerOptions::default()
         };
         match Listener::bind(addr, Arc::clone(identity), options) {
-            Ok(listener) => return Some(listener),
+            Ok(listener) => {
+                tracing::info!(%addr, "the exchange of images listens");
+                return Some(listener);
+            }
             Err(error) if !is_known => {
                 tracing::warn!(
                     %addr,
