@@ -78,9 +78,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.settings.clone();
     let log_level = log::start(&settings.log_level, settings.log_json)?;
-    for (key, why) in options.idle() {
-        tracing::debug!(key, why, "this option is accepted but has no effect");
-    }
+    options.log_idle();
     let signals = Signals::listen().context("cannot listen for signals")?;
     if let Some(score) = settings.oom_score_adjust {
         std::fs::write("/proc/self/oom_score_adj", score.to_string())
@@ -154,6 +152,9 @@ fn validate(settings: &Settings) -> anyhow::Result<()> {
     check_registry(settings)?;
     if let Some(backups) = &settings.backups {
         backups::passphrase(&backups.passphrase_file)?;
+    }
+    for text in &settings.warnings {
+        eprintln!("WARNING: {text}");
     }
     println!("configuration OK");
     Ok(())

@@ -81,6 +81,16 @@ impl Options {
         merge::idle(&self.directives)
     }
 
+    /// Logs the options that have no effect.
+    pub(crate) fn log_idle(&self) {
+        for text in &self.settings.warnings {
+            tracing::warn!("{text}");
+        }
+        for (key, why) in self.idle() {
+            tracing::debug!(key, why, "this option is accepted but has no effect");
+        }
+    }
+
     /// Reads the configuration file again. Returns the new options and the keys of the options that
     /// changed but need a restart; their old values stay in effect.
     ///

@@ -129,7 +129,8 @@ impl Reloader {
 
 /// Returns the settings that `info` shows.
 pub(crate) fn facts(settings: &Settings) -> DaemonFacts {
-    let mut warnings = Vec::new();
+    let of_options = settings.warnings.iter();
+    let mut warnings = Vec::from_iter(of_options.map(|text| format!("WARNING: {text}")));
     for listen in &settings.listen {
         let Listen::Tcp(addr) = listen else { continue };
         if !settings.guard.verifies {

@@ -96,6 +96,7 @@ fn read(path: &Path, named: bool) -> anyhow::Result<Map<String, Value>> {
     }
     match serde_json::from_str(&text)? {
         Value::Object(map) => Ok(map),
+        Value::Null => Ok(Map::new()),
         other => bail!("expected an object, found {}", value::go(&other)),
     }
 }
@@ -128,6 +129,9 @@ fn known(file: Map<String, Value>) -> anyhow::Result<Map<String, Value>> {
                 flat.extend(inner.map(|(key, value)| (spelling(key), value)));
             }
             mut value => {
+                if let Value::Object(members) = &mut value {
+                    members.retain(|_, member| !member.is_null());
+                }
                 members::respell(&key, &mut value);
                 flat.insert(key, value);
             }

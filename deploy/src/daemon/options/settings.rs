@@ -34,6 +34,8 @@ use crate::registry::RegistryConfig;
 pub(crate) struct Settings {
     /// Folders, runtimes, local networks and the defaults for containers.
     pub(crate) engine: EngineOptions,
+    /// Options that lack the effect that users expect. The log does not exist yet when they are read.
+    pub(crate) warnings: Vec<&'static str>,
     /// Sockets on which the API listens.
     pub(crate) listen: Vec<Listen>,
     /// Access rules for TCP sockets of the API.
@@ -77,6 +79,7 @@ impl Settings {
 pub(super) struct Reader<'a> {
     directives: &'a Map<String, Value>,
     pub(super) asked: RefCell<BTreeSet<String>>,
+    warnings: RefCell<Vec<&'static str>>,
 }
 
 impl<'a> Reader<'a> {
@@ -84,7 +87,12 @@ impl<'a> Reader<'a> {
         Self {
             directives,
             asked: RefCell::default(),
+            warnings: RefCell::default(),
         }
+    }
+
+    fn warn(&self, text: &'static str) {
+        self.warnings.borrow_mut().push(text);
     }
 
     fn get(&self, key: &str) -> Option<&'a Value> {
@@ -213,6 +221,7 @@ impl Settings {
             proxies: Proxies::read(reader)?,
             features: features(reader)?,
             experimental: reader.switch("experimental").unwrap_or(false),
+            warnings: reader.warnings.take(),
         })
     }
 }
@@ -272,7 +281,7 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
     for option in reader.list("exec-opts") {
         match option.split_once('=') {
             Some(("native.cgroupdriver", "cgroupfs")) => {}
-            Some(("native.cgroupdriver", "systemd")) => tracing::warn!(
+            Some(("native.cgroupdriver", "systemd")) => reader.warn(
                 "ignoring the option native.cgroupdriver=systemd: the daemon manages cgroups itself"
             ),
             Some(("native.cgroupdriver", driver)) => {
@@ -298,9 +307,9 @@ fn remap(reader: &Reader<'_>) -> anyhow::Result<Option<IdMap>> {
     let map = remap::resolve(&user, &remap::AccountFiles::default())
         .context("cannot use --userns-remap")?;
     if map.is_none() {
-        tracing::warn!(
+        reader.warn(
             "--userns-remap names root, which cannot be remapped to itself: user namespaces are \
-             disabled"
+             disabled",
         );
     }
     Ok(map)

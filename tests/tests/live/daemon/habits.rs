@@ -68,14 +68,17 @@ fn files_and_flags_work_as_people_write_them() -> anyhow::Result<()> {
     let profile = r#"{"DefaultAction": "SCMP_ACT_ALLOW",
         "Syscalls": [{"Names": ["mkdir", "mkdirat"], "Action": "SCMP_ACT_ERRNO"}]}"#;
     utf16("seccomp.json", profile)?;
-    let file = serde_json::json!({"log-level": "INFO", "host-gateway-ips": ["10.0.0.1", "fd00::1"], 
+    let file = serde_json::json!({"log-level": "INFO", "host-gateway-ips": ["10.0.0.1", "fd00::1"],
+        "exec-opts": ["native.cgroupdriver=systemd"], "log-opts": {"tag": null},
         "default-address-pools": [{"base": "fd00::/48", "size": 64}], "seccomp-profile": host.path("seccomp.json")});
     utf16("a.json", &file.to_string())?;
     let nothing = [&host.dockerd()?, "--validate", "--config-file", "/dev/null"];
     host.run(&nothing)?.ok()?;
 
     let daemon = host.start("a", &["--mtu=1300", "--mtu=1400", "--iptables=false"])?;
-    ensure!(daemon.log().contains("the API listens"), "{}", daemon.log());
+    for line in ["the API listens", "ignoring the option native.cgroupdriver"] {
+        ensure!(daemon.log().contains(line), "{}", daemon.log());
+    }
     daemon.load_image()?;
     let said = daemon.script(
         "--rm --runtime io.containerd.runc.v2",
