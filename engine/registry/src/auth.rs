@@ -9,7 +9,6 @@ use http::{HeaderValue, StatusCode};
 use reqwest::Url;
 use serde::Deserialize;
 use shoal_proto::error::Failure;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::challenge::Challenge;
@@ -76,7 +75,7 @@ struct Answer {
     token: String,
     access_token: String,
     refresh_token: String,
-    expires_in: u64,
+    expires_in: i64,
 }
 
 /// Authentication of the requests of one operation to one endpoint.
@@ -86,8 +85,6 @@ pub(crate) struct Auth {
     account: Account,
     /// What the endpoint has asked for; `None` before its first answer.
     challenge: Mutex<Option<Challenge>>,
-    /// Result of [`Self::learn_once`].
-    pinged: OnceCell<bool>,
 }
 
 impl Auth {
@@ -96,15 +93,11 @@ impl Auth {
             tokens,
             account,
             challenge: Mutex::new(None),
-            pinged: OnceCell::new(),
         }
     }
 
-    /// Learns the challenge from a request of its own, if there are credentials. Only the first caller sends its
-    /// `ping`, and the others wait for the result. Returns whether the credentials are sent from now on.
-    pub(crate) async fn learn_once(&self, ping: impl Future<Output = Option<Challenge>>) -> bool {
-        let learn = || async { self.learn(ping.await, None) };
-        !self.account.is_anonymous() && *self.pinged.get_or_init(learn).await
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.account.is_anonymous()
     }
 
     /// Makes the next request send the password although the endpoint has not asked for it. Returns
@@ -192,8 +185,8 @@ impl Auth {
             return Err(RegistryError::BadToken);
         }
         let life = match answer.expires_in {
-            0 => DEFAULT_LIFE,
-            seconds => seconds.min(24 * 3600),
+            ..=0 => DEFAULT_LIFE,
+            seconds => seconds.unsigned_abs().min(24 * 3600),
         };
         // Renew the token early, so that it does not expire on its way.
         let token = Token {

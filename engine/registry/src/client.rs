@@ -17,6 +17,7 @@ use shoal_image::oci::{DOCKER_INDEX, DOCKER_MANIFEST, Descriptor, INDEX, MANIFES
 use shoal_kit::call_format;
 use shoal_proto::error::Failure;
 use shoal_proto::level::LEVEL;
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::auth::Auth;
@@ -61,6 +62,8 @@ pub(crate) struct Repository {
     auth: Auth,
     /// Maximum number of attempts while the registry is busy.
     attempts: usize,
+    /// The URL to which `/v2/` leads, and its challenge; `None` if it asks for no login.
+    root: OnceCell<Option<(Url, Challenge)>>,
 }
 
 /// A manifest or an index as the registry has sent it.
@@ -97,6 +100,20 @@ struct Call<'a> {
     is_single: bool,
 }
 
+impl Call<'_> {
+    fn get(url: Url, scopes: Vec<String>) -> Self {
+        Self {
+            method: Method::GET,
+            url,
+            headers: HeaderMap::new(),
+            scopes,
+            body: None,
+            is_upload: false,
+            is_single: false,
+        }
+    }
+}
+
 impl Repository {
     pub(crate) fn new(endpoint: Endpoint, path: &str, auth: Auth, attempts: usize) -> Self {
         Self {
@@ -104,6 +121,7 @@ impl Repository {
             path: path.to_owned(),
             auth,
             attempts,
+            root: OnceCell::new(),
         }
     }
 
@@ -121,14 +139,10 @@ impl Repository {
         if let Some((key, value)) = &self.endpoint.parameter {
             url.query_pairs_mut().append_pair(key, value);
         }
+        let scopes = vec![format!("repository:{}:{actions}", self.path)];
         Ok(Call {
             method,
-            url,
-            headers: HeaderMap::new(),
-            scopes: vec![format!("repository:{}:{actions}", self.path)],
-            body: None,
-            is_upload: false,
-            is_single: false,
+            ..Call::get(url, scopes)
         })
     }
 
@@ -206,38 +220,47 @@ impl Repository {
                 return Ok(response);
             }
             // A token may have expired, so the second refusal is worth another attempt.
-            // Other servers must not name a token service, which would get the password.
-            let is_own = response.url().origin() == self.endpoint.base.origin();
-            if status == StatusCode::UNAUTHORIZED
-                && is_own
-                && refusals < 2
-                && self
-                    .auth
-                    .learn(Challenge::of(response.headers()), header.as_ref())
-            {
-                refusals += 1;
-                continue;
+            let challenge = self.challenge(&response, header.is_some()).await;
+            if refusals == 2 || !self.auth.learn(challenge, header.as_ref()) {
+                return Err(read_error(&self.endpoint, response).await);
             }
-            let may_be_hidden = matches!(status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND);
-            let is_first = header.is_none() && refusals == 0;
-            if may_be_hidden && is_own && is_first && self.learn_challenge().await {
-                refusals += 1;
-                continue;
-            }
-            return Err(read_error(&self.endpoint, response).await);
+            refusals += 1;
         }
     }
 
-    /// Asks the registry once how to log in. Some hide their repositories from anonymous clients, and ask for
-    /// a login only at `/v2/`. Returns whether the credentials are sent from now on.
-    async fn learn_challenge(&self) -> bool {
-        let ping = async {
-            let request = self.endpoint.http.get(self.endpoint.url("")?);
-            let response = request.timeout(ANSWER_TIMEOUT).send().await.ok()?;
-            Challenge::of(response.headers())
-                .filter(|_| response.status() == StatusCode::UNAUTHORIZED)
+    /// Returns how to log in after a refusal; `None` if a login would not help.
+    async fn challenge(&self, refusal: &Response, was_logged_in: bool) -> Option<Challenge> {
+        let named = match refusal.status() {
+            StatusCode::UNAUTHORIZED => Challenge::of(refusal.headers()),
+            // Some registries hide their repositories from anonymous clients, and ask for a login only at `/v2/`.
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
+                if !was_logged_in && !self.auth.is_anonymous() =>
+            {
+                None
+            }
+            _ => return None,
         };
-        self.endpoint.role == Role::Registry && self.auth.learn_once(ping).await
+        if named.is_some() && self.is_own(refusal.url()) {
+            return named;
+        }
+        let (_, of_root) = self.root.get_or_init(|| self.ask_root()).await.as_ref()?;
+        // Other servers must not name a token service, which would get the password.
+        self.is_own(refusal.url())
+            .then(|| named.unwrap_or_else(|| of_root.clone()))
+    }
+
+    async fn ask_root(&self) -> Option<(Url, Challenge)> {
+        let call = Call::get(self.endpoint.url("")?, Vec::new());
+        let response = self.follow(&call, None).await.ok()?;
+        let challenge = Challenge::of(response.headers())?;
+        (response.status() == StatusCode::UNAUTHORIZED).then(|| (response.url().clone(), challenge))
+    }
+
+    /// Returns whether a URL belongs to the registry. As in dockerd, a registry has moved if `/v2/` itself leads to
+    /// another server. A server to which only blobs lead is not the registry.
+    fn is_own(&self, url: &Url) -> bool {
+        let root = self.root.get().and_then(Option::as_ref);
+        url.origin() == root.map_or(&self.endpoint.base, |(url, _)| url).origin()
     }
 
     /// Sends a request and follows redirects. Other servers never see the credentials.
@@ -263,11 +286,10 @@ impl Repository {
                 .request(call.method.clone(), url.clone())
                 .headers(call.headers.clone());
             if url.origin() == self.endpoint.base.origin() {
-                let mut headers = self.endpoint.headers.clone();
-                if let Some(header) = authorization {
-                    headers.insert(AUTHORIZATION, header.clone());
-                }
-                request = request.headers(headers);
+                request = request.headers(self.endpoint.headers.clone());
+            }
+            if let Some(header) = authorization.filter(|_| self.is_own(&url)) {
+                request = request.headers(HeaderMap::from_iter([(AUTHORIZATION, header.clone())]));
             }
             if let Some(body) = call.body {
                 request = request.body(body()?);
@@ -562,7 +584,7 @@ impl Repository {
             // The next page must come from the same server, which gets the credentials.
             match next
                 .map(|next| self.endpoint.with_tls(next))
-                .filter(|next| next.origin() == self.endpoint.base.origin())
+                .filter(|next| self.is_own(next))
             {
                 Some(next) => url = next,
                 None => break,
@@ -590,16 +612,7 @@ impl Repository {
         url: Url,
         scopes: Vec<String>,
     ) -> Result<Response, RegistryError> {
-        let call = Call {
-            method: Method::GET,
-            url,
-            headers: HeaderMap::new(),
-            scopes,
-            body: None,
-            is_upload: false,
-            is_single: false,
-        };
-        self.send(call).await
+        self.send(Call::get(url, scopes)).await
     }
 }
 

@@ -23,7 +23,7 @@
 //!   HTTP client is reqwest. It follows no redirects, because `client.rs` must remove the
 //!   credentials first.
 //! - Credentials go only to the registry that they were saved for, and to the token service that it
-//!   names. Mirrors and the targets of redirects never get them.
+//!   names. Mirrors never get them, and the target of a redirect only if `/v2/` leads there, too.
 //! - Errors before the first message of a pull become errors of the request. Later errors are the
 //!   last message of the stream.
 

@@ -472,3 +472,44 @@ async fn a_refusal_of_blobs_is_not_blamed_on_the_login() {
         "{error}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_may_have_moved_to_another_server() {
+    let former = Server::start().await;
+    let present = Server::start().await;
+    present.image("app", "1", "amd64", &[layer("a", b"1")]);
+    with_tokens(&present);
+    let address = present.address.clone();
+    former.on_request(move |seen| {
+        Some(Reply::new(307, "").header("location", format!("http://{address}{}", seen.path)))
+    });
+    let name = former.name("app:1");
+    let node = Node::new();
+    node.pull_as(&name, password("user", "pass")).await.unwrap();
+    let request = PushRequest {
+        name,
+        credentials: password("user", "pass"),
+        ..PushRequest::default()
+    };
+    messages(node.registry.push(request).await).await.unwrap();
+    assert!(
+        former
+            .seen()
+            .iter()
+            .all(|seen| seen.header("authorization").is_empty())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_may_lack_its_challenge_and_a_token_its_end() {
+    let server = Server::start().await;
+    server.image("app", "1", "amd64", &[layer("a", b"1")]);
+    server.on_request(|seen| {
+        (seen.header("authorization") != "Bearer good").then(|| match seen.path.as_str() {
+            "/token" => Reply::new(200, r#"{"token": "good", "expires_in": -1}"#),
+            "/v2/" => Reply::new(401, "").header("www-authenticate", "Bearer realm=\"/token\""),
+            _ => Reply::new(401, ""),
+        })
+    });
+    Node::new().pull(&server.name("app:1")).await.unwrap();
+}
