@@ -29,7 +29,7 @@ pub enum KeyError {
     #[error("cannot read a private key from {path}: the file has none")]
     Missing { path: PathBuf },
     #[error(
-        "the private key in {path} is damaged, too short or of a rare kind: use ECDSA P-256, or RSA with 2048 to 4096 bits"
+        "the private key in {path} is damaged, too short or of a rare kind: use ECDSA P-256, or RSA with 2048 to 8192 bits"
     )]
     Unsupported { path: PathBuf },
     #[error("the private key in {path} is damaged")]
@@ -51,7 +51,10 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, KeyError> {
         Err(source) => return Err(KeyError::Read { path, source }),
     };
 
-    match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+    // As in Go, the content decides the form of a key. Some programs write a wrong label.
+    let by_content =
+        |key: PrivateKeyDer<'static>| key.secret_der().to_vec().try_into().unwrap_or(key);
+    match PrivateKeyDer::from_pem_slice(text.as_bytes()).map(by_content) {
         Ok(key) => match super::provider()
             .key_provider
             .load_private_key(key.clone_key())
@@ -216,6 +219,8 @@ mod tests {
         let key = rcgen::KeyPair::generate().unwrap();
         let found = read(&format!("a comment\n{}", key.serialize_pem())).unwrap();
         assert_eq!(found.secret_der(), key.serialize_der());
+        let mislabelled = key.serialize_pem().replace(" PRIVATE", " RSA PRIVATE");
+        assert_eq!(read(&mislabelled).unwrap(), found);
     }
 
     #[test]
