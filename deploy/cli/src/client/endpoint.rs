@@ -28,7 +28,7 @@ pub enum Endpoint {
 
 impl Endpoint {
     /// Parses `unix:///path`, `tcp://host:port/path`, `http://host:port`, `ssh://user@host:port/path`,
-    /// `host:port` or an absolute path. With `tls`, a TCP address uses TLS. Other addresses ignore
+    /// `[host][:port]` or an absolute path. With `tls`, a TCP address uses TLS. Other addresses ignore
     /// `tls`, as docker does.
     pub(crate) fn parse(text: &str, tls: Option<&tls::Settings>) -> anyhow::Result<Self> {
         let invalid = || {
@@ -51,10 +51,11 @@ impl Endpoint {
             return Ok(Self::Ssh(remote));
         }
 
+        let is_host = !(text.is_empty() || text.contains('/') || text.ends_with(".sock"));
         let address = text
             .strip_prefix("tcp://")
             .or_else(|| text.strip_prefix("http://"))
-            .or((text.contains(':') && !text.contains('/')).then_some(text))
+            .or(is_host.then_some(text))
             .with_context(invalid)?;
         match tls {
             None => {
@@ -179,6 +180,9 @@ mod tests {
             ("tcp://10.0.0.1:2375/", "tcp://10.0.0.1:2375"),
             ("tcp://node:80/docker/", "tcp://node:80/docker"),
             ("tcp://node", "tcp://node:2375"),
+            ("node", "tcp://node:2375"),
+            (":2376", "tcp://localhost:2376"),
+            ("tcp://", "tcp://localhost:2375"),
             ("node:2376", "tcp://node:2376"),
             ("tcp://[::1]", "tcp://[::1]:2375"),
             (
@@ -188,7 +192,7 @@ mod tests {
         ] {
             assert_eq!(shown(text), expected, "{text}");
         }
-        for text in ["", "x.sock", "ssh://", "tcp://", "foo://x", "tcp://a:b"] {
+        for text in ["", "x.sock", "ssh://", "foo://x", "tcp://a:b"] {
             assert!(Endpoint::parse(text, None).is_err(), "{text}");
         }
     }

@@ -12,7 +12,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// Parses `host[:port][/path]`. Returns `None` for an invalid address.
+    /// Parses `[host][:port][/path]`. Returns `None` for an invalid address.
     pub(super) fn parse(text: &str, default_port: u16) -> Option<Self> {
         let text = text.trim_end_matches('/');
         let (text, base_path) = text.split_at(text.find('/').unwrap_or(text.len()));
@@ -24,7 +24,8 @@ impl Address {
                 (host, port.parse().ok()?)
             }
         };
-        (!host.is_empty()).then(|| Self {
+        let host = if host.is_empty() { "localhost" } else { host };
+        Some(Self {
             host: host.to_owned(),
             port,
             base_path: base_path.to_owned(),
