@@ -15,7 +15,10 @@ const DEFAULT_SERVERS: [&str; 2] = ["8.8.8.8", "8.8.4.4"];
 
 /// Reads a text file of the host. A missing file counts as empty.
 pub(super) fn read(path: &Path) -> String {
-    std::fs::read(path).map_or_else(|_| String::new(), |bytes| decode(&bytes))
+    std::fs::read(path).map_or_else(
+        |_| String::new(),
+        |bytes| decode(&bytes).replace("\r\n", "\n"),
+    )
 }
 
 /// Replaces the text of a `resolv.conf` that names the stub server of systemd-resolved.

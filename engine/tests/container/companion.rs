@@ -457,9 +457,12 @@ pub(crate) async fn a_range_of_ports_is_published(host: Host) -> Host {
 }
 
 pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Host {
-    let server = tokio::net::UdpSocket::bind("[::1]:53").await.unwrap();
+    output("ip", "address add fe80::53/64 dev lo nodad");
+    let server = tokio::net::UdpSocket::bind("[fe80::53%1]:53")
+        .await
+        .unwrap();
     let file = host.folder.path().join("resolv.conf");
-    std::fs::write(&file, b"# G\xe9n\xe9r\xe9\r\nnameserver ::1\r\n").unwrap();
+    std::fs::write(&file, b"# G\xe9n\xe9r\xe9\r\nnameserver fe80::53%lo\r\n").unwrap();
     // The tests have a mount namespace of their own.
     let of_host = std::fs::canonicalize("/etc/resolv.conf").unwrap();
     shoal_engine_sys::mount::bind(&file, &of_host).unwrap();
@@ -472,6 +475,7 @@ pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Ho
     let mut query = [0; 512];
     let asked = tokio::time::timeout(patience(20), server.recv(&mut query)).await;
     shoal_engine_sys::mount::detach(&of_host).unwrap();
+    output("ip", "address del fe80::53/64 dev lo");
 
     asked.expect("no query has arrived").unwrap();
     assert!(String::from_utf8_lossy(&query).contains("outside"));

@@ -209,9 +209,10 @@ impl Companion {
     /// Sends new tables with the sockets for them.
     pub(super) fn update(
         &mut self,
-        update: Update,
+        mut update: Update,
         sockets: &[BorrowedFd<'_>],
     ) -> io::Result<Result<(), String>> {
+        update.store_links();
         let host_servers = update.host_servers.clone();
         match self.request(&Request::Update(update), sockets)?.0 {
             Response::Done => {

@@ -79,11 +79,36 @@ pub(super) struct Served {
 pub(super) struct Update {
     /// Name servers of the host.
     pub(super) host_servers: Option<Vec<SocketAddr>>,
+    /// Index of the link of each of these servers, or 0. The encoding of an address leaves it out.
+    #[serde(default)]
+    pub(super) server_links: Vec<u32>,
     /// DNS names of the networks, by the id of the zone.
     pub(super) zones: BTreeMap<String, Option<Arc<Zone>>>,
     pub(super) containers: BTreeMap<String, Option<ContainerTable>>,
     /// The sockets that come with this message, in the order of the descriptors.
     pub(super) sockets: Vec<SocketName>,
+}
+
+impl Update {
+    /// Fills `server_links` before the update is sent.
+    pub(super) fn store_links(&mut self) {
+        let link = |server: &SocketAddr| match server {
+            SocketAddr::V4(_) => 0,
+            SocketAddr::V6(server) => server.scope_id(),
+        };
+        self.server_links = self.host_servers.iter().flatten().map(link).collect();
+    }
+
+    /// Returns the host's name servers of a received update, with their links.
+    pub(super) fn linked_servers(&self) -> Option<Vec<SocketAddr>> {
+        let mut servers = self.host_servers.clone()?;
+        for (server, link) in servers.iter_mut().zip(&self.server_links) {
+            if let SocketAddr::V6(server) = server {
+                server.set_scope_id(*link);
+            }
+        }
+        Some(servers)
+    }
 }
 
 /// Everything that the companion does for one container.

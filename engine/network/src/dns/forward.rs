@@ -1,7 +1,7 @@
 //! Forwards DNS queries for names outside Shoal to other name servers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::time::Duration;
 
@@ -140,12 +140,21 @@ pub fn servers_of(resolv_conf: &str) -> Vec<SocketAddr> {
         let addr = (words.next()? == "nameserver")
             .then(|| words.next())
             .flatten()?;
-        addr.split('%')
-            .next()?
-            .parse()
-            .ok()
-            .map(|addr: IpAddr| SocketAddr::new(addr, 53))
+        let (addr, zone) = addr.split_once('%').unwrap_or((addr, "0"));
+        Some(match addr.parse().ok()? {
+            IpAddr::V4(addr) => (addr, 53).into(),
+            IpAddr::V6(addr) => SocketAddrV6::new(addr, 53, 0, link_index(zone)?).into(),
+        })
     };
 
     resolv_conf.lines().filter_map(server).collect()
+}
+
+/// Returns the index of the link in an address such as `fe80::1%eth0`, which routers announce.
+fn link_index(zone: &str) -> Option<u32> {
+    if let Ok(index) = zone.parse() {
+        return Some(index);
+    }
+    let socket = std::os::unix::net::UnixDatagram::unbound().ok()?;
+    rustix::net::netdevice::name_to_index(socket, zone).ok()
 }

@@ -132,7 +132,7 @@ impl Tables {
             )));
         }
 
-        if let Some(servers) = update.host_servers {
+        if let Some(servers) = update.linked_servers() {
             self.host_servers.store(Arc::new(servers));
         }
 
