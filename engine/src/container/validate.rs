@@ -176,7 +176,8 @@ fn storage_options(host: &HostConfig) -> Result<(), Failure> {
     if host.storage_opt.iter().flatten().next().is_some() {
         return invalid(
             "--storage-opt is supported only for overlay over xfs with 'pquota' mount option: \
-             Shoal does not support it",
+             Shoal does not support it; use --read-only with --tmpfs PATH:size=…, or a volume on a \
+             file system of its own",
         );
     }
     Ok(())
@@ -246,7 +247,9 @@ fn runtime(options: &EngineOptions, name: &str) -> Result<(), Failure> {
     if name.is_empty() || options.is_inner_runtime(name) || options.runtimes.contains_key(name) {
         return Ok(());
     }
-    invalid(format!("unknown or invalid runtime name: {name}"))
+    invalid(format!(
+        "unknown or invalid runtime name: {name}: add its program with the daemon's --add-runtime"
+    ))
 }
 
 /// Checks that the configuration is compatible with a user namespace (`--userns-remap`). The
@@ -401,7 +404,10 @@ mod tests {
             runtime: "nope".to_owned(),
             ..HostConfig::default()
         };
-        assert_eq!(refused(&host), "unknown or invalid runtime name: nope");
+        assert_eq!(
+            refused(&host),
+            "unknown or invalid runtime name: nope: add its program with the daemon's --add-runtime"
+        );
 
         let host = HostConfig {
             runtime: "runc".to_owned(),

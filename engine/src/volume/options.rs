@@ -30,7 +30,7 @@ pub(super) fn parse(options: &BTreeMap<String, String>) -> Result<Option<MountSo
     }
     if options.contains_key("size") {
         return Err(Failure::invalid(
-            "quota size requested but no quota support",
+            "quota size requested but no quota support: use type=tmpfs with o=size=…, or a device of that size",
         ));
     }
     for (option, needed) in [
@@ -111,7 +111,7 @@ mod tests {
         );
         assert_eq!(
             with(&[("size", "1g")]).unwrap_err(),
-            "quota size requested but no quota support"
+            "quota size requested but no quota support: use type=tmpfs with o=size=…, or a device of that size"
         );
     }
 }

@@ -394,7 +394,7 @@ fn networks() {
             ipv6: true,
             ..overlay("net")
         },
-        "overlay networks do not support IPv6",
+        "overlay networks do not support IPv6: leave out --ipv6; ports in the mode host also listen on IPv6",
     );
     let option = |name: &str, value: &str| NetworkSpec {
         driver_options: [(name.to_owned(), value.to_owned())].into(),
@@ -402,7 +402,8 @@ fn networks() {
     };
     refuses(
         option("encrypted", ""),
-        "overlay networks do not support encryption",
+        "overlay networks do not support encryption: connect the nodes by a private network or a VPN, \
+         or use TLS between the services",
     );
     refuses(
         option("colour", "blue"),

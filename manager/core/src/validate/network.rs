@@ -26,7 +26,7 @@ pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     if spec.ipv6 {
         return Err(Failure::new(
             ErrorKind::NotImplemented,
-            "overlay networks do not support IPv6",
+            "overlay networks do not support IPv6: leave out --ipv6; ports in the mode host also listen on IPv6",
         ));
     }
 
@@ -91,7 +91,8 @@ fn options(spec: &NetworkSpec) -> Result<(), Failure> {
             "encrypted" if value != "false" => {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,
-                    "overlay networks do not support encryption",
+                    "overlay networks do not support encryption: connect the nodes by a private network or a VPN, \
+                     or use TLS between the services",
                 ));
             }
             "encrypted" => {}
