@@ -228,6 +228,14 @@ fn check_writable(record: &Record, target: &Path) -> Result<(), Failure> {
         Some(mount) if !mount.writable => {
             Err(Failure::invalid("mounted volume is marked read-only"))
         }
+        None if record.state.phase.has_process() && target.starts_with("/dev") => {
+            match file_access::shared_memory(record) {
+                Some(path) if target.starts_with(path) => Ok(()),
+                _ => Err(Failure::invalid(
+                    "cannot copy to /dev of a running container: use /dev/shm or a tmpfs",
+                )),
+            }
+        }
         None if record.host_config.readonly_rootfs => {
             Err(Failure::invalid("container rootfs is marked read-only"))
         }

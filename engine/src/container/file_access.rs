@@ -34,7 +34,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use super::instance::Container;
 use super::lifecycle::Phase;
-use super::record::{MountKind, MountRecord};
+use super::record::{MountKind, MountRecord, Record};
 use super::{files, launch};
 use crate::engine::Inner;
 use shoal_image::snapshot::SnapshotDriver;
@@ -152,6 +152,15 @@ fn visible_mounts(container: &Container) -> Vec<MountRecord> {
         .collect()
 }
 
+/// Returns the path of the tmpfs that a running container has without asking for it.
+pub(super) fn shared_memory(record: &Record) -> Option<&'static str> {
+    let has_own_dev = record
+        .mounts
+        .iter()
+        .any(|mount| mount.destination == "/dev");
+    (record.host_config.ipc_mode != "none" && !has_own_dev).then_some("/dev/shm")
+}
+
 /// A tree, and the destinations of the mounts that it lacks.
 type Opened = (Arc<MountTree>, Vec<PathBuf>);
 
@@ -174,7 +183,12 @@ fn running(
             .iter()
             .flatten()
             .map(|(path, _)| path);
-        mounts.chain(tmpfs).map(PathBuf::from).collect()
+        let own = mounts.chain(tmpfs).map(String::as_str);
+        shared_memory(&record)
+            .into_iter()
+            .chain(own)
+            .map(PathBuf::from)
+            .collect()
     };
 
     destinations.extend(
