@@ -63,6 +63,8 @@ pub(super) fn record(
         networks,
         asked_macs: Default::default(),
         places: Default::default(),
+        network_ids: Default::default(),
+        link_ids: Default::default(),
         networks_before: None,
         ports: Default::default(),
         mounts: Vec::new(),

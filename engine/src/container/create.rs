@@ -179,7 +179,7 @@ fn plan(
     let mut warnings = validate::supported(&mut host_config)?;
     warnings.extend(validate::host_config(&options, &config, &host_config)?);
     let mut config = merge::merge(config, &image.config)?;
-    links::check(inner, &host_config)?;
+    let link_ids = links::resolve(inner, &host_config)?;
     super::files::check_hosts(inner, &host_config)?;
     name_by_id(inner, &mut host_config)?;
 
@@ -192,22 +192,7 @@ fn plan(
     let data_root = &inner.options.data_root;
     let mut mounts = mounts::plan(&config, &host_config, data_root, writable_below, inherited)?;
     image_mounts::resolve(inner, id, &mut mounts)?;
-    if let Some(other) = host_config.network_mode.strip_prefix("container:") {
-        // A container that joins another container's network uses the hosts file of the other
-        // container, so it needs the same host name.
-        if let Ok(other) = inner.containers.find(other) {
-            let shared = other.record().config.clone();
-            config.hostname = shared.hostname;
-            config.domainname = shared.domainname;
-        }
-    } else if config.hostname.is_empty() {
-        let of_host = host_config.network_mode == "host" || host_config.uts_mode == "host";
-        config.hostname = if of_host {
-            shoal_model::options::host_name()
-        } else {
-            id[..12].to_owned()
-        };
-    }
+    choose_hostname(inner, id, &host_config, &mut config);
 
     let on_cluster: Vec<_> = internal
         .attachments
@@ -240,6 +225,8 @@ fn plan(
             .collect(),
         networks,
         places: Default::default(),
+        network_ids: Default::default(),
+        link_ids,
         networks_before: None,
         ports: Default::default(),
         mounts,
@@ -252,6 +239,30 @@ fn plan(
     network::replace_ids(inner, &mut record);
 
     Ok((record, warnings))
+}
+
+fn choose_hostname(
+    inner: &Inner,
+    id: &str,
+    host_config: &HostConfig,
+    config: &mut shoal_model::ContainerConfig,
+) {
+    if let Some(other) = host_config.network_mode.strip_prefix("container:") {
+        // A container that joins another container's network uses the hosts file of the other
+        // container, so it needs the same host name.
+        if let Ok(other) = inner.containers.find(other) {
+            let shared = other.record().config.clone();
+            config.hostname = shared.hostname;
+            config.domainname = shared.domainname;
+        }
+    } else if config.hostname.is_empty() {
+        let of_host = host_config.network_mode == "host" || host_config.uts_mode == "host";
+        config.hostname = if of_host {
+            shoal_model::options::host_name()
+        } else {
+            id[..12].to_owned()
+        };
+    }
 }
 
 /// Turns a "not found" failure about another container into "invalid argument", as dockerd does.

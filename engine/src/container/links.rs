@@ -51,11 +51,16 @@ fn is_default(mode: &str) -> bool {
     matches!(mode, "" | "default" | DEFAULT)
 }
 
-/// Checks the links of a new container. On a network with a DNS server, the target may come later, or be an alias.
-pub(super) fn check(inner: &Inner, host: &HostConfig) -> Result<(), Failure> {
+/// Checks the links of a new container, and returns the ids of their targets by alias. On a network with a DNS server,
+/// a link has no id: its target may come later, or be an alias.
+pub(super) fn resolve(
+    inner: &Inner,
+    host: &HostConfig,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut ids = BTreeMap::new();
     let links = parse_all(host.links.as_ref())?;
     for link in links.iter().filter(|_| is_default(&host.network_mode)) {
-        inner.containers.find(&link.target).map_err(|failure| {
+        let target = inner.containers.find(&link.target).map_err(|failure| {
             // Do not return "not found" here, because clients take it to mean that the image is
             // missing.
             Failure::invalid(format!(
@@ -63,9 +68,11 @@ pub(super) fn check(inner: &Inner, host: &HostConfig) -> Result<(), Failure> {
                 link.target, failure.message
             ))
         })?;
+        ids.entry(link.alias.clone())
+            .or_insert_with(|| target.id.clone());
     }
 
-    Ok(())
+    Ok(ids)
 }
 
 /// Checks the links of one endpoint.
@@ -192,8 +199,14 @@ fn linked(inner: &Inner, record: &Record) -> Result<Vec<Linked>, Failure> {
         return Ok(Vec::new());
     }
     let find = |link: Link| {
-        let other = inner.containers.find(&link.target).map_err(|failure| {
-            let text = format!("Cannot link to /{}/{}: {failure}", record.name, link.alias);
+        // A later container of the same name must not get the traffic, nor give away its variables.
+        let target = record.link_ids.get(&link.alias).unwrap_or(&link.target);
+        let other = inner.containers.find(target).map_err(|failure| {
+            let path = format!("{}/{}", record.name, link.alias);
+            let text = format!(
+                "Cannot link to /{path}: {failure}. Create this container again, or run \
+                 'docker rm --link {path}'"
+            );
             Failure::new(failure.kind, text)
         })?;
         let other = other.record().clone();

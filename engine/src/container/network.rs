@@ -368,6 +368,7 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
         return Ok(());
     };
 
+    names::check_ids(inner, &record)?;
     let mut publish = ports::publish_list(&record.config, &record.host_config)?;
     let mut got = Vec::new();
     if !record.internal.attachments.is_empty() {
@@ -600,6 +601,7 @@ pub(crate) async fn connect(
         Ok(found) => found,
         Err(failure) if failure.kind == ErrorKind::NotFound && inner.cluster.is_inside() => {
             check_alone(&container.record(), network)?;
+            container.record().network_ids.remove(network);
             return attachment::connect(inner, container, network, settings).await;
         }
         Err(failure) => return Err(failure),
@@ -608,14 +610,8 @@ pub(crate) async fn connect(
     if !returns_to_host {
         check_alone(&container.record(), &found.name)?;
     }
-    let (running, taken) = {
-        let record = container.record();
-        (
-            record.state.phase.has_process(),
-            record.networks.contains_key(&found.name),
-        )
-    };
-
+    let running = container.phase().has_process();
+    let taken = container.record().networks.contains_key(&found.name);
     if taken && running {
         return Err(Failure::new(
             ErrorKind::PermissionDenied,
@@ -638,6 +634,7 @@ pub(crate) async fn connect(
             .insert(found.name.clone(), settings.mac_address.clone());
         record.networks_before = running.then(|| record.networks.keys().cloned().collect());
         record.networks.insert(found.name.clone(), settings);
+        names::note_id(&mut record, network, &found.id, &found.name);
         replace_ids(inner, &mut record);
     }
 

@@ -64,6 +64,12 @@ pub struct Record {
     /// task receives its addresses from the manager.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub places: BTreeMap<String, ClusterEndpoint>,
+    /// Ids of the local networks that the client has given by their ids, by network name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub network_ids: BTreeMap<String, String>,
+    /// Ids of the targets of links on the default bridge, by alias. Older records lack them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub link_ids: BTreeMap<String, String>,
     /// The former keys of `networks` while the running container is being connected to another network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub networks_before: Option<Vec<String>>,
@@ -342,6 +348,8 @@ pub(crate) mod tests {
             networks: BTreeMap::new(),
             asked_macs: BTreeMap::new(),
             places: BTreeMap::new(),
+            network_ids: Default::default(),
+            link_ids: Default::default(),
             networks_before: None,
             ports: BTreeMap::new(),
             mounts: vec![MountRecord::new(MountKind::Bind, "/a", "/b")],

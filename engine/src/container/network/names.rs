@@ -1,6 +1,7 @@
 //! The names under which a container's record lists its networks. Clients may also give their ids.
 
 use shoal_model::EndpointSettings;
+use shoal_proto::error::Failure;
 
 use super::network_of;
 use crate::container::record::Record;
@@ -22,6 +23,9 @@ pub(super) fn replace_prefixes(inner: &Inner, record: &mut Record) {
 }
 
 fn replace(inner: &Inner, record: &mut Record, shortest: usize) {
+    record
+        .network_ids
+        .retain(|name, _| record.networks.contains_key(name));
     // A short key under which the container has joined a network is that network's name.
     let is_unused = |key: &String| {
         record.networks[key].network_id.is_empty() && !record.places.contains_key(key)
@@ -35,6 +39,7 @@ fn replace(inner: &Inner, record: &mut Record, shortest: usize) {
         .collect();
     for (key, (id, name)) in found {
         let mut settings = record.networks.remove(&key).unwrap_or_default();
+        note_id(record, &key, &id, &name);
         settings.network_id = id;
         // Earlier versions listed such a network twice, with its addresses under the name.
         if let Some(mut known) = record.networks.remove(&name) {
@@ -55,6 +60,28 @@ fn replace(inner: &Inner, record: &mut Record, shortest: usize) {
         && let Some(settings) = record.networks.get_mut(&name)
     {
         settings.network_id = id;
+    }
+}
+
+/// Stores whether the client has `asked` for a network by its id. The predefined networks stay the same, even if
+/// their ids change.
+pub(super) fn note_id(record: &mut Record, asked: &str, id: &str, name: &str) {
+    if asked == name || matches!(name, "bridge" | "host" | "none") {
+        record.network_ids.remove(name);
+    } else {
+        record.network_ids.insert(name.to_owned(), id.to_owned());
+    }
+}
+
+/// Fails if a network that was given by its id is gone. Another one of its name may be less isolated.
+pub(super) fn check_ids(inner: &Inner, record: &Record) -> Result<(), Failure> {
+    let mut all = record.network_ids.iter();
+    match all.find(|(_, id)| !inner.networks.has_network(id)) {
+        Some((name, id)) => Err(Failure::not_found(format!(
+            "network {id} not found: to use a new network {name}, run 'docker network connect {name} {}'",
+            record.name
+        ))),
+        None => Ok(()),
     }
 }
 
