@@ -77,7 +77,7 @@ pub(super) struct Bridge {
     pub range_given: bool,
     /// Whether the user set `subnet`. Only then may containers request a fixed address.
     pub subnet_given: bool,
-    /// Address of the bridge, which is the default gateway of the containers.
+    /// Address of the bridge, which is the default gateway of the containers; `0.0.0.0` if there is no room for one.
     pub gateway: Ipv4Addr,
     /// Whether the user set `gateway`.
     pub gateway_given: bool,
@@ -256,6 +256,16 @@ pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, F
         read_option(name, value, &mut requested)?;
     }
 
+    // As in dockerd, the containers get all addresses of a /31 or /32 if they cannot reach the host anyway.
+    let is_isolated = request.options.as_ref().is_some_and(asks_for_isolation);
+    let is_tiny = requested
+        .subnet
+        .is_some_and(|subnet| subnet.prefix_len() >= 31);
+    if is_tiny && request.internal && (is_isolated || requested.has_no_address) {
+        requested.has_no_address = true;
+        requested.gateway.get_or_insert(Ipv4Addr::UNSPECIFIED);
+    }
+
     Ok(requested)
 }
 
@@ -290,7 +300,7 @@ fn read_ipam(request: &NetworkCreate, requested: &mut RequestedBridge) -> Result
 
     if !matches!(ipam.driver.as_str(), "" | "default") {
         return Err(Failure::not_found(format!(
-            "ipam driver {} not found",
+            "ipam driver {} not found: the only driver is default; choose addresses with --subnet",
             ipam.driver
         )));
     }

@@ -22,7 +22,11 @@ impl LocalNetwork {
             } else {
                 String::new()
             },
-            gateway: bridge.gateway.to_string(),
+            gateway: if bridge.gateway.is_unspecified() {
+                String::new()
+            } else {
+                bridge.gateway.to_string()
+            },
             auxiliary_addresses: Some(&bridge.reserved)
                 .filter(|reserved| !reserved.is_empty())
                 .map(|reserved| {
