@@ -653,6 +653,26 @@ pub(crate) async fn a_commit_is_an_image_of_what_changed(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn a_copy_to_shared_memory_stays_off_the_disk(host: Host) -> Host {
+    let config = HostConfig {
+        readonly_rootfs: true,
+        ..HostConfig::default()
+    };
+    let id = host.create("", &["sleep", "1000"], config).await;
+    host.engine.containers().start(&id).await.unwrap();
+    host.cp_in(&id, "/dev/shm", &[("key", "secret")])
+        .await
+        .unwrap();
+    assert_eq!(host.exec(&id, "cat /dev/shm/key").await, "secret");
+    assert_eq!(host.content(&id, "/dev/shm/key").await, "secret");
+    let refused = host.cp_in(&id, "/dev", &[("key", "")]).await.unwrap_err();
+    assert!(refused.message.contains("use /dev/shm"), "{refused}");
+
+    host.engine.containers().kill(&id, None).await.unwrap();
+    assert!(host.cp_out(&id, "/dev/shm/key").await.is_err());
+    host
+}
+
 pub(crate) async fn an_export_has_the_root_alone(host: Host) -> Host {
     let config = HostConfig {
         binds: Some(vec!["data:/data".to_owned()]),

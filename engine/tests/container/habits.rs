@@ -239,16 +239,38 @@ pub(crate) async fn execs_enter_containers_with_cgroups_of_their_own(host: Host)
         return host;
     }
     let script = "cd /sys/fs/cgroup && mkdir init && echo 0 > init/cgroup.procs && \
-        echo +memory > cgroup.subtree_control && echo nested && exec sleep 1000";
+        until echo +memory > cgroup.subtree_control; do sleep 0.1; done 2>/dev/null && \
+        echo nested && exec sleep 1000";
     let writable = vec!["writable-cgroups=true".to_owned()];
     let options = with(|host| host.security_opt = Some(writable));
-    let id = host.create("nested", &["sh", "-c", script], options).await;
+    let mut nested = request(&["sh", "-c", script], options);
+    nested.config.healthcheck = Some(HealthConfig {
+        test: Some(
+            ["CMD", "grep", "/init", "/proc/self/cgroup"]
+                .map(str::to_owned)
+                .into(),
+        ),
+        interval: 1_000_000_000,
+        ..HealthConfig::default()
+    });
+    let id = host
+        .engine
+        .containers()
+        .create(None, nested)
+        .await
+        .unwrap()
+        .id;
     host.engine.containers().start(&id).await.unwrap();
     host.until("the container has nested its cgroups", async || {
         host.output(&id).await == "nested\n"
     })
     .await;
     assert_eq!(host.exec(&id, "cat /proc/self/cgroup").await, "0::/init\n");
+    host.until("a check has run in the nested cgroup", async || {
+        let health = host.inspect(&id).await.state.health;
+        health.is_some_and(|health| health.status == "healthy")
+    })
+    .await;
     host
 }
 

@@ -156,6 +156,43 @@ pub(crate) async fn a_few_digits_of_its_id_name_a_network(host: Host) -> Host {
     host
 }
 
+pub(crate) async fn namesakes_replace_no_link_and_no_network_by_id(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let networks = host.engine.networks();
+    let old = networks.create(internal_network("lan", 86)).await.unwrap();
+    let by_id = host_config(|host| host.network_mode = old.id);
+    let user = host.create("", &["true"], by_id).await;
+    networks.remove("lan").await.unwrap();
+    networks.create(internal_network("lan", 86)).await.unwrap();
+    let refused = containers.start(&user).await.unwrap_err();
+    assert!(refused.message.contains("network connect lan"), "{refused}");
+    networks.connect("lan", &user, None).await.unwrap();
+    containers.start(&user).await.unwrap();
+
+    let mut on_bridge = host_config(|host| "bridge".clone_into(&mut host.network_mode));
+    host.create("db", &["true"], on_bridge.clone()).await;
+    on_bridge.links = Some(vec!["db".to_owned()]);
+    host.create("web", &["true"], on_bridge).await;
+    containers.remove("db", Default::default()).await.unwrap();
+    let stranger = start_on(&host, "bridge").await;
+    containers.rename(&stranger, "db").await.unwrap();
+    let refused = containers.start("web").await.unwrap_err();
+    assert!(refused.message.contains("rm --link web/db"), "{refused}");
+    host
+}
+
+pub(crate) async fn two_containers_share_a_network_of_two_addresses(host: Host) -> Host {
+    let pair = json!({"Name": "pair", "Internal": true, "IPAM": {"Config": [{"Subnet": "10.87.0.0/31"}]},
+        "Options": {"com.docker.network.bridge.gateway_mode_ipv4": "isolated"}});
+    let pair = serde_json::from_value(pair).unwrap();
+    host.engine.networks().create(pair).await.unwrap();
+    start_on(&host, "pair").await;
+    let second = start_on(&host, "pair").await;
+    let said = host.exec(&second, "ping -c 1 -I 10.87.0.1 10.87.0.0").await;
+    assert!(said.contains("1 packets received"), "{said}");
+    host
+}
+
 pub(crate) async fn isolated_networks_do_not_reach_the_host(host: Host) -> Host {
     let mode = "com.docker.network.bridge.gateway_mode_ipv4";
     let isolated = |internal| NetworkCreate {
