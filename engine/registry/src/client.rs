@@ -231,7 +231,7 @@ impl Repository {
     /// Returns how to log in after a refusal; `None` if a login would not help.
     async fn challenge(&self, refusal: &Response, was_logged_in: bool) -> Option<Challenge> {
         let named = match refusal.status() {
-            StatusCode::UNAUTHORIZED => Challenge::of(refusal.headers()),
+            StatusCode::UNAUTHORIZED => challenge_of(refusal),
             // Some registries hide their repositories from anonymous clients, and ask for a login only at `/v2/`.
             StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
                 if !was_logged_in && !self.auth.is_anonymous() =>
@@ -252,7 +252,12 @@ impl Repository {
     async fn ask_root(&self) -> Option<(Url, Challenge)> {
         let call = Call::get(self.endpoint.url("")?, Vec::new());
         let response = self.follow(&call, None).await.ok()?;
-        let challenge = Challenge::of(response.headers())?;
+        // A mirror may lead to the registry, which must not get the mirror's password.
+        let has_moved = response.url().origin() != self.endpoint.base.origin();
+        if has_moved && self.endpoint.headers.contains_key(AUTHORIZATION) {
+            return None;
+        }
+        let challenge = challenge_of(&response)?;
         (response.status() == StatusCode::UNAUTHORIZED).then(|| (response.url().clone(), challenge))
     }
 
@@ -263,7 +268,7 @@ impl Repository {
         url.origin() == root.map_or(&self.endpoint.base, |(url, _)| url).origin()
     }
 
-    /// Sends a request and follows redirects. Other servers never see the credentials.
+    /// Sends a request and follows redirects. Only [the registry](Self::is_own) sees the credentials.
     async fn follow(
         &self,
         call: &Call<'_>,
@@ -584,7 +589,7 @@ impl Repository {
             // The next page must come from the same server, which gets the credentials.
             match next
                 .map(|next| self.endpoint.with_tls(next))
-                .filter(|next| self.is_own(next))
+                .filter(|next| self.is_own(next) || next.origin() == self.endpoint.base.origin())
             {
                 Some(next) => url = next,
                 None => break,
@@ -614,6 +619,17 @@ impl Repository {
     ) -> Result<Response, RegistryError> {
         self.send(Call::get(url, scopes)).await
     }
+}
+
+/// Returns the challenge of an answer. A relative URL in it belongs to the server that has answered.
+fn challenge_of(response: &Response) -> Option<Challenge> {
+    let mut challenge = Challenge::of(response.headers())?;
+    if let Challenge::Bearer { realm, .. } = &mut challenge
+        && let Ok(url) = response.url().join(realm)
+    {
+        *realm = url.into();
+    }
+    Some(challenge)
 }
 
 fn accept_manifests(headers: &mut HeaderMap) {

@@ -513,3 +513,25 @@ async fn a_refusal_may_lack_its_challenge_and_a_token_its_end() {
     });
     Node::new().pull(&server.name("app:1")).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_password_of_a_mirror_follows_no_redirect() {
+    let registry = Server::start().await;
+    let mirror = Server::start().await;
+    with_tokens(&registry);
+    let address = registry.address.clone();
+    mirror.on_request(move |seen| {
+        Some(Reply::new(307, "").header("location", format!("http://{address}{}", seen.path)))
+    });
+    let address = &mirror.address;
+    let hosts = format!("[host.\"http://{address}\".header]\nauthorization = \"{BASIC}\"\n");
+    let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+    assert!(node.pull(&registry.name("app:1")).await.is_err());
+    assert!(!mirror.seen().is_empty());
+    assert!(
+        registry
+            .seen()
+            .iter()
+            .all(|seen| seen.header("authorization") != BASIC)
+    );
+}
