@@ -86,7 +86,7 @@ pub(crate) async fn path_stat(
     path: &Path,
 ) -> Result<PathStat, Failure> {
     let path = AskedPath::new(path)?;
-    let files = file_access::open(inner, container).await?;
+    let files = file_access::open(inner, container, path.absolute()).await?;
     let named = named.to_owned();
     blocking(move || find(&files, &path, &named).map(|(stat, _)| stat)).await
 }
@@ -113,7 +113,7 @@ pub(crate) async fn archive(
     path: &Path,
 ) -> Result<(PathStat, ByteStream), Failure> {
     let path = AskedPath::new(path)?;
-    let files = file_access::open(inner, container).await?;
+    let files = file_access::open(inner, container, path.absolute()).await?;
     let named = named.to_owned();
     let (files, path, stat, handle) = blocking(move || {
         let (stat, handle) = find(&files, &path, &named)?;
@@ -140,7 +140,7 @@ pub(crate) async fn export(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
 ) -> Result<ByteStream, Failure> {
-    let files = file_access::open(inner, container).await?;
+    let files = file_access::open(inner, container, Path::new("/")).await?;
     let root = files.bare()?;
     let map = inner.snapshots.id_map(&container.id);
     let stream = stream(move |output| {
@@ -165,7 +165,7 @@ pub(crate) async fn extract(
 ) -> Result<(), Failure> {
     let path = AskedPath::new(path)?;
     let turn = Arc::clone(&container.unpacking).lock_owned().await;
-    let files = file_access::open(inner, container).await?;
+    let files = file_access::open(inner, container, path.absolute()).await?;
     container.is_pristine.store(false, Ordering::SeqCst);
     let record = container.record().clone();
     let named = named.to_owned();
@@ -185,7 +185,7 @@ pub(crate) async fn extract(
             return Err(Failure::invalid("extraction point is not a directory"));
         }
         files.check_mounted(&target)?;
-        check_writable(&record, &target)?;
+        check_writable(&record, path.absolute(), &target)?;
         let owner = if options.copy_uid_gid {
             owner(files.root(), &record)?
         } else {
@@ -205,7 +205,7 @@ pub(crate) async fn extract(
 
 /// Fails if `target` is read-only. As in dockerd, a path in a volume is writable if the volume is,
 /// and any other path is writable if the root file system is.
-fn check_writable(record: &Record, target: &Path) -> Result<(), Failure> {
+fn check_writable(record: &Record, asked: &Path, target: &Path) -> Result<(), Failure> {
     let mounted = record
         .mounts
         .iter()
@@ -229,7 +229,7 @@ fn check_writable(record: &Record, target: &Path) -> Result<(), Failure> {
             Err(Failure::invalid("mounted volume is marked read-only"))
         }
         None if record.state.phase.has_process() && target.starts_with("/dev") => {
-            match file_access::shared_memory(record) {
+            match file_access::shared_memory(record, asked) {
                 Some(path) if target.starts_with(path) => Ok(()),
                 _ => Err(Failure::invalid(
                     "cannot copy to /dev of a running container: use /dev/shm or a tmpfs",

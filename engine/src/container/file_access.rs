@@ -80,10 +80,13 @@ impl ContainerFiles {
     }
 }
 
+/// Opens the files for a request about the absolute path `asked`.
 pub(crate) async fn open(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
+    asked: &Path,
 ) -> Result<ContainerFiles, Failure> {
+    let memory = shared_memory(&container.record(), asked);
     loop {
         let locks = [
             Arc::clone(&container.file_access).read_owned().await,
@@ -102,7 +105,7 @@ pub(crate) async fn open(
         let engine = Arc::clone(inner);
         let subject = Arc::clone(container);
         let opened = tokio::task::spawn_blocking(move || match phase.has_process() {
-            true => running(&engine, &subject, pid),
+            true => running(&engine, &subject, pid, memory),
             false => stopped(&engine, &subject).map(|tree| Some((tree, Vec::new()))),
         });
         match opened.await.map_err(|error| Failure::internal(&error))?? {
@@ -152,13 +155,15 @@ fn visible_mounts(container: &Container) -> Vec<MountRecord> {
         .collect()
 }
 
-/// Returns the path of the tmpfs that a running container has without asking for it.
-pub(super) fn shared_memory(record: &Record) -> Option<&'static str> {
+/// Returns the path of the container's shared memory if `asked` lies in it. A copy to `/` must not reach it: archives
+/// of root file systems have their own `dev/shm`, and the memory may be the host's.
+pub(super) fn shared_memory(record: &Record, asked: &Path) -> Option<&'static str> {
     let has_own_dev = record
         .mounts
         .iter()
         .any(|mount| mount.destination == "/dev");
-    (record.host_config.ipc_mode != "none" && !has_own_dev).then_some("/dev/shm")
+    let exists = record.host_config.ipc_mode != "none" && !has_own_dev;
+    Some("/dev/shm").filter(|path| exists && asked.starts_with(path))
 }
 
 /// A tree, and the destinations of the mounts that it lacks.
@@ -169,6 +174,7 @@ fn running(
     inner: &Arc<Inner>,
     container: &Arc<Container>,
     pid: u32,
+    memory: Option<&str>,
 ) -> Result<Option<Opened>, Failure> {
     let failed = failed(container);
     let Some(namespace) = mounts_of(&container.id, pid) else {
@@ -184,11 +190,7 @@ fn running(
             .flatten()
             .map(|(path, _)| path);
         let own = mounts.chain(tmpfs).map(String::as_str);
-        shared_memory(&record)
-            .into_iter()
-            .chain(own)
-            .map(PathBuf::from)
-            .collect()
+        memory.into_iter().chain(own).map(PathBuf::from).collect()
     };
 
     destinations.extend(

@@ -670,6 +670,10 @@ pub(crate) async fn a_copy_to_shared_memory_stays_off_the_disk(host: Host) -> Ho
 
     host.engine.containers().kill(&id, None).await.unwrap();
     assert!(host.cp_out(&id, "/dev/shm/key").await.is_err());
+
+    let other = host.start("", &["sleep", "1000"]).await;
+    host.cp_in(&other, "/", &[("dev/shm/", "")]).await.unwrap();
+    assert_eq!(host.exec(&other, "stat -c %a /dev/shm").await, "1777\n");
     host
 }
 
