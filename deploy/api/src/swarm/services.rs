@@ -142,6 +142,10 @@ async fn spec(
         let Some(local) = local.ok().filter(|found| found.scope == "local") else {
             continue;
         };
+        // The name of a missing overlay network, such as `db`, may be the beginning of an ID.
+        if local.name != network.target && network.target.len() < 12 {
+            continue;
+        }
         // Each node has its own IDs for these networks, and the cluster knows them by name.
         if !matches!(local.name.as_str(), "host" | "bridge") {
             let text = format!(

@@ -59,7 +59,8 @@ fn replace(inner: &Inner, record: &mut Record, shortest: usize) {
         && let Some((id, name)) = inner.networks.id_and_name(mode)
         && let Some(settings) = record.networks.get_mut(&name)
     {
-        settings.network_id = id;
+        settings.network_id.clone_from(&id);
+        note_id(record, &id, &id, &name);
     }
 }
 
@@ -89,7 +90,8 @@ pub(super) fn check_ids(inner: &Inner, record: &Record) -> Result<(), Failure> {
 pub(super) fn primary(record: &Record) -> Option<&str> {
     let asked = network_of(&record.host_config.network_mode);
     let by_id = || {
-        let mut all = record.networks.iter().filter(|_| asked.len() >= SHORT_ID);
+        let may_be_id = |name| asked.len() >= SHORT_ID || record.network_ids.contains_key(name);
+        let mut all = record.networks.iter().filter(|(name, _)| may_be_id(*name));
         all.find(|(_, settings)| settings.network_id.starts_with(asked))
     };
     let (name, _) = record.networks.get_key_value(asked).or_else(by_id)?;
