@@ -595,10 +595,10 @@ fn tls(reader: &Reader<'_>) -> anyhow::Result<(Option<TlsFiles>, Guard)> {
     let verify = reader.switch("tlsverify");
     let named = ["tlscacert", "tlscert", "tlskey"].map(|key| reader.text(key).map(PathBuf::from));
     // As in dockerd, files that the user has named are used: an unset tlsverify follows tls, and any tlsverify
-    // turns TLS on.
+    // turns an unset tls on.
     let [has_authority, has_certificate, _] = named.each_ref().map(Option::is_some);
     let verifies = verify.unwrap_or(tls == Some(true) && has_authority);
-    let is_on = tls == Some(true) || verifies || (verify.is_some() && has_certificate);
+    let is_on = verifies || tls.unwrap_or(verify.is_some() && has_certificate);
     let open_on_purpose = tls == Some(false) || verify == Some(false);
     let guard = Guard {
         tls: is_on,

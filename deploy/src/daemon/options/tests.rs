@@ -43,6 +43,7 @@ fn named_tls_files_are_used() {
         (r#""tlsverify": false"#, all, Some(false)),
         (r#""tlsverify": false"#, r#""debug": false"#, None),
         (r#""tls": false"#, all, None),
+        (r#""tls": false, "tlsverify": false"#, all, None),
     ] {
         let file = format!("{{{switch}, {files}}}");
         let tls = with_file(&file, &[]).expect("settings").settings.tls;

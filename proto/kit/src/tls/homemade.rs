@@ -94,7 +94,7 @@ impl Check<'_> {
                     ParsedExtension::ExtendedKeyUsage(usage) => self.purpose.is_in(usage),
                     // The other limits of policies have an effect only where a policy is required.
                     ParsedExtension::PolicyConstraints(limits) => {
-                        limits.require_explicit_policy.is_none()
+                        !extension.critical || limits.require_explicit_policy.is_none()
                     }
                     ParsedExtension::ParseError { .. } => false,
                     ParsedExtension::BasicConstraints(_)
