@@ -242,19 +242,7 @@ impl Manager {
             open_database: Arc::clone(&options.open_database),
             entropy: options.entropy.clone(),
         };
-        let listener = Listener::bind(
-            options.listen_addr,
-            Arc::clone(&options.identity),
-            ListenerOptions::default(),
-        );
-        let listener = listener.map_err(|error| {
-            Failure::unavailable(format!(
-                "cannot bind the cluster port {}: {error}",
-                options.listen_addr
-            ))
-        })?;
-        let listen_addr = listener.local_addr().map_err(|error| internal(&error))?;
-        tracing::info!(addr = %listen_addr, "the manager listens");
+        let (listener, listen_addr) = listen(&options)?;
         let peers = Arc::new(Peers::new(
             Arc::clone(&options.identity),
             CONNECT,
@@ -308,6 +296,24 @@ impl Manager {
         self.handle.inner.stop.cancel();
         while self.tasks.join_next().await.is_some() {}
     }
+}
+
+/// Opens the cluster port, and returns it with its address.
+fn listen(options: &ManagerOptions) -> Result<(Listener, SocketAddr), Failure> {
+    let listener = Listener::bind(
+        options.listen_addr,
+        Arc::clone(&options.identity),
+        ListenerOptions::default(),
+    );
+    let listener = listener.map_err(|error| {
+        Failure::unavailable(format!(
+            "cannot bind the cluster port {}: {error}",
+            options.listen_addr
+        ))
+    })?;
+    let listen_addr = listener.local_addr().map_err(|error| internal(&error))?;
+    tracing::info!(addr = %listen_addr, "the manager listens");
+    Ok((listener, listen_addr))
 }
 
 impl Drop for Manager {
