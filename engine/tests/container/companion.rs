@@ -457,6 +457,7 @@ pub(crate) async fn a_range_of_ports_is_published(host: Host) -> Host {
 }
 
 pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Host {
+    output("ip", "link set lo up");
     output("ip", "address add fe80::53/64 dev lo nodad");
     let server = tokio::net::UdpSocket::bind("[fe80::53%1]:53")
         .await

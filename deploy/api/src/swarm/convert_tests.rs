@@ -13,8 +13,7 @@ use shoal_proto::spec::{
 use super::convert::{self, Resolve};
 use super::model;
 use crate::error::ApiError;
-use crate::request::strip_nulls;
-use shoal_engine::model::go_json::Folded;
+use shoal_engine::model::go_json::{Folded, Tree};
 
 struct Known;
 
@@ -35,8 +34,8 @@ impl Resolve for Known {
 }
 
 fn parse(text: &str) -> model::ServiceSpec {
-    let mut value: Value = serde_json::from_str(text).expect("fixture");
-    strip_nulls(&mut value);
+    let mut value: Tree = serde_json::from_str(text).expect("fixture");
+    value.strip_nulls();
     model::ServiceSpec::deserialize(Folded::new(value)).expect("service spec")
 }
 
@@ -400,8 +399,8 @@ fn both_clis_begin_a_cluster_with_the_defaults() {
         include_str!("fixtures/swarm_init_28.json"),
         include_str!("fixtures/swarm_init_20.json"),
     ] {
-        let mut value: Value = serde_json::from_str(text).expect("fixture");
-        strip_nulls(&mut value);
+        let mut value: Tree = serde_json::from_str(text).expect("fixture");
+        value.strip_nulls();
         let request =
             convert::init_request(model::InitBody::deserialize(Folded::new(value)).expect("body"))
                 .expect("request");
