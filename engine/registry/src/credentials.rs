@@ -74,7 +74,9 @@ impl Credentials {
     /// Returns the registry that the credentials belong to if it is not `domain`.
     pub(crate) fn other_owner(&self, domain: &str) -> Option<String> {
         let owner = registry_of(&self.serveraddress);
-        (!owner.is_empty() && !owner.eq_ignore_ascii_case(domain)).then_some(owner)
+        let host = owner.trim_end_matches(":443");
+        let is_same = host.eq_ignore_ascii_case(domain.trim_end_matches(":443"));
+        (!owner.is_empty() && !is_same).then_some(owner)
     }
 
     /// Returns the account for requests to the registry `domain`. Returns an anonymous account if
@@ -204,6 +206,8 @@ mod tests {
             ("https://reg.test:5000/v2/", "reg.test:5000", true),
             ("http://Reg.test", "reg.test", true),
             ("https://index.docker.io/v1/", "docker.io", true),
+            ("https://reg.test:443", "reg.test", true),
+            ("reg.test", "reg.test:443", true),
             ("reg.test", "reg.test:5000", false),
             ("https://index.docker.io/v1/", "reg.test", false),
         ] {
