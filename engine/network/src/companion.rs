@@ -21,8 +21,9 @@
 mod client;
 mod protocol;
 mod server;
+mod stray;
 mod sync;
 
 pub(crate) use client::Companion;
-pub use server::{CHECK_INTERVAL, main};
+pub use server::main;
 pub(crate) use sync::run;

@@ -570,12 +570,11 @@ pub(crate) async fn destroy_without_shim(folder: PathBuf) {
     destroy_cgroup(config.cgroup).await;
 }
 
-/// Kills the processes in a cgroup that no shim looks after, and removes the cgroup. Returns whether it had any.
-pub(crate) async fn destroy_cgroup(path: String) -> bool {
+/// Kills the processes in a cgroup that no shim looks after, and removes the cgroup.
+pub(crate) async fn destroy_cgroup(path: String) {
     let ended = tokio::task::spawn_blocking(move || {
-        let mut processes = 0;
         let removed = Cgroup::open(&path).and_then(|cgroup| {
-            processes = cgroup.processes().len();
+            let processes = cgroup.processes().len();
             if processes > 0 {
                 tracing::warn!(
                     cgroup = path,
@@ -593,12 +592,10 @@ pub(crate) async fn destroy_cgroup(path: String) -> bool {
         if let Err(error) = removed {
             tracing::warn!(cgroup = path, %error, "cannot kill the remaining processes of a container");
         }
-        processes > 0
     });
-    ended.await.unwrap_or_else(|error| {
+    if let Err(error) = ended.await {
         tracing::error!(%error, "the cleanup after a shim that has exited panicked");
-        false
-    })
+    }
 }
 
 pub(crate) async fn spawn_exec(

@@ -238,10 +238,7 @@ async fn kill_unreachable(inner: &Arc<Inner>, all: &[Arc<Container>]) {
         .iter()
         .filter(|one| one.phase().has_process() && !inner.shim_folder(&one.id).exists());
     let kills = lost.map(|container| launch::destroy_cgroup(launch::cgroup(inner, container)));
-    if futures::future::join_all(kills).await.contains(&true) {
-        // Their companion is out of reach, too. It holds their ports until it notices that they have ended.
-        tokio::time::sleep(shoal_network::companion::CHECK_INTERVAL + Duration::from_secs(1)).await;
-    }
+    futures::future::join_all(kills).await;
 }
 
 async fn look(inner: &Arc<Inner>, container: Arc<Container>) -> (Arc<Container>, Found) {

@@ -482,3 +482,20 @@ pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Ho
     assert!(String::from_utf8_lossy(&query).contains("outside"));
     host
 }
+
+/// A companion whose socket was deleted does not keep the ports from the next daemon.
+pub(crate) async fn an_unreachable_companion_is_replaced(host: Host) -> Host {
+    network(&host).await;
+    output("ip", "link set lo up");
+    start(&host, "web", publish(&[("80/tcp", "8079")])).await;
+    let before = companions(&host);
+    host.engine.shutdown().await;
+    std::fs::remove_file(host.options.exec_root.join("network/companion.sock")).unwrap();
+
+    let host = host.reopen().await;
+    let after = companions(&host);
+    assert!(after.len() == 1 && after != before, "{before:?} {after:?}");
+    let sockets = output("ss", "-ltnpH sport = :8079");
+    assert!(sockets.contains(&format!("pid={},", after[0])), "{sockets}");
+    host
+}

@@ -193,6 +193,7 @@ const TESTS: &[(&str, Test)] = tests![
     companion::ports_are_published_after_leaving_none,
     companion::separated_neighbours_reach_published_ports,
     companion::a_killed_companion_comes_back,
+    companion::an_unreachable_companion_is_replaced,
     companion::a_newer_companion_takes_over,
     companion::a_range_of_ports_is_published,
     neighbour::a_killed_daemon_leaves_its_subnet_to_others,

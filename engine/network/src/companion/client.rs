@@ -124,9 +124,11 @@ impl Companion {
     pub(super) fn adopt(&mut self, runtime: &Handle) -> io::Result<()> {
         let handle = File::open(&self.dir)?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", handle.as_raw_fd());
-        // An error means that no companion runs.
-        let Ok(stream) = UnixStream::connect(path) else {
-            return Ok(());
+        let stream = match UnixStream::connect(path) {
+            Ok(stream) => stream,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.kill_strays(),
+            // The companion has ended.
+            Err(_) => return Ok(()),
         };
 
         let pid = sockopt::socket_peercred(&stream)?.pid.as_raw_nonzero();
@@ -155,6 +157,16 @@ impl Companion {
                 }
             }
         }
+    }
+
+    /// Kills companions whose socket was deleted, and waits until their ports are free.
+    fn kill_strays(&self) -> io::Result<()> {
+        for process in super::stray::find(&self.dir)? {
+            if rustix::process::pidfd_send_signal(&process, Signal::KILL).is_ok() {
+                exits(&process);
+            }
+        }
+        Ok(())
     }
 
     /// Takes the sockets of a companion with another program. Without them, the daemon opens the sockets
@@ -330,10 +342,16 @@ impl Connection {
     }
 
     fn wait_for_exit(&mut self) {
-        let mut ended = [PollFd::new(&self.process, PollFlags::IN)];
-        let exited = rustix::io::retry_on_intr(|| poll(&mut ended, Some(&EXIT_TIMEOUT)));
-        if let (Ok(1), Some(child)) = (exited, &mut self.child) {
+        if exits(&self.process)
+            && let Some(child) = &mut self.child
+        {
             let _ = child.wait();
         }
     }
+}
+
+/// Waits for the end of a process. Returns whether it has ended in time.
+fn exits(process: &OwnedFd) -> bool {
+    let mut ended = [PollFd::new(process, PollFlags::IN)];
+    rustix::io::retry_on_intr(|| poll(&mut ended, Some(&EXIT_TIMEOUT))) == Ok(1)
 }

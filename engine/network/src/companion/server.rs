@@ -18,7 +18,7 @@ use super::protocol::{Request, Response, SOCKET_FILE, receive, send};
 mod tables;
 
 /// Interval at which the companion checks without a daemon whether a container still needs it.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a connection that could not be accepted, for example because all descriptors are in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
