@@ -260,11 +260,11 @@ impl Attachments {
 
 /// Converts a failure of the managers to dockerd's message, which contains the gRPC status code.
 fn refused(network: &str, failure: &Failure) -> Failure {
-    // `NotFound` and `PermissionDenied` refer to the network, not to the container that starts. As
-    // dockerd does, the API therefore reports them as internal errors.
+    // `PermissionDenied` refers to the network, not to the container that starts. As dockerd does, the API
+    // therefore reports it as an internal error.
     let (code, kind) = match failure.kind {
         ErrorKind::PermissionDenied => ("PermissionDenied", ErrorKind::Internal),
-        ErrorKind::NotFound => ("NotFound", ErrorKind::Internal),
+        ErrorKind::NotFound => ("NotFound", ErrorKind::NotFound),
         ErrorKind::InvalidArgument => ("InvalidArgument", ErrorKind::InvalidArgument),
         ErrorKind::Conflict => ("FailedPrecondition", ErrorKind::Conflict),
         ErrorKind::Unavailable => ("Unavailable", ErrorKind::Unavailable),

@@ -404,19 +404,14 @@ impl Core {
     pub(super) fn detach(&self, id: &str, network: &str) -> Result<EndpointInfo> {
         let info = {
             let state = lock(&self.state);
-            let wanted = state
-                .network(network)
-                .map_or_else(|_| network.to_owned(), |found| found.id.clone());
-            let record = state.record(id)?;
-            let on = |endpoint: &&Endpoint| {
-                endpoint.info.network_id == wanted || endpoint.info.network_name == wanted
-            };
-
-            let found = record
-                .endpoints
-                .iter()
-                .find(on)
-                .map(|endpoint| endpoint.info.clone());
+            let endpoints = &state.record(id)?.endpoints;
+            let all = || endpoints.iter().map(|endpoint| &endpoint.info);
+            let wanted = state.network(network).map_or(network, |found| &found.id);
+            // The name of an overlay network may begin the id of a local one.
+            let named = all().find(|info| info.network_name == network);
+            let found = named
+                .or_else(|| all().find(|info| info.network_id == wanted))
+                .cloned();
 
             found.ok_or_else(|| {
                 let message = format!("container {id} is not connected to network {network}");

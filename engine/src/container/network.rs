@@ -3,6 +3,7 @@
 
 mod assigned;
 mod attachment;
+mod connection;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +11,13 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::error::Failure;
 use shoal_runtime::capabilities;
 
 pub(super) use assigned::{fill, recall, settle_connection};
 use assigned::{host_endpoint, store, store_ports};
 pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
+pub(crate) use connection::{connect, disconnect};
 use names::primary;
 pub(crate) use names::replace_ids;
 
@@ -139,6 +141,9 @@ pub(crate) fn check_addresses(
         let Some(address) = asked.and_then(|ipam| ipam.ipv4_address.parse().ok()) else {
             continue;
         };
+        if attachment::is_doubtful(inner, name) {
+            continue;
+        }
         let checked = inner.networks.check_address(name, address);
         checked.map_err(|failure| endpoint::invalid(name, &failure.message))?;
     }
@@ -361,6 +366,12 @@ pub(crate) fn owner(inner: &Arc<Inner>, container: &Arc<Container>) -> Arc<Conta
 /// addresses in its record.
 #[tracing::instrument(level = "debug", skip_all)]
 pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
+    let asked = Vec::from_iter(container.record().networks.keys().cloned());
+    for name in asked {
+        if let Some(place) = attachment::namesake(inner, container, &name).await? {
+            container.record().places.insert(name, place);
+        }
+    }
     names::replace_prefixes(inner, &mut container.record());
     let record = container.record().clone();
     let Mode::Own(networks) = mode(&record) else {
@@ -395,7 +406,7 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
     };
     for name in networks {
         let ports = std::mem::take(&mut publish);
-        if inner.networks.has_network(&name) {
+        if names::is_local(inner, &record, &name) {
             let attach = || attach_one(inner, &record, &name, ports.clone());
             got.push(inner.teardowns.patiently(attach).await?);
         } else {
@@ -575,175 +586,6 @@ pub(crate) fn tell(inner: &Inner, action: &str, network_id: &str, name: &str, co
     inner
         .events
         .publish("network", action, network_id, attributes);
-}
-
-/// Connects a container to another network: immediately if it is running, otherwise at its next
-/// start.
-pub(crate) async fn connect(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    network: &str,
-    mut settings: EndpointSettings,
-) -> Result<(), Failure> {
-    let _turn = container.operation.lock().await;
-    replace_ids(inner, &mut container.record());
-    let found = inner.networks.inspect_network(network);
-    let mode = mode(&container.record());
-    // Scripts that create a container anew connect it to all its former networks.
-    let returns_to_host = matches!(mode, Mode::Host)
-        && !container.phase().has_process()
-        && found.as_ref().is_ok_and(|found| found.name == "host");
-    if !returns_to_host {
-        check_mode(&mode)?;
-    }
-    container.check_saving().await?;
-    let found = match found {
-        Ok(found) => found,
-        Err(failure) if failure.kind == ErrorKind::NotFound && inner.cluster.is_inside() => {
-            check_alone(&container.record(), network)?;
-            container.record().network_ids.remove(network);
-            return attachment::connect(inner, container, network, settings).await;
-        }
-        Err(failure) => return Err(failure),
-    };
-
-    if !returns_to_host {
-        check_alone(&container.record(), &found.name)?;
-    }
-    let running = container.phase().has_process();
-    let taken = container.record().networks.contains_key(&found.name);
-    if taken && running {
-        return Err(Failure::new(
-            ErrorKind::PermissionDenied,
-            format!(
-                "endpoint with name {} already exists in network {}",
-                container.name(),
-                found.name
-            ),
-        ));
-    }
-
-    endpoint::check(&found.name, &settings)?;
-    {
-        let mut record = container.record();
-        if let Some(earlier) = record.networks.get(&found.name) {
-            names::complete(&mut settings, earlier);
-        }
-        record
-            .asked_macs
-            .insert(found.name.clone(), settings.mac_address.clone());
-        record.networks_before = running.then(|| record.networks.keys().cloned().collect());
-        record.networks.insert(found.name.clone(), settings);
-        names::note_id(&mut record, network, &found.id, &found.name);
-        replace_ids(inner, &mut record);
-    }
-
-    if running {
-        let record = container.record().clone();
-        inner
-            .networks
-            .set_links(&container.id, links::names(&record));
-        match attach_one(inner, &record, &found.name, Vec::new()).await {
-            Ok(endpoint) => {
-                if let Some(settings) = container.record().networks.get_mut(&found.name) {
-                    fill(settings, &endpoint);
-                }
-                store_ports(inner, container);
-                container.record().networks_before = None;
-                super::files::rewrite_hosts(inner, container);
-                tell(inner, "connect", &found.id, &found.name, &container.id);
-            }
-            Err(failure) => {
-                let mut record = container.record();
-                record.networks.remove(&found.name);
-                record.networks_before = None;
-                return Err(failure);
-            }
-        }
-    }
-
-    container.store().await;
-    Ok(())
-}
-
-/// Fails if a container in this network mode cannot be connected to another network.
-fn check_mode(mode: &Mode) -> Result<(), Failure> {
-    match mode {
-        Mode::Host => Err(Failure::conflict(
-            "cannot connect container to network: it was created with host network mode",
-        )),
-        Mode::Shared(_) => Err(Failure::conflict(
-            "container sharing network namespace with another container or host cannot be \
-             connected to any other network",
-        )),
-        Mode::Own(_) => Ok(()),
-    }
-}
-
-/// Fails if the connection would combine the network `host` or `none` with another network.
-fn check_alone(record: &Record, network: &str) -> Result<(), Failure> {
-    let has_none = record.networks.contains_key("none");
-    match network {
-        "host" => Err(Failure::invalid(
-            "container cannot be disconnected from host network or connected to host network",
-        )),
-        _ if record.networks.is_empty() => Ok(()),
-        _ if network == "none" || has_none => Err(Failure::invalid(
-            "container cannot be connected to multiple networks with one of the networks in \
-             private (none) mode",
-        )),
-        _ => Ok(()),
-    }
-}
-
-pub(crate) async fn disconnect(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    network: &str,
-    force: bool,
-) -> Result<(), Failure> {
-    let _turn = container.operation.lock().await;
-    replace_ids(inner, &mut container.record());
-    if !force {
-        container.check_saving().await?;
-    }
-    let found = match inner.networks.inspect_network(network) {
-        Ok(found) => found,
-        Err(failure) => {
-            return attachment::disconnect(inner, container, network, force, failure).await;
-        }
-    };
-
-    let running = container.phase().has_process();
-    if !container.record().networks.contains_key(&found.name) {
-        return Err(Failure::conflict(format!(
-            "container {} is not connected to network {}",
-            container.id, found.name
-        )));
-    }
-
-    if running {
-        let left = inner.networks.detach(&container.id, &found.name).await;
-        if let Err(failure) = left
-            && !force
-        {
-            return Err(failure);
-        }
-        tell(inner, "disconnect", &found.id, &found.name, &container.id);
-    }
-
-    {
-        let mut record = container.record();
-        record.networks.remove(&found.name);
-        record.asked_macs.remove(&found.name);
-    }
-
-    if running {
-        store_ports(inner, container);
-        super::files::rewrite_hosts(inner, container);
-    }
-    container.store().await;
-    Ok(())
 }
 
 #[cfg(test)]

@@ -381,3 +381,41 @@ fn attachments_survive_daemons_and_end_with_their_containers() -> anyhow::Result
     lab.ok("m1", "network rm app")?;
     lab.down()
 }
+
+#[test]
+fn the_name_of_an_overlay_network_wins_over_the_id_of_a_local_one() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("prefixes", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    for host in ["m1", "w1"] {
+        let id = lab.ok(host, "network create --subnet 172.30.9.0/24 local")?;
+        let name = &id[..8];
+        let is_on = |container: &str, subnet: &str| {
+            let addresses = inside(&lab, host, container, "ip -o -4 address")?;
+            ensure!(addresses.contains(subnet), "{host}: {addresses}");
+            Ok(())
+        };
+        run(&lab, host, "early", &format!("--network {name}"))?;
+        is_on("early", "172.30.9.")?;
+
+        let create = "network create -d overlay --attachable --subnet 10.77.0.0/24";
+        lab.ok("m1", &format!("{create} {name}"))?;
+        let flags = format!("--network {name} --ip 10.77.0.9 --network-alias other");
+        run(&lab, host, "late", &flags)?;
+        lab.ok(host, "restart early late")?;
+        is_on("late", "10.77.0.9/")?;
+        lab.ok(host, &format!("network connect {name} early"))?;
+        reaches(&lab, host, "early", "other")?;
+        lab.ok(host, &format!("network disconnect {name} early"))?;
+        is_on("early", "172.30.9.")?;
+        let shown = lab.ok(host, &format!("network inspect -f {{{{.Name}}}} {name}"))?;
+        ensure!(shown == name, "{shown}");
+
+        lab.ok(host, "rm -f early late")?;
+        lab.ok("m1", &format!("network rm {name}"))?;
+        lab.ok(host, "network rm local")?;
+    }
+    lab.down()
+}

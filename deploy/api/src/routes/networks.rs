@@ -80,7 +80,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let text = request.id();
     let scope = request.query.text("scope");
     let missing = || ApiError::not_found(format!("network {text} not found"));
-    if scope != "swarm" {
+    if scope == "local" || scope != "swarm" && !names_overlay(&context, text) {
         match context.engine.networks().inspect(text) {
             Ok(network) if network.scope != "swarm" && matches!(scope, "" | "local") => {
                 return json(&network);
@@ -155,7 +155,13 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
 }
 
 pub(super) async fn remove(context: Arc<Context>, request: Request) -> Answer {
-    match context.engine.networks().remove(request.id()).await {
+    let text = request.id();
+    let removed = if names_overlay(&context, text) {
+        Err(Failure::not_found(format!("network {text} not found")))
+    } else {
+        context.engine.networks().remove(text).await
+    };
+    match removed {
         Err(failure) if failure.kind == ErrorKind::NotFound => {
             let missing = ApiError::from(failure);
             // A worker knows some networks of the cluster, and `open` says that it cannot remove them.
@@ -182,6 +188,25 @@ pub(super) async fn connect(context: Arc<Context>, mut request: Request) -> Answ
         .connect(request.id(), &body.container, body.endpoint_config)
         .await?;
     Ok(empty(StatusCode::OK))
+}
+
+/// Returns whether a text is the name of an overlay network, and not of a local one. A name such as `db` has priority
+/// over a local network whose id begins so.
+fn names_overlay(context: &Context, text: &str) -> bool {
+    let networks = context.engine.networks();
+    let controller = networks.controller();
+    let local = controller.id_and_name(text);
+    let may_be_id = text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if !may_be_id || local.is_some_and(|(id, name)| id == text || name == text) {
+        return false;
+    }
+    match context.node.manager() {
+        Some(manager) => manager.local().networks().any(|one| one.spec.name == text),
+        None => controller
+            .cluster_networks()
+            .iter()
+            .any(|one| one.name == text),
+    }
 }
 
 pub(super) async fn disconnect(context: Arc<Context>, mut request: Request) -> Answer {

@@ -13,6 +13,7 @@ use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
+use super::names::{is_local, is_prefix};
 use super::{Mode, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster};
 use crate::engine::Inner;
@@ -32,7 +33,54 @@ pub(crate) fn joins_cluster(inner: &Inner, record: &Record) -> bool {
     };
     networks
         .iter()
-        .any(|name| !inner.networks.has_network(name))
+        .any(|name| !is_local(inner, record, name) || is_doubtful(inner, name))
+}
+
+/// Returns whether only the managers can tell if `name` means a local network.
+pub(super) fn is_doubtful(inner: &Inner, name: &str) -> bool {
+    inner.cluster.is_inside() && is_prefix(inner, name)
+}
+
+/// Returns an address for a standalone container if `name` begins the id of a local network, but is the name of an
+/// overlay network. A worker can only find this out by asking for an address. The caller holds the attachments.
+pub(super) async fn namesake(
+    inner: &Inner,
+    container: &Container,
+    name: &str,
+) -> Result<Option<ClusterEndpoint>, Failure> {
+    if !is_prefix(inner, name) || container.record().internal.task.is_some() {
+        return Ok(None);
+    }
+    if let Some(known) = container.record().places.get(name) {
+        return Ok(Some(*known));
+    }
+    let Some(cluster) = inner.cluster.networks().await else {
+        return Ok(None);
+    };
+    let wish = AttachmentWish {
+        network: name.to_owned(),
+        container_id: container.id.clone(),
+        name: container.name(),
+        aliases: Vec::new(),
+        addr: None,
+        last_addr: None,
+    };
+    match cluster.attach(wish).await {
+        Ok(place) => Ok((place.network_name == name).then_some(ClusterEndpoint {
+            network: place.network,
+            addr: place.addr,
+        })),
+        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns dockerd's failure for an attachment. Clients would take "not found" for a missing container.
+fn refusal(failure: Failure) -> Failure {
+    match failure.kind {
+        ErrorKind::NotFound => Failure::new(ErrorKind::Internal, failure.message),
+        _ => failure,
+    }
 }
 
 /// Keeps the container's attachments to cluster networks until the returned value is dropped.
@@ -106,7 +154,7 @@ pub(super) async fn join(
     let cluster = inner.cluster.networks().await;
     let cluster =
         cluster.ok_or_else(|| Failure::not_found(format!("network {asked} not found")))?;
-    let attached = cluster.attach(request).await?;
+    let attached = cluster.attach(request).await.map_err(refusal)?;
     {
         let mut record = container.record();
         if attached.network_name != asked {

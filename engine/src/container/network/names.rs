@@ -10,6 +10,19 @@ use crate::engine::Inner;
 /// Length of an id as Docker's lists show it. Something shorter may be the name of a network that does not exist yet.
 pub(super) const SHORT_ID: usize = 12;
 
+/// Returns whether a short text begins the id of a local network. It may also be the name of an overlay network, such
+/// as `db`, which has priority.
+pub(super) fn is_prefix(inner: &Inner, asked: &str) -> bool {
+    let begins = |(id, name): (String, String)| name != asked && id.starts_with(asked);
+    asked.len() < SHORT_ID && inner.networks.id_and_name(asked).is_some_and(begins)
+}
+
+/// Returns whether a network of a container is a local one.
+pub(super) fn is_local(inner: &Inner, record: &Record, name: &str) -> bool {
+    inner.networks.has_network(name)
+        && !(record.places.contains_key(name) && is_prefix(inner, name))
+}
+
 /// Lists the local networks that a client has given by their ids under their names.
 pub(crate) fn replace_ids(inner: &Inner, record: &mut Record) {
     replace(inner, record, SHORT_ID);
