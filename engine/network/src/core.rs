@@ -330,6 +330,7 @@ impl Core {
         let mut rules = HostRules {
             bridges: bridges.collect(),
             published: published.collect(),
+            proxy: self.options.local.proxy,
             mesh: self.mesh_ports(state),
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),

@@ -129,6 +129,8 @@ fn publish_one(
 ) -> Result<PortPublish, Failure> {
     let host_ip = match binding.host_ip.as_str() {
         "" => None,
+        // dockerd publishes on all addresses for any text that is no address.
+        "localhost" => Some(std::net::Ipv4Addr::LOCALHOST.into()),
         text => Some(
             text.parse()
                 .map(|address: std::net::IpAddr| address.to_canonical())
@@ -284,6 +286,7 @@ mod tests {
             ("80/tcp", "::", "1"),
             ("80/tcp", "::1", "2"),
             ("80/tcp", "::ffff:127.0.0.1", "3"),
+            ("80/tcp", "localhost", "4"),
         ]);
         let list = publish_list(&ContainerConfig::default(), &split).unwrap();
         let addrs: Vec<_> = list
@@ -291,7 +294,7 @@ mod tests {
             .filter_map(|one| one.host_ip)
             .map(|addr| addr.to_string())
             .collect();
-        assert_eq!(addrs, ["0.0.0.0", "::", "::1", "127.0.0.1"]);
+        assert_eq!(addrs, ["0.0.0.0", "::", "::1", "127.0.0.1", "127.0.0.1"]);
     }
 
     #[test]

@@ -127,8 +127,8 @@ pub(crate) fn send_with_descriptor(
 /// More datagrams than the kernel keeps for a socket.
 const MOST_DATAGRAMS: u32 = 4096;
 
-/// Maximum number of TCP connections that wait to be accepted.
-const BACKLOG: i32 = 1024;
+/// Maximum number of TCP connections that wait to be accepted. `net.core.somaxconn` may lower it.
+const BACKLOG: i32 = 65_535;
 
 /// Opens a non-blocking socket and binds it to an IPv6 port. A TCP socket also starts to listen.
 /// The same port remains free for IPv4.

@@ -69,7 +69,7 @@ pub(crate) async fn what_is_published_on_loopback_is_for_this_host_alone(host: H
         .await;
     host.engine.containers().start(&id).await.unwrap();
     host.until("this host can connect to the published port", async || {
-        reaches("127.0.0.1:8081")
+        !page("127.0.0.1:8081").is_empty()
     })
     .await;
     // The neighbour can connect to a port that is published on all addresses.

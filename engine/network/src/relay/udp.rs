@@ -18,9 +18,8 @@ use tokio::time::Instant;
 
 use super::{MAX_CLIENTS, Targets};
 
-/// A UDP client is forgotten if the container has sent it no answer for this time. dockerd uses the
-/// same limit.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
+/// A UDP client is forgotten if no datagram has passed in either direction for this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const LARGEST_DATAGRAM: usize = 65_535;
 
 thread_local! {
@@ -81,10 +80,25 @@ impl Senders {
         if let Some(sender) = self.known.get_mut(&from) {
             sender.last = Instant::now();
             // tokio refuses to send through a socket that is so new, because it has not polled it yet.
-            rustix::net::send(&sender.server, datagram, SendFlags::DONTWAIT)?;
+            let send = || rustix::net::send(&sender.server, datagram, SendFlags::DONTWAIT);
+            // The first error may be that of an earlier datagram, for which nobody listened yet.
+            send().or_else(|_| send())?;
         }
 
         Ok(())
+    }
+
+    /// Forgets a client that has got no answers, unless it still sends.
+    fn expire(&mut self, flow: Flow) {
+        match self.known.get_mut(&flow) {
+            // The flow has a newer socket.
+            Some(sender) if !sender.answers.is_finished() => {}
+            Some(sender) if sender.last.elapsed() < IDLE_TIMEOUT => {
+                let answers = relay_answers(Arc::clone(&sender.server), self.socket.clone(), flow);
+                sender.answers = self.answers.spawn(answers);
+            }
+            _ => drop(self.known.remove(&flow)),
+        }
     }
 
     /// Forgets the client that was idle for longest, if there are too many clients.
@@ -118,7 +132,7 @@ pub(super) async fn relay_datagrams(socket: Weak<UdpSocket>, targets: Targets) {
 
         tokio::select! {
             Some(Ok(ended)) = senders.answers.join_next() => {
-                senders.known.remove(&ended);
+                senders.expire(ended);
             }
             ready = ready => {
                 let (Some(_), Some(socket)) = (ready, socket.upgrade()) else {
@@ -138,10 +152,10 @@ pub(super) async fn relay_datagrams(socket: Weak<UdpSocket>, targets: Targets) {
 }
 
 /// Relays the container's answers to one client. Returns the client's flow after
-/// [`ANSWER_TIMEOUT`] without an answer.
+/// [`IDLE_TIMEOUT`] without an answer.
 async fn relay_answers(server: Arc<UdpSocket>, socket: Weak<UdpSocket>, to: Flow) -> Flow {
     loop {
-        let Ok(Ok(())) = tokio::time::timeout(ANSWER_TIMEOUT, server.readable()).await else {
+        let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, server.readable()).await else {
             return to;
         };
 

@@ -26,6 +26,8 @@ pub struct HostRules {
     pub bridges: Vec<BridgeRules>,
     /// Published ports, each with the address of its container.
     pub published: Vec<(PublishedPort, Ipv4Addr)>,
+    /// Whether the companion listens on the published IPv4 ports.
+    pub proxy: bool,
     /// Name of the host's link to the routing mesh; `None` if the host is not connected to it.
     pub ingress: Option<String>,
     pub mesh: Vec<MeshPort>,
@@ -230,6 +232,7 @@ impl HostRules {
         ruleset.set("published_at", Set::map(&key, &ENDPOINT_KIND, somewhere));
         let at = vec![Field::Destination, Field::Protocol, Field::Port];
         let mut rules = Vec::from_iter(self.relayed(ruleset));
+        rules.extend(self.proxy.then(|| self.relayed_loopback(ruleset)));
         rules.extend([
             Rule::new([], Action::RedirectBy(at, "published_at".to_owned())),
             Rule::new(
@@ -239,6 +242,22 @@ impl HostRules {
             Rule::new([], Action::Lookup(SERVICE.to_vec(), "mesh".to_owned())),
         ]);
         ruleset.chain("ports", Chain::regular(rules));
+    }
+
+    /// Returns the rule that leaves connections to loopback addresses to the companion, as dockerd leaves them to its
+    /// proxy. Translated packets would not use `lo`, so the host's firewall would refuse or overlook them.
+    fn relayed_loopback(&self, ruleset: &mut Ruleset) -> Rule {
+        let keys = self
+            .published
+            .iter()
+            .filter(|(port, _)| port.host_ip.is_ipv4() && port.protocol != Protocol::Sctp)
+            .filter(|(port, _)| port.host_ip.is_unspecified() || port.host_ip.is_loopback())
+            .map(|(port, _)| service_key(port.protocol, port.host_port));
+        ruleset.set("on_loopback", Set::of(&SERVICE_KIND, keys));
+        let published = Match::In(SERVICE.to_vec(), "on_loopback".to_owned());
+        // Unlike `accept`, a translation that changes nothing keeps the packet from Docker's saved rules.
+        let keep = Action::RedirectInto(Ipv4Addr::new(127, 0, 0, 0), 8);
+        Rule::new([loopback(Field::Destination), published], keep)
     }
 
     /// Returns the rule that leaves a connection to the companion if it comes from the network of the
@@ -535,6 +554,7 @@ mod tests {
             &HostRules {
                 bridges: vec![bridge("shoal0", "172.17.0.0/16")],
                 published,
+                proxy: true,
                 ..HostRules::default()
             },
         );

@@ -2,7 +2,7 @@
 //! machine.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds] [crowded]`. The default is to run all benchmarks.
+//! [images] [spread] [builds] [crowded] [ports]`. The default is to run all benchmarks.
 
 mod agents;
 mod builds;
@@ -13,6 +13,7 @@ mod figures;
 mod idle;
 mod images;
 mod memory;
+mod ports;
 mod spread;
 mod start;
 mod steps;
@@ -20,7 +21,7 @@ mod steps;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 11] = [
+const GROUPS: [Group; 12] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -32,6 +33,7 @@ const GROUPS: [Group; 11] = [
     ("spread", spread::measure),
     ("builds", builds::measure),
     ("crowded", crowded::measure),
+    ("ports", ports::measure),
 ];
 
 fn main() -> anyhow::Result<()> {

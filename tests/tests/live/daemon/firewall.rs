@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::{live, serve, until};
+use super::{fetch, live, serve, until};
 
 #[test]
 fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Result<()> {
@@ -68,6 +68,25 @@ fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Resu
     let links = run(&["ip", "-o", "link"])?;
     ensure!(links.lines().count() == 1, "{links}");
     Ok(())
+}
+
+#[test]
+fn rules_for_loopback_apply_to_published_ports() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("loopback")?;
+    let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
+    shell("iptables -w -A INPUT ! -i lo -d 127.0.0.0/8 -j REJECT")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    serve(&daemon, "127.0.0.1:8080")?;
+    until(10, "the port is open", || fetch(&host, "8080").map(drop))?;
+
+    shell("iptables -w -A OUTPUT -o lo -p tcp --dport 8080 -j REJECT")?;
+    ensure!(fetch(&host, "8080").is_err(), "the rule has no effect");
+    daemon.line("rm -f web")?;
+    daemon.stop()
 }
 
 #[test]
