@@ -226,7 +226,8 @@ impl<T> Merge<T> {
     }
 }
 
-async fn until(deadline: Option<Instant>) {
+/// Waits until a deadline, or for ever if there is none.
+pub async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,

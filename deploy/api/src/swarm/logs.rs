@@ -12,6 +12,7 @@
 //!   read from their first line. An interrupted log is requested again from the last line that was
 //!   read.
 
+mod delay;
 mod origins;
 mod reader;
 mod reading;
@@ -75,6 +76,15 @@ enum Source {
 }
 
 impl Source {
+    /// Returns whether a node is starting a task of the service.
+    fn is_starting(self, store: &Store) -> bool {
+        let starts = |task: &Arc<Task>| {
+            task.desired_state == TaskState::Running
+                && (TaskState::Assigned..TaskState::Running).contains(&task.status.state)
+        };
+        matches!(self, Self::Service(id) if store.tasks_of_service(id).any(starts))
+    }
+
     /// Returns the tasks that have or had a container, and whether each task has ended.
     fn tasks(self, store: &Store) -> Vec<(TaskId, bool)> {
         // Leave out tasks that never had a container, such as rejected ones, because their node

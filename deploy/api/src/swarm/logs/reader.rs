@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use shoal_kit::clock::Clock;
-use shoal_kit::merge::{Merge, Merged, Piece};
+use shoal_kit::merge::{Merge, Merged, Piece, until};
 use shoal_manager::ManagerHandle;
 use shoal_manager_core::store::Store;
 use shoal_proto::object::Task;
@@ -15,6 +15,7 @@ use shoal_proto::wire::{LogChunk, LogSubscription};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use super::delay::Delay;
 use super::origins::Origins;
 use super::reading::Reading;
 use super::tail::Tail;
@@ -39,6 +40,7 @@ pub(super) struct Reader {
     client: mpsc::Sender<Bytes>,
     reading: Reading,
     merge: Merge<LogChunk>,
+    delay: Delay,
     /// The last lines of the service; `None` if each line is sent at once.
     tail: Option<Tail>,
     /// Reasons why the logs of tasks could not be read, by task.
@@ -70,6 +72,7 @@ impl Reader {
             render,
             client,
             merge: Merge::default(),
+            delay: Delay::default(),
             failures: BTreeMap::new(),
         }
     }
@@ -92,6 +95,9 @@ impl Reader {
             self.carry().await?;
         }
         self.send_tail().await?;
+        while let Some(due) = self.delay.next() {
+            self.send_due(due).await?;
+        }
         self.tell_failures().await
     }
 
@@ -110,6 +116,8 @@ impl Reader {
     fn add_due_tasks(&mut self) {
         let store = self.manager.local();
         let there = self.source.tasks(&store);
+        let is_starting = self.wanted.follow && self.source.is_starting(&store);
+        self.delay.set_starting(is_starting, Instant::now());
         self.origins
             .refresh(&store, there.iter().map(|(task, _)| *task));
         self.reading.forget(|task| store.task(task).is_none());
@@ -138,17 +146,19 @@ impl Reader {
             if self.merge.is_empty() && !self.goes_on() {
                 return Ok(());
             }
+            self.send_due(Instant::now()).await?;
             let next = tokio::select! {
                 biased;
                 () = self.client.closed() => return Err(ClientLeft),
                 Ok(()) = self.changes.changed(), if self.wanted.follow => return Ok(()),
                 () = &mut look_again, if self.wanted.follow => return Ok(()),
                 next = self.merge.next(), if !self.merge.is_empty() => next,
+                () = until(self.delay.next()) => continue,
             };
             match next {
                 Some(Merged::Item(chunk)) => {
                     if let Some(line) = self.line(chunk) {
-                        self.pass(line).await?;
+                        self.pass(line);
                     }
                 }
                 Some(Merged::CaughtUp) if self.wanted.follow => self.send_tail().await?,
@@ -209,14 +219,18 @@ impl Reader {
         }
     }
 
-    async fn pass(&mut self, line: LogChunk) -> Result<(), ClientLeft> {
+    fn pass(&mut self, line: LogChunk) {
         match &mut self.tail {
-            Some(tail) => {
-                tail.push(line);
-                Ok(())
-            }
-            None => self.send(line).await,
+            Some(tail) => tail.push(line),
+            None => self.delay.push(line, Instant::now()),
         }
+    }
+
+    async fn send_due(&mut self, now: Instant) -> Result<(), ClientLeft> {
+        while let Some(line) = self.delay.pop(now) {
+            self.send(line).await?;
+        }
+        Ok(())
     }
 
     async fn send(&mut self, line: LogChunk) -> Result<(), ClientLeft> {

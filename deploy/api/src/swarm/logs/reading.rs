@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// Pause before an interrupted log is requested again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Step by which the pause grows before the log of a starting container is requested again.
+const ASK_SOON: Duration = Duration::from_millis(100);
 /// Number of failures in a row after which the client hears of them. The first attempt after a change of
 /// the leader usually succeeds.
 const TOLD_FAILURE: u32 = 2;
@@ -28,8 +30,8 @@ struct Progress {
     repeated: u32,
     /// Whether the task started after the reading began. All lines of such a task are wanted.
     is_late: bool,
-    /// Whether the log has ended before the task.
-    has_ended_early: bool,
+    /// Number of times that the log has ended before the task.
+    early_ends: u32,
     /// Number of interruptions since the last line.
     failures: u32,
     /// Number of those that came after the task's end. A node that returns reports that end at once.
@@ -91,7 +93,7 @@ impl Reading {
                 None if progress.is_late => (wanted.since, -1),
                 // The client did not want the old lines, but all that came since its request.
                 None if !is_new && wanted.tail == 0 => (wanted.since.max(self.began), -1),
-                None if progress.has_ended_early => (wanted.since, -1),
+                None if progress.early_ends > 0 => (wanted.since, -1),
                 None if self.has_sent_tail => (wanted.since.max(self.began), -1),
                 None => (wanted.since, wanted.tail),
             };
@@ -131,8 +133,8 @@ impl Reading {
     /// Records that the log of a task has ended before the task.
     pub(super) fn ask_again(&mut self, task: TaskId, now: Instant) {
         let progress = self.tasks.entry(task).or_default();
-        progress.again_at = Some(now + ASK_AGAIN);
-        progress.has_ended_early = true;
+        progress.early_ends += 1;
+        progress.again_at = Some(now + ASK_AGAIN.min(ASK_SOON * progress.early_ends));
     }
 
     /// Records that the log of a task was interrupted. Returns whether to tell the client, which happens
@@ -185,7 +187,7 @@ mod tests {
             BTreeMap::from([((7, -1), vec![second])])
         );
         reading.ask_again(second, start);
-        assert_eq!(reading.next(), Some(start + ASK_AGAIN));
+        assert_eq!(reading.next(), Some(start + ASK_SOON));
         reading.due(&both, &wanted, start + ASK_AGAIN);
         assert!(
             !reading.cut_off(first, start),
