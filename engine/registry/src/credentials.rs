@@ -74,9 +74,7 @@ impl Credentials {
     /// Returns the registry that the credentials belong to if it is not `domain`.
     pub(crate) fn other_owner(&self, domain: &str) -> Option<String> {
         let owner = registry_of(&self.serveraddress);
-        let host = owner.trim_end_matches(":443");
-        let is_same = host.eq_ignore_ascii_case(domain.trim_end_matches(":443"));
-        (!owner.is_empty() && !is_same).then_some(owner)
+        (!owner.is_empty() && !is_same_registry(&owner, domain)).then_some(owner)
     }
 
     /// Returns the account for requests to the registry `domain`. Returns an anonymous account if
@@ -85,15 +83,9 @@ impl Credentials {
         if self.other_owner(domain).is_some() {
             return Account::default();
         }
-        let (mut user, mut password) = (self.username.clone(), self.password.clone());
-        if user.is_empty()
-            && let Some(both) = decode(&self.auth)
-            && let Ok(both) = String::from_utf8(both)
-            && let Some((name, secret)) = both.split_once(':')
-        {
-            user = name.to_owned();
-            password = secret.trim_end_matches('\0').to_owned();
-        }
+        let (user, password) = user_and_password(&self.auth)
+            .filter(|_| self.username.is_empty())
+            .unwrap_or_else(|| (self.username.clone(), self.password.clone()));
         Account {
             user,
             password,
@@ -115,6 +107,19 @@ pub(crate) fn registry_of(address: &str) -> String {
         "index.docker.io" | "registry-1.docker.io" | "auth.docker.io" => DOCKER_HUB.to_owned(),
         _ => host,
     }
+}
+
+/// Returns whether two names of registries differ at most by letter case and by the port 443.
+pub(crate) fn is_same_registry(one: &str, other: &str) -> bool {
+    let one = one.trim_end_matches(":443");
+    one.eq_ignore_ascii_case(other.trim_end_matches(":443"))
+}
+
+/// Decodes `USER:PASSWORD` in Base64.
+fn user_and_password(encoded: &str) -> Option<(String, String)> {
+    let both = String::from_utf8(decode(encoded)?).ok()?;
+    let (user, password) = both.split_once(':')?;
+    Some((user.to_owned(), password.trim_end_matches('\0').to_owned()))
 }
 
 /// A user of one registry. All fields are empty for anonymous access.
@@ -141,11 +146,10 @@ impl Account {
     /// Returns the user and the password in a header `Authorization`; `None` if it has another form.
     pub(crate) fn from_basic(header: &http::HeaderValue) -> Option<Self> {
         let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
-        let both = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-        let (user, password) = both.split_once(':')?;
+        let (user, password) = user_and_password(encoded)?;
         scheme.eq_ignore_ascii_case("basic").then(|| Self {
-            user: user.to_owned(),
-            password: password.to_owned(),
+            user,
+            password,
             ..Self::default()
         })
     }

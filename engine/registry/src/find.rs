@@ -142,6 +142,8 @@ async fn find_at(
         // this request explains the reason in its answer to the next one.
         digest = match repository.manifest_digest(&name).await {
             Ok(digest) => digest,
+            // Some proxies cannot pass `HEAD` on.
+            Err(error) if matches!(error.status().map(u16::from), Some(500 | 501)) => None,
             Err(error) if error.status().is_some() && !error.is_temporary() => None,
             Err(error) => return Err(error),
         };

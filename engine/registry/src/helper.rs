@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::credentials::{Account, registry_of};
+use crate::credentials::{Account, is_same_registry, registry_of};
 use crate::endpoint::DOCKER_HUB;
 use crate::options::RegistryOptions;
 
@@ -37,7 +37,7 @@ struct Found {
 /// Returns the helper for the registry `domain`.
 pub(crate) fn helper_for<'a>(options: &'a RegistryOptions, domain: &str) -> Option<&'a str> {
     let mut helpers = options.credential_helpers.iter();
-    let found = helpers.find(|(address, _)| registry_of(address) == domain);
+    let found = helpers.find(|(address, _)| is_same_registry(&registry_of(address), domain));
     found.map(|(_, helper)| helper.as_str())
 }
 

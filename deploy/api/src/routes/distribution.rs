@@ -74,7 +74,8 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
         None
     } else {
         let mut found = ask(context, name, login).await;
-        let without_login = reference.iter().filter(|_| is_anonymous);
+        let needs_login = is_anonymous && found.as_ref().is_err_and(is_denied);
+        let without_login = reference.iter().filter(|_| needs_login);
         for login in Vec::from_iter(without_login.flat_map(|name| stored_logins(context, name))) {
             if !found.as_ref().is_err_and(is_denied) {
                 break;

@@ -83,7 +83,7 @@ impl Services {
         Routes::new(FileSyncServer::new(folders))
             .add_service(outputs::Receiver::new(&self.outputs, turns))
             .add_service(health::Health)
-            .add_service(AuthServer::new(accounts::Service(self.accounts)))
+            .add_service(AuthServer::new(accounts::Service::new(self.accounts)))
             .add_service(SecretsServer::new(self.secrets))
             .add_service(SshServer::new(self.agents))
             .add_service(UploadServer::new(upload::Service::new(self.upload)))

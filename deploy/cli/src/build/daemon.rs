@@ -40,16 +40,15 @@ impl Accounts for Logins {
             let login = Logins::find(self, Registry::at(&host)).await;
             login.warn();
             let found = login.credentials;
-            Ok(match found.identity_token.is_empty() {
-                true => Account {
-                    username: found.username,
-                    secret: found.password,
-                },
+            let (username, secret) = match found.identity_token.is_empty() {
+                true => (found.username, found.password),
                 // A token stands without a name.
-                false => Account {
-                    username: String::new(),
-                    secret: found.identity_token,
-                },
+                false => (String::new(), found.identity_token),
+            };
+            Ok(Account {
+                username,
+                secret,
+                registry_token: found.registry_token,
             })
         })
     }

@@ -122,6 +122,20 @@ impl Session {
         .await
     }
 
+    /// Returns the `registrytoken` in the client's configuration; `None` if it has none. A client gives it in place
+    /// of any token that it is asked to get. Otherwise the request fails, because it names no token service.
+    pub async fn fixed_token(&self, registry: &str) -> Option<Credentials> {
+        let request = TokenRequest {
+            registry: registry.to_owned(),
+            ..TokenRequest::default()
+        };
+        Some(Credentials {
+            registrytoken: self.token(request).await.ok()?.token,
+            serveraddress: registry.to_owned(),
+            ..Credentials::default()
+        })
+    }
+
     /// Returns the public key with which the client signs for a registry, so that a builder need not ask it
     /// for each token; `None` if the client does not do this.
     ///

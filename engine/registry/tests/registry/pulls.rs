@@ -308,3 +308,14 @@ async fn a_proxy_that_is_away_is_named_without_its_password() {
         assert!(!error.contains("secret"), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_fails_at_head_is_asked_with_get() {
+    let server = Server::start().await;
+    server.image("app", "v1", "amd64", &[layer("a", b"1")]);
+    server.on_request(|seen| (seen.method == "HEAD").then(|| Reply::new(500, "")));
+    let node = Node::new();
+    let name = server.name("app:v1");
+    node.pull(&name).await.unwrap();
+    assert_eq!(node.images.inspect(&name).unwrap().repo_tags, [name]);
+}

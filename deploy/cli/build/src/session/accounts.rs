@@ -1,5 +1,6 @@
 //! Credentials of the user for registries.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -8,6 +9,7 @@ use shoal_buildkit::filesync::{
     GetTokenAuthorityRequest, GetTokenAuthorityResponse, VerifyTokenAuthorityRequest,
     VerifyTokenAuthorityResponse, auth_server,
 };
+use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
 /// User name and password for a registry. The name is empty if the secret is a token.
@@ -15,6 +17,8 @@ use tonic::{Request, Response, Status};
 pub struct Account {
     pub username: String,
     pub secret: String,
+    /// Token that the registry takes as it is; empty if the user has none.
+    pub registry_token: String,
 }
 
 impl std::fmt::Debug for Account {
@@ -32,7 +36,21 @@ pub trait Accounts: Send + Sync {
 }
 
 /// Answers the daemon's questions for credentials.
-pub(super) struct Service(pub(super) Arc<dyn Accounts>);
+pub(super) struct Service {
+    accounts: Arc<dyn Accounts>,
+    /// Registry tokens of the accounts that the daemon has asked for, by host. Another search would run the
+    /// credential helper again.
+    tokens: Mutex<BTreeMap<String, String>>,
+}
+
+impl Service {
+    pub(super) fn new(accounts: Arc<dyn Accounts>) -> Self {
+        Self {
+            accounts,
+            tokens: Mutex::default(),
+        }
+    }
+}
 
 /// The daemon then gets tokens itself, with the credentials.
 fn no_tokens() -> Status {
@@ -45,8 +63,15 @@ impl auth_server::Auth for Service {
         &self,
         request: Request<CredentialsRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
-        let account = self.0.find(request.into_inner().host).await;
+        let host = request.into_inner().host;
+        let account = self.accounts.find(host.clone()).await;
         let account = account.map_err(|error| Status::unknown(format!("{error:#}")))?;
+        if !account.registry_token.is_empty() {
+            self.tokens
+                .lock()
+                .await
+                .insert(host, account.registry_token);
+        }
         Ok(Response::new(CredentialsResponse {
             username: account.username,
             secret: account.secret,
@@ -55,9 +80,14 @@ impl auth_server::Auth for Service {
 
     async fn fetch_token(
         &self,
-        _: Request<FetchTokenRequest>,
+        request: Request<FetchTokenRequest>,
     ) -> Result<Response<FetchTokenResponse>, Status> {
-        Err(no_tokens())
+        let tokens = self.tokens.lock().await;
+        let token = tokens.get(&request.get_ref().host).ok_or_else(no_tokens)?;
+        Ok(Response::new(FetchTokenResponse {
+            token: token.clone(),
+            ..FetchTokenResponse::default()
+        }))
     }
 
     async fn get_token_authority(

@@ -16,6 +16,7 @@ impl Accounts for NoAccounts {
                 "reg.test" => Ok(Account {
                     username: "me".to_owned(),
                     secret: "pass".to_owned(),
+                    registry_token: "fixed".to_owned(),
                 }),
                 _ => Ok(Account::default()),
             }
@@ -71,12 +72,23 @@ async fn the_daemon_sees_that_the_client_is_alive() {
 #[tokio::test]
 async fn the_daemon_gets_credentials_and_its_own_tokens() {
     use shoal_buildkit::filesync::auth_client::AuthClient;
-    use shoal_buildkit::filesync::{CredentialsRequest, GetTokenAuthorityRequest};
+    use shoal_buildkit::filesync::{
+        CredentialsRequest, FetchTokenRequest, GetTokenAuthorityRequest,
+    };
 
     let mut auth = AuthClient::new(connect(services()).await);
     let host = "reg.test".to_owned();
     let account = auth.credentials(CredentialsRequest { host }).await.unwrap();
     assert_eq!(account.into_inner().username, "me");
+    for (host, wanted) in [("reg.test", Some("fixed")), ("other.test", None)] {
+        let request = FetchTokenRequest {
+            host: host.to_owned(),
+            ..FetchTokenRequest::default()
+        };
+        let answer = auth.fetch_token(request).await.ok();
+        let token = answer.map(|answer| answer.into_inner().token);
+        assert_eq!(token.as_deref(), wanted);
+    }
     let authority = auth
         .get_token_authority(GetTokenAuthorityRequest::default())
         .await;

@@ -330,7 +330,11 @@ pub(crate) async fn credentials(services: &Services, job: &Job, domain: &str) ->
         };
         match session.login(domain).await {
             Ok(Some(login)) => return login,
-            Ok(None) => {}
+            Ok(None) => {
+                if let Some(login) = session.fixed_token(domain).await {
+                    return login;
+                }
+            }
             Err(error) => {
                 tracing::info!(registry = domain, %error, "the build client gives no credentials");
             }

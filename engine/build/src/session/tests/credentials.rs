@@ -154,6 +154,8 @@ async fn secrets_and_logins_come_from_the_client() {
         session.token_authority("r", b"salt").await.expect("answer"),
         None
     );
+    let fixed = session.fixed_token("r").await.expect("token");
+    assert_eq!(fixed.registrytoken, "@r");
     let signed = session.verify_token_authority("r", b"text", b"salt").await;
     assert_eq!(signed.expect("signature"), b"text");
 }
@@ -164,6 +166,7 @@ async fn clients_without_services_have_nothing() {
     let services = open(folder.path());
     let client = connect(&services, "a", Routes::default()).await;
     assert_eq!(client.session.secret("x").await.expect("answer"), None);
+    assert_eq!(client.session.fixed_token("r").await, None);
     assert_eq!(client.session.login("r").await.expect("answer"), None);
     assert!(!client.session.has_agent("").await.expect("answer"));
 }
