@@ -10,7 +10,7 @@ pub fn go_architecture(name: &str) -> &str {
         "x86_64" | "x86-64" => "amd64",
         "x86" | "i386" | "i686" => "386",
         "aarch64" => "arm64",
-        "armhf" | "armv7l" => "arm",
+        "armel" | "armhf" | "armv7l" => "arm",
         // Rust uses this name for both byte orders. Images exist only for little-endian machines.
         "powerpc64" => "ppc64le",
         other => other,

@@ -12,10 +12,10 @@ use super::digest::Digest;
 use super::document::{Document, NewDocument};
 use super::failure::invalid;
 use super::inner::{Inner, NewImage, Source};
+use super::platform::Platform;
 use super::reference::Reference;
 use super::types::ImportRequest;
 use shoal_model::ImageConfig;
-use shoal_proto::platform::host_architecture;
 
 /// Implements `docker import`.
 pub(super) fn import(
@@ -33,13 +33,13 @@ pub(super) fn import(
     let mut config = ImageConfig::default();
     apply_changes(&mut config, &request.changes)?;
 
-    let mut platform = request.platform.splitn(3, '/').map(str::trim);
-    let os = platform
-        .next()
-        .filter(|os| !os.is_empty())
-        .unwrap_or("linux");
-    let architecture = platform.next();
-    let variant = platform.next();
+    let platform = match request.platform.trim() {
+        "" => Platform::host(),
+        text => Platform::parse_request(text)
+            .map_err(Failure::invalid)?
+            .or_host(),
+    };
+    let os = &platform.os;
     if os != "linux" {
         return Err(Failure::invalid(format!(
             "operating system {os:?} is not supported"
@@ -50,10 +50,8 @@ pub(super) fn import(
     let created = inner.options.clock.now();
     let json = NewDocument {
         config: &config,
-        architecture: architecture
-            .filter(|name| !name.is_empty())
-            .unwrap_or(host_architecture()),
-        variant: variant.unwrap_or_default(),
+        architecture: &platform.architecture,
+        variant: &platform.variant,
         os,
         created,
         comment: if request.message.is_empty() {

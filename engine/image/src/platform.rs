@@ -45,10 +45,10 @@ impl Platform {
             (os @ ("" | "linux" | "windows" | "darwin" | "freebsd"), None) => (os, ""),
             (name, None) => ("", name),
         };
-        let implied = if ["armhf", "armv7l"].contains(&architecture) {
-            "v7"
-        } else {
-            ""
+        let implied = match architecture {
+            "armhf" | "armv7l" => "v7",
+            "armel" => "v6",
+            _ => "",
         };
         Self {
             architecture: go_architecture(architecture).to_owned(),
@@ -108,8 +108,13 @@ impl Platform {
         let fits =
             |wanted: &str, actual: &str| wanted.is_empty() || actual.is_empty() || wanted == actual;
         fits(&self.os, &actual.os)
-            && fits(&self.architecture, &actual.architecture)
+            && fits(self.go_architecture(), actual.go_architecture())
             && (self.variant.is_empty() || actual.generation() <= self.generation())
+    }
+
+    /// Returns Go's name of the architecture. Images that scripts have made may have that of `uname -m`.
+    pub fn go_architecture(&self) -> &str {
+        go_architecture(&self.architecture)
     }
 
     /// Returns whether a processor of this platform runs `actual`. Without a variant, it has the usual one.
@@ -168,7 +173,7 @@ impl Platform {
             .split('.')
             .next()
             .and_then(|number| number.parse().ok());
-        number.unwrap_or(match self.architecture.as_str() {
+        number.unwrap_or(match self.go_architecture() {
             "arm" => 7,
             "arm64" => 8,
             _ => 1,
@@ -247,6 +252,16 @@ mod tests {
         for name in ["armory/app:1", "app:warm", "app:1-arm64", "armv:1"] {
             assert!(!arm.is_named_in(name), "{name}");
         }
+    }
+
+    #[test]
+    fn an_image_may_name_its_architecture_as_uname_does() {
+        let actual = Platform {
+            architecture: "aarch64".to_owned(),
+            ..Platform::default()
+        };
+        assert!(Platform::parse("linux/arm64/v8").equals(&actual));
+        assert!(!Platform::parse("linux/amd64").fits(&actual));
     }
 
     #[test]

@@ -129,7 +129,7 @@ fn foreign_platform(actual: &Platform) -> Option<String> {
     let host = Platform::host();
     // These processors also run programs with 32 bits.
     let runs_too = [("amd64", "386"), ("arm64", "arm")];
-    if host.fits(actual) || runs_too.contains(&(&host.architecture, &actual.architecture)) {
+    if host.fits(actual) || runs_too.contains(&(&host.architecture, actual.go_architecture())) {
         return None;
     }
     Some(format!(

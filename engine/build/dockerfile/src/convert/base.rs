@@ -366,7 +366,7 @@ impl Converter<'_> {
 /// Returns the platform of an image if it is known and needs another machine than `wanted`.
 fn other_platform(image: &Image, wanted: &pb::Platform) -> Option<pb::Platform> {
     let actual = pb::Platform {
-        architecture: image.architecture.clone(),
+        architecture: shoal_proto::platform::go_architecture(&image.architecture).to_owned(),
         os: image.os.clone(),
         variant: image.variant.clone(),
         ..pb::Platform::default()
