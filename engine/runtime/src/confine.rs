@@ -18,12 +18,14 @@ fn cannot(what: &str, error: &io::Error) -> RuntimeFailure {
     RuntimeFailure::new(FailureKind::CannotApply, format!("cannot {what}: {error}"))
 }
 
-/// Applies OOM score, I/O priority, scheduler and AppArmor profile to this process.
+/// Applies CPU affinity, OOM score, I/O priority, scheduler and AppArmor profile to this process.
 ///
 /// Must be called before the process enters the container's namespaces, because some of the
 /// settings are written to the host's `/proc`. Forked processes inherit all settings. The AppArmor
 /// profile takes effect at `execve`.
 pub(super) fn apply_to_self(oci: &Process) -> Result<(), RuntimeFailure> {
+    // A daemon that is pinned to some processors must not pin its containers. As in runc 1.3, a failure is ignored.
+    let _ = scheduling::reset_affinity();
     if let Some(score) = oci.oom_score_adj() {
         std::fs::write("/proc/self/oom_score_adj", score.to_string())
             .map_err(|error| cannot(&format!("set oom_score_adj to {score}"), &error))?;

@@ -4,6 +4,8 @@
 
 use std::io;
 
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
 /// Scheduling settings, as `sched_setattr(2)` takes them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Scheduler {
@@ -94,4 +96,14 @@ fn check(result: libc::c_long) -> io::Result<()> {
     } else {
         Ok(())
     }
+}
+
+/// Lets this thread run on all processors that its cgroup allows.
+///
+/// # Errors
+/// Changes nothing on a machine with more processors than a [`CpuSet`] holds.
+pub fn reset_affinity() -> io::Result<()> {
+    let mut all = sched_getaffinity(None)?;
+    (0..CpuSet::MAX_CPU).for_each(|processor| all.set(processor));
+    Ok(sched_setaffinity(None, &all)?)
 }

@@ -429,3 +429,46 @@ fn a_copied_mac_address_cuts_no_container_off() -> anyhow::Result<()> {
     reaches("client", "third")?;
     all_reach_each_other()
 }
+
+#[test]
+fn a_pinned_daemon_does_not_pin_its_containers() -> anyhow::Result<()> {
+    use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("pinned")?;
+    let all = sched_getaffinity(None)?;
+    let mut one = CpuSet::new();
+    one.set(sched_getcpu());
+    sched_setaffinity(None, &one)?;
+    let daemon = host.start("a", &[]);
+    sched_setaffinity(None, &all)?;
+    let daemon = daemon?;
+
+    daemon.load_image()?;
+    daemon.line("run -d --name app IMAGE sleep 999")?;
+    for line in ["run --rm IMAGE busybox nproc", "exec app busybox nproc"] {
+        let count: u32 = daemon.line(line)?.parse()?;
+        ensure!(count >= all.count(), "{line}: {count}");
+    }
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}
+
+#[test]
+fn an_import_takes_the_architecture_that_uname_prints() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("uname")?;
+    let daemon = host.start("a", &[])?;
+    let archive = host.path("root.tar");
+    std::fs::write(&archive, shoal_tests::image::busybox()?)?;
+    for (given, stored) in [("linux/x86_64", "amd64"), ("aarch64", "arm64")] {
+        daemon.line(&format!("import --platform {given} {archive} base"))?;
+        let shown = daemon.line("inspect -f {{.Architecture}} base")?;
+        ensure!(shown == stored, "{given}: {shown}");
+    }
+    daemon.stop()
+}
