@@ -142,6 +142,11 @@ mod tests {
             ("{{with .Config}}{{index .Env 1}}{{end}}", "B=2"),
             ("{{.Config.Env}}", "[A=1 B=2]"),
             ("{{.Config.Labels}}", "map[com.x:y]"),
+            ("{{with .Mounts}}a{{else with .Id}}{{.}}{{end}}", "abc"),
+            (
+                r#"{{printf "%q" .Config}}"#,
+                r#"map["Env":["A=1" "B=2"] "Labels":map["com.x":"y"]]"#,
+            ),
             ("{{.Missing}}", "<no value>"),
             (
                 "{{upper .Name | printf \"%s-%d\" \"x\"}}",

@@ -284,6 +284,20 @@ fn converted(verb: char, flags: &str, value: &Value) -> String {
             |digits| text.chars().take(digits).collect(),
         ),
         ('v' | 's', value) => show(value),
+        (_, Value::Array(items)) => {
+            let items = items.iter().map(|item| converted(verb, flags, item));
+            format!("[{}]", Vec::from_iter(items).join(" "))
+        }
+        (_, Value::Object(members)) => {
+            let member = |(key, item): (&String, &Value)| {
+                let key = converted(verb, flags, &key.as_str().into());
+                format!("{key}:{}", converted(verb, flags, item))
+            };
+            format!(
+                "map[{}]",
+                Vec::from_iter(members.iter().map(member)).join(" ")
+            )
+        }
         ('q', Value::String(text)) => format!("{text:?}"),
         ('t', Value::Bool(truth)) => truth.to_string(),
         ('d', Value::Number(number)) if number.is_i64() || number.is_u64() => {

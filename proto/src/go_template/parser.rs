@@ -130,7 +130,11 @@ impl Parser<'_> {
                 Ok(Node::If(branches))
             }
             _ => {
+                let is_with = |token: &Token| matches!(token, Token::Word(word) if word == "with");
                 let otherwise = match end {
+                    Stop::Else if keyword == "with" && self.tokens.next_if(is_with).is_some() => {
+                        vec![self.deeper(|parser| parser.block(keyword))?]
+                    }
                     Stop::Else => {
                         self.close()?;
                         let (otherwise, end) = self.nodes()?;
