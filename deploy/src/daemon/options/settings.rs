@@ -279,7 +279,9 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         options.default_runtime = name;
     }
     for option in reader.list("exec-opts") {
-        match option.split_once('=') {
+        let lower = option.to_ascii_lowercase();
+        let parts = lower.split_once('=');
+        match parts.map(|(key, value)| (key.trim(), value.trim())) {
             Some(("native.cgroupdriver", "cgroupfs")) => {}
             Some(("native.cgroupdriver", "systemd")) => reader.warn(
                 "ignoring the option native.cgroupdriver=systemd: the daemon manages cgroups itself"

@@ -243,7 +243,7 @@ fn unsupported_options_may_be_switched_off() {
     let file = r#"{"selinux-enabled": false, "userns-remap": "", "authorization-plugins": [],
         "storage-driver": "overlay2", "containerd": "/run/containerd/containerd.sock",
         "userland-proxy": false, "features": {"buildkit": true},
-        "exec-opts": ["native.cgroupdriver=systemd"], "builder": {"gc": {"enabled": true}}}"#;
+        "exec-opts": ["native.cgroupDriver = systemd"], "builder": {"gc": {"enabled": true}}}"#;
     let options = with_file(file, &["--ip6tables=false", "--rootless=false"]).expect("options");
     let idle: Vec<_> = options.idle().into_iter().map(|(key, _)| key).collect();
     assert_eq!(idle, ["containerd", "ip6tables"]);
