@@ -201,7 +201,7 @@ fn matches_value(text: &str, value: &str) -> bool {
     let pattern = without_end.unwrap_or(pattern);
 
     if !is_literal(pattern) {
-        let expression = regex::bytes::RegexBuilder::new(value)
+        let expression = regex::bytes::RegexBuilder::new(&crate::go_regex::translate(value))
             .unicode(false)
             .size_limit(1 << 20)
             .build();

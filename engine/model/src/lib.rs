@@ -23,6 +23,7 @@ pub mod event;
 pub mod exec;
 pub mod filters;
 pub mod go_json;
+pub mod go_regex;
 #[cfg(test)]
 mod golden;
 pub mod host_config;

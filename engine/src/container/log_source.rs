@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use regex::Regex;
 use serde_json::{Value, json};
+use shoal_model::go_regex;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::go_template::Template;
 
@@ -158,7 +159,7 @@ fn attributes(record: &Record, options: &LogOptions) -> Result<Vec<(String, Stri
     let pattern = |text: &Option<String>| -> Result<Option<Regex>, Failure> {
         text.as_deref()
             .filter(|text| !text.is_empty())
-            .map(Regex::new)
+            .map(|text| Regex::new(&go_regex::translate(text)))
             .transpose()
             .map_err(|error| failed(chain(&error)))
     };

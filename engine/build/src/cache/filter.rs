@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use regex::Regex;
 use shoal_model::Filters;
+use shoal_model::go_regex;
 use shoal_proto::time::Timestamp;
 use shoal_syntax::values;
 
@@ -117,7 +118,7 @@ impl Condition {
         let test = if rest.is_empty() {
             Test::Present
         } else if let Some(rest) = rest.strip_prefix("~=") {
-            let pattern = Regex::new(&value(rest)).map_err(|error| {
+            let pattern = Regex::new(&go_regex::translate(&value(rest))).map_err(|error| {
                 BuildError::invalid(format!("invalid filter {text:?}: {error}"))
             })?;
             Test::Matches(pattern)

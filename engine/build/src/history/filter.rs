@@ -3,6 +3,7 @@
 
 use regex::Regex;
 use shoal_buildkit::control::BuildHistoryRecord;
+use shoal_model::go_regex;
 use shoal_proto::time::Timestamp;
 use shoal_syntax::values;
 use tonic::Code;
@@ -106,7 +107,7 @@ fn parse_part(part: &str, now: Timestamp) -> Result<Part, BuildError> {
         "==" => Ok(Part::Equal(field, value)),
         "!=" => Ok(Part::NotEqual(field, value)),
         "" => Ok(Part::Present(field)),
-        "~=" => Regex::new(&value)
+        "~=" => Regex::new(&go_regex::translate(&value))
             .map(|regex| Part::Matches(field, regex))
             .map_err(|error| invalid(&error.to_string())),
         _ => Err(invalid("use ==, != or ~=")),

@@ -8,6 +8,7 @@ use shoal_buildkit::pb::SourceOp;
 use shoal_buildkit::sourcepolicy::{
     AttrConstraint, AttrMatch, MatchType, Policy, PolicyAction, Rule, Selector,
 };
+use shoal_model::go_regex;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use crate::BuildError;
@@ -181,7 +182,7 @@ fn pattern_of(selector: &Selector) -> Result<Regex, BuildError> {
 }
 
 fn compile(pattern: &str) -> Result<Regex, BuildError> {
-    Regex::new(pattern).map_err(|error| {
+    Regex::new(&go_regex::translate(pattern)).map_err(|error| {
         BuildError::invalid(format!("invalid pattern in the source policy: {error}"))
     })
 }
