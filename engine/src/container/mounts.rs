@@ -155,14 +155,16 @@ fn parse_bind(text: &str, volume_driver: &str) -> Result<MountRecord, Failure> {
         // A path without a source is an anonymous volume.
         [destination] => ("", destination, ""),
         [source, destination] if is_mode(destination) && source.starts_with('/') => {
-            ("", source, destination)
+            return Err(Failure::invalid(format!(
+                "invalid volume specification: '{text}': write '{source}:TARGET:{destination}'"
+            )));
         }
         [source, destination] => (source, destination, ""),
         [source, destination, mode] => (source, destination, mode),
         _ => return Err(invalid()),
     };
 
-    if destination.is_empty() || (source.is_empty() && parts.len() > 2) {
+    if destination.is_empty() || (source.is_empty() && parts.len() > 1) {
         return Err(invalid());
     }
     let destination = absolute(destination)?;
@@ -339,6 +341,8 @@ mod tests {
             "x:/",
             "x:relative",
             ":/a:ro",
+            ":/a",
+            "/a:rw",
             "/a:/b:rw,what",
             "../a:/b",
             "v:/x:rshared",
