@@ -100,6 +100,19 @@ mod tests {
     }
 
     #[test]
+    fn with_may_follow_else() {
+        let template = "{{with .A}}a{{else with .B}}{{.}}{{else}}none{{end}}";
+        assert_eq!(render(template, &json!({"A": "", "B": "b"})), "b");
+        assert_eq!(render(template, &json!({"A": "", "B": ""})), "none");
+    }
+
+    #[test]
+    fn printf_formats_each_item_of_lists_and_maps() {
+        let quoted = render(r#"{{printf "%q" .}}"#, &json!({"Cmd": ["sh", "-c"]}));
+        assert_eq!(quoted, r#"map["Cmd":["sh" "-c"]]"#);
+    }
+
+    #[test]
     fn what_people_write_for_docker() {
         let data = json!({
             "Id": "abc", "Name": "/web", "State": {"Running": true, "Pid": 42, "Health": null},
@@ -142,11 +155,6 @@ mod tests {
             ("{{with .Config}}{{index .Env 1}}{{end}}", "B=2"),
             ("{{.Config.Env}}", "[A=1 B=2]"),
             ("{{.Config.Labels}}", "map[com.x:y]"),
-            ("{{with .Mounts}}a{{else with .Id}}{{.}}{{end}}", "abc"),
-            (
-                r#"{{printf "%q" .Config}}"#,
-                r#"map["Env":["A=1" "B=2"] "Labels":map["com.x":"y"]]"#,
-            ),
             ("{{.Missing}}", "<no value>"),
             (
                 "{{upper .Name | printf \"%s-%d\" \"x\"}}",
