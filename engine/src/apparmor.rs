@@ -27,10 +27,12 @@ const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
 /// Returns whether this host can confine containers with AppArmor.
 pub(crate) fn is_enabled() -> bool {
+    is_in_kernel() && Path::new(LOADED).exists() && Path::new(PARSER).exists()
+}
+
+fn is_in_kernel() -> bool {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     enabled.is_ok_and(|text| text.starts_with('Y'))
-        && Path::new(LOADED).exists()
-        && Path::new(PARSER).exists()
 }
 
 /// Returns the profile that a container's security options select. Returns `None` if the host does not
@@ -52,12 +54,16 @@ pub(crate) fn profile(host: &HostConfig) -> Option<String> {
 /// Loads the default profile if a process with these options needs it and the kernel lacks it. Blocks.
 ///
 /// # Errors
-/// Fails if `apparmor_parser` fails.
+/// Fails if `apparmor_parser` fails, or if the kernel cannot apply the user's profile.
 pub(crate) fn load_for(host: &HostConfig) -> Result<(), Failure> {
-    if profile(host).as_deref() == Some(DEFAULT) {
-        load_default()?;
+    match profile(host).as_deref() {
+        Some(DEFAULT) => load_default(),
+        Some(name) if !is_in_kernel() => Err(Failure::invalid(format!(
+            "cannot apply the AppArmor profile {name:?}: this kernel has no AppArmor enabled; leave the option out \
+             to run the container without the profile"
+        ))),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Loads the default profile, unless the kernel has it. Blocks.

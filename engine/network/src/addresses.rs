@@ -177,20 +177,19 @@ pub(super) fn format_mac(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// Parses a unicast MAC address such as `02:42:ac:11:00:02`.
+/// Parses a unicast MAC address such as `02:42:ac:11:00:02` or `0242.ac11.0002`.
 pub fn parse_mac(text: &str) -> Result<Mac, Failure> {
     let invalid = || Failure::invalid(format!("invalid MAC address: {text}"));
-    let bytes: Vec<u8> = text
-        .split([':', '-'])
-        .map(|part| {
-            (part.len() == 2)
-                .then(|| u8::from_str_radix(part, 16).ok())
-                .flatten()
-        })
-        .collect::<Option<_>>()
-        .ok_or_else(invalid)?;
+    let groups = Vec::from_iter(text.split([':', '-', '.']));
+    let width = if text.contains('.') { 4 } else { 2 };
+    let is_group =
+        |group: &&str| group.len() == width && group.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if groups.len() * width != 12 || !groups.iter().all(is_group) {
+        return Err(invalid());
+    }
 
-    let mac: Mac = bytes.try_into().map_err(|_| invalid())?;
+    let number = u64::from_str_radix(&groups.concat(), 16).map_err(|_| invalid())?;
+    let [_, _, mac @ ..] = number.to_be_bytes();
     if mac[0] & 1 == 1 || mac == [0; 6] {
         Err(invalid())
     } else {
@@ -266,10 +265,9 @@ mod tests {
     #[test]
     fn hardware_addresses_are_read_and_written() {
         assert_eq!(format_mac(mac_of(ip("172.17.0.2"))), "02:42:ac:11:00:02");
-        assert_eq!(
-            parse_mac("02:42:AC:11:00:02").unwrap(),
-            mac_of(ip("172.17.0.2"))
-        );
+        for text in ["02:42:AC:11:00:02", "0242.ac11.0002"] {
+            assert_eq!(parse_mac(text).unwrap(), mac_of(ip("172.17.0.2")));
+        }
 
         for text in [
             "",

@@ -178,6 +178,7 @@ fn plan(
     defaults::fill_in(&options.containers, &mut host_config);
     let mut warnings = validate::supported(&mut host_config)?;
     warnings.extend(validate::host_config(&options, &config, &host_config)?);
+    warnings.extend(validate::ignored(&config, &host_config));
     let mut config = merge::merge(config, &image.config)?;
     let link_ids = links::resolve(inner, &host_config)?;
     super::files::check_hosts(inner, &host_config)?;

@@ -99,8 +99,8 @@ pub fn publish_list(
     }
 
     if host.publish_all_ports {
-        for port in config.exposed_ports.iter().flatten().map(|(port, _)| port) {
-            let (first, last, protocol) = parse_port(port)?;
+        let exposed = config.exposed_ports.iter().flatten();
+        for (first, last, protocol) in exposed.filter_map(|(port, _)| parse_port(port).ok()) {
             for container_port in first..=last {
                 if !list
                     .iter()

@@ -49,9 +49,6 @@ pub fn config(config: &ContainerConfig) -> Result<(), Failure> {
     if !config.stop_signal.is_empty() {
         signal::parse(&config.stop_signal)?;
     }
-    for port in config.exposed_ports.iter().flatten().map(|(port, _)| port) {
-        super::ports::parse_port(port)?;
-    }
     super::endpoint::check_mac(&config.mac_address)?;
     if config.hostname.len() > LONGEST_HOST_NAME || config.domainname.len() > LONGEST_HOST_NAME {
         return invalid(format!(
@@ -93,6 +90,17 @@ fn unknown_health_check(config: &ContainerConfig) -> Option<String> {
             "Unknown healthcheck type '{kind}' (expected 'CMD'): the container has no health check"
         )
     })
+}
+
+/// Returns warnings for options without an effect that Compose files have, because dockerd accepts them.
+pub fn ignored(config: &ContainerConfig, host: &HostConfig) -> Vec<String> {
+    let exposed = config.exposed_ports.iter().flatten().map(|(port, _)| port);
+    let ports = exposed
+        .filter(|port| super::ports::parse_port(port).is_err())
+        .map(|port| format!("The exposed port {port:?} is invalid and has no effect"));
+    let mode = namespaces::keeps_ids(host)
+        .then(|| format!("The user namespace mode {} has no effect", host.userns_mode));
+    ports.chain(mode).collect()
 }
 
 /// Removes limits that this host's cgroups do not support, and returns a warning for each of them.
@@ -293,6 +301,22 @@ fn extra_host(entry: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_without_an_effect_get_a_warning() {
+        let ports = ["80/tcp", "80:80"].map(|port| (port.to_owned(), Default::default()));
+        let config = ContainerConfig {
+            exposed_ports: Some(ports.into()),
+            ..ContainerConfig::default()
+        };
+        let host = HostConfig {
+            userns_mode: "keep-id:uid=5".to_owned(),
+            ..HostConfig::default()
+        };
+        namespaces::check(&config, &host).unwrap();
+        let [port, mode] = ignored(&config, &host).try_into().unwrap();
+        assert!(port.contains("80:80") && mode.contains("keep-id"));
+    }
 
     const MIB: i64 = 1024 * 1024;
 

@@ -379,6 +379,11 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
     let bridge = match reader.text("bridge").as_deref() {
         None => DefaultBridge::Own,
         Some("none") => DefaultBridge::Absent,
+        // dockerd creates the bridge of this name, so it is gone after a reboot without Docker.
+        Some("docker0") if !std::fs::exists("/proc/sys/net/ipv4/conf/docker0")? => {
+            reader.warn("ignoring the option bridge=docker0: no such link exists, so the daemon uses its own bridge");
+            DefaultBridge::Own
+        }
         Some(name) => DefaultBridge::Existing(name.to_owned()),
     };
     if bridge != DefaultBridge::Own && reader.text("bip").is_some() {

@@ -37,11 +37,13 @@ pub(super) fn rules(input: &SpecInput) -> Result<Vec<LinuxDeviceCgroup>, SpecErr
         rules.push(rule(true, *kind, *major, *minor, access)?);
     }
     for device in &input.devices {
-        let access = if device.permissions.is_empty() {
-            "rwm"
-        } else {
-            device.permissions.as_str()
-        };
+        // Compose passes on anything, such as `ro`. As in runc, other letters do not count.
+        let asked = &device.permissions;
+        let is_asked = |letter: &char| asked.is_empty() || asked.contains(*letter);
+        let access = &String::from_iter("rwm".chars().filter(is_asked));
+        if access.is_empty() {
+            continue;
+        }
         for found in find(device)? {
             rules.push(rule(
                 true,
@@ -93,13 +95,6 @@ fn find(device: &DeviceInput) -> Result<Vec<LinuxDevice>, SpecError> {
     } else {
         &device.path_in_container
     };
-    if !device
-        .permissions
-        .bytes()
-        .all(|byte| b"rwm".contains(&byte))
-    {
-        return Err(SpecError::DeviceRule(device.permissions.clone()));
-    }
     let failed = |source| SpecError::Device {
         path: device.path_on_host.clone(),
         source,

@@ -182,6 +182,7 @@ fn rlimits(ulimits: &[UlimitInput]) -> Result<Vec<PosixRlimit>, SpecError> {
 
 fn rlimit(ulimit: &UlimitInput) -> Result<PosixRlimit, SpecError> {
     let kind = match ulimit.name.to_ascii_lowercase().as_str() {
+        "as" => PosixRlimitType::RlimitAs,
         "core" => PosixRlimitType::RlimitCore,
         "cpu" => PosixRlimitType::RlimitCpu,
         "data" => PosixRlimitType::RlimitData,

@@ -312,6 +312,25 @@ fn invalid_devices_are_refused() {
 }
 
 #[test]
+fn only_known_letters_grant_access_to_a_device() {
+    let rules = |permissions: &[&str]| {
+        let devices = permissions.iter().map(|&permissions| DeviceInput {
+            path_on_host: "/dev/null".into(),
+            path_in_container: "/dev/x".into(),
+            permissions: permissions.to_owned(),
+        });
+        super::devices::rules(&SpecInput {
+            devices: devices.collect(),
+            ..input()
+        })
+        .unwrap()
+    };
+    assert_eq!(rules(&["ro"]), rules(&["r"]));
+    assert_ne!(rules(&["ro"]), rules(&[""]));
+    assert_eq!(rules(&["z"]), rules(&[]));
+}
+
+#[test]
 fn privileged_has_everything() {
     let built = build(&SpecInput {
         privileged: true,

@@ -25,7 +25,7 @@ pub(super) fn check(config: &ContainerConfig, host: &HostConfig) -> Result<(), F
     if !matches!(host.uts_mode.as_str(), "" | "host") {
         return invalid(format!("invalid UTS mode: {}", host.uts_mode));
     }
-    if !matches!(host.userns_mode.as_str(), "" | "host") {
+    if !matches!(host.userns_mode.as_str(), "" | "host") && !keeps_ids(host) {
         return invalid(format!("invalid user namespace mode: {}", host.userns_mode));
     }
     if !matches!(host.cgroupns_mode.as_str(), "" | "host" | "private") {
@@ -93,6 +93,11 @@ where
     collection
         .as_ref()
         .is_some_and(|collection| collection.into_iter().next().is_some())
+}
+
+/// Returns whether the request has Podman's mode `keep-id`. Unlike its other modes, this one asks for no isolation.
+pub(super) fn keeps_ids(host: &HostConfig) -> bool {
+    host.userns_mode.split(':').next() == Some("keep-id")
 }
 
 #[cfg(test)]

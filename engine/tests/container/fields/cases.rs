@@ -40,8 +40,8 @@ pub(super) fn config_cases() -> Vec<Case> {
         ),
         config(
             "ExposedPorts",
-            json!({"80/icmp": {}}),
-            Refused("invalid port"),
+            json!({"80:80": {}}),
+            Shows("/Config/ExposedPorts", json!({"80:80": {}})),
         ),
         config(
             "Tty",
@@ -475,9 +475,9 @@ pub(super) fn privilege_cases() -> Vec<Case> {
             json!([{
                 "PathOnHost": "/dev/null",
                 "PathInContainer": "/dev/x",
-                "CgroupPermissions": "z",
+                "CgroupPermissions": "ro",
             }]),
-            Refused("z"),
+            Prints("ls /dev/x", "/dev/x"),
         ),
         host(
             "DeviceCgroupRules",

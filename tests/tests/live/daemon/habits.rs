@@ -472,3 +472,22 @@ fn an_import_takes_the_architecture_that_uname_prints() -> anyhow::Result<()> {
     }
     daemon.stop()
 }
+
+#[test]
+fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("tolerated")?;
+    let options = r#"{"bridge": "docker0", "log-opts": {"labels-regex": "^com[\\w-.]+"},
+        "default-ulimits": {"as": {"Name": "as", "Soft": 1073741824, "Hard": 1073741824}}}"#;
+    host.write("a.json", options)?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let limit = daemon.script("--name site-1 --expose 0 -P", "ulimit -v")?;
+    ensure!(limit == "1048576", "{limit}");
+    let found = daemon.line(r"ps -a --format {{.Names}} -f name=^site[\w-.]+$")?;
+    ensure!(found == "site-1", "{found}");
+    daemon.line("rm site-1")?;
+    daemon.stop()
+}
