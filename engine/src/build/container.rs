@@ -28,6 +28,7 @@ use super::plan;
 use super::process::{StepProcess, Streams, start_failure};
 use crate::apparmor;
 use crate::cdi;
+use crate::cluster::Cluster;
 use crate::container::environment::Environment;
 use crate::container::network::Mode;
 use crate::container::record::Record;
@@ -106,6 +107,8 @@ impl StepContainer {
     }
 
     fn new(inner: &Arc<Inner>, record: Record, removes_parents: bool) -> Self {
+        let attachments =
+            network::joins_cluster(inner, &record).then(|| Cluster::hold(inner, &record.id));
         let shared = Arc::new(Shared {
             inner: Arc::clone(inner),
             id: record.id.clone(),
@@ -126,6 +129,10 @@ impl StepContainer {
                 () = owned.inner.stopping.cancelled() => owned.ending.cancel(),
             }
             owned.release().await;
+            if attachments.is_some() {
+                owned.inner.teardowns.of(&owned.id).await;
+            }
+            drop(attachments);
             owned.ended.cancel();
         });
         Self {
@@ -269,8 +276,12 @@ impl Shared {
             return Ok(());
         };
         for name in networks {
-            let attach = || network::attach_one(inner, record, &name, Vec::new());
-            inner.teardowns.patiently(attach).await?;
+            if inner.networks.has_network(&name) {
+                let attach = || network::attach_one(inner, record, &name, Vec::new());
+                inner.teardowns.patiently(attach).await?;
+            } else {
+                network::join_step(inner, record, &name).await?;
+            }
         }
         Ok(())
     }

@@ -16,7 +16,9 @@ use shoal_runtime::capabilities;
 
 pub(super) use assigned::{fill, recall, settle_connection};
 use assigned::{host_endpoint, store, store_ports};
-pub(crate) use attachment::{hold, joins_cluster, lost, lost_networks, regain, rename_attachments};
+pub(crate) use attachment::{
+    hold, join_step, joins_cluster, lost, lost_networks, regain, rename_attachments,
+};
 pub(crate) use connection::{connect, disconnect};
 use names::primary;
 pub(crate) use names::replace_ids;

@@ -1,6 +1,7 @@
 //! Tests plain containers (containers that belong to no task) on attachable overlay networks.
 
 use anyhow::ensure;
+use shoal_tests::command::run_with_input;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, live};
 use shoal_tests::wait::until;
@@ -417,5 +418,27 @@ fn the_name_of_an_overlay_network_wins_over_the_id_of_a_local_one() -> anyhow::R
         lab.ok("m1", &format!("network rm {name}"))?;
         lab.ok(host, "network rm local")?;
     }
+    lab.down()
+}
+
+#[test]
+fn build_steps_reach_containers_on_an_overlay_network() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("stepnet", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    lab.ok("m1", "network create -d overlay --attachable app")?;
+    run(&lab, "m1", "db", "--network app")?;
+
+    let step = "RUN for try in 1 2 3 4 5; do ping -c 1 -W 2 db && exit; sleep 1; done; false\n";
+    let mut build = lab.docker_command("w1", &["build", "--network", "app", "-"]);
+    build.env("DOCKER_BUILDKIT", "0");
+    run_with_input(build, format!("FROM {NAME}\n{step}{step}").as_bytes())?.ok()?;
+
+    lab.ok("m1", "rm -f db")?;
+    until(10, "the steps have released their addresses", || {
+        lab.ok("m1", "network rm app").map(drop)
+    })?;
     lab.down()
 }

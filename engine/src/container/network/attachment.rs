@@ -13,9 +13,9 @@ use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
-use super::names::{is_local, is_prefix};
+use super::names::{SHORT_ID, is_local, is_prefix};
 use super::{Mode, endpoint, fill, mode, store_ports, tell};
-use crate::cluster::{Busy, Cluster};
+use crate::cluster::{Busy, Cluster, Place};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
 use shoal_network::{EndpointInfo, OverlayAttachment, PortPublish};
@@ -148,13 +148,7 @@ pub(super) async fn join(
     ports: Vec<PortPublish>,
 ) -> Result<Vec<EndpointInfo>, Failure> {
     let record = container.record().clone();
-    let settings = record.networks.get(asked).cloned().unwrap_or_default();
-    let request = request(&record, asked, &settings)?;
-    let aliases = request.aliases.clone();
-    let cluster = inner.cluster.networks().await;
-    let cluster =
-        cluster.ok_or_else(|| Failure::not_found(format!("network {asked} not found")))?;
-    let attached = cluster.attach(request).await.map_err(refusal)?;
+    let (attached, attachment) = obtain(inner, &record, asked).await?;
     {
         let mut record = container.record();
         if attached.network_name != asked {
@@ -175,6 +169,36 @@ pub(super) async fn join(
             .insert(attached.network_name.clone(), endpoint);
     }
 
+    plug_in(inner, &record.id, attachment, ports).await
+}
+
+/// Attaches the sandbox of a build step to a cluster network. The caller holds the step's attachments.
+pub(crate) async fn join_step(inner: &Inner, record: &Record, asked: &str) -> Result<(), Failure> {
+    // A step has no name, but other nodes need one for its address.
+    let named = Record {
+        name: format!("build-{}", &record.id[..SHORT_ID]),
+        ..record.clone()
+    };
+    let (_, attachment) = obtain(inner, &named, asked).await?;
+    plug_in(inner, &record.id, attachment, Vec::new())
+        .await
+        .map(drop)
+}
+
+/// Asks the managers for a container's address on a network. Returns it with the settings of its endpoint.
+async fn obtain(
+    inner: &Inner,
+    record: &Record,
+    asked: &str,
+) -> Result<(Place, OverlayAttachment), Failure> {
+    let settings = record.networks.get(asked).cloned().unwrap_or_default();
+    let request = request(record, asked, &settings)?;
+    let aliases = request.aliases.clone();
+    let cluster = inner.cluster.networks().await;
+    let cluster =
+        cluster.ok_or_else(|| Failure::not_found(format!("network {asked} not found")))?;
+    let attached = cluster.attach(request).await.map_err(refusal)?;
+
     let link = endpoint::link_options(settings.driver_opts.iter().flatten())?;
     let attachment = OverlayAttachment {
         network: attached.network,
@@ -186,11 +210,20 @@ pub(super) async fn join(
         interface: link.interface,
         sysctls: link.sysctls,
     };
+    Ok((attached, attachment))
+}
 
+/// Creates the endpoints of an attachment in a container's sandbox.
+async fn plug_in(
+    inner: &Inner,
+    id: &str,
+    attachment: OverlayAttachment,
+    ports: Vec<PortPublish>,
+) -> Result<Vec<EndpointInfo>, Failure> {
     let attach = || {
         inner
             .networks
-            .attach_cluster(&record.id, vec![attachment.clone()], ports.clone())
+            .attach_cluster(id, vec![attachment.clone()], ports.clone())
     };
 
     inner.teardowns.patiently(attach).await
@@ -208,7 +241,7 @@ pub(super) async fn connect(
     let (running, stored) = {
         let record = container.record();
         // A short text is rather the name of another network than the beginning of an id.
-        let is_meant = |name: &String| name == network || network.len() >= super::names::SHORT_ID;
+        let is_meant = |name: &String| name == network || network.len() >= SHORT_ID;
         let stored = stored_name(&record, network).filter(is_meant);
         if let Some(earlier) = stored.as_ref().and_then(|name| record.networks.get(name)) {
             super::names::complete(&mut settings, earlier);
