@@ -36,6 +36,8 @@ struct State {
     probe: Option<Probe>,
     /// The result in a cache outside of this node, and how the cache of this node would find it.
     hit: Option<(Hit, HitRecord)>,
+    /// The files of an operation, from the moment before `probe` tells their contents.
+    found: Option<Found>,
     result: Option<Result<Found, BuildError>>,
 }
 
@@ -96,6 +98,14 @@ impl Node {
         });
     }
 
+    /// Publishes a result on this node. Cached steps behind it may end the build before [`Self::finish`] is called,
+    /// and an exported cache must contain the result then, too.
+    pub(crate) fn publish_found(&self, probe: Probe, found: &Found) {
+        self.state
+            .send_modify(|state| state.found = Some(found.clone()));
+        self.publish(probe);
+    }
+
     /// Publishes a result that lies in a cache outside of this node.
     pub(crate) fn publish_hit(&self, probe: Probe, hit: &Hit, record: HitRecord) {
         self.state.send_modify(|state| {
@@ -132,7 +142,8 @@ impl Node {
 
     /// Returns the result if the step has one by now.
     pub(crate) fn ended(&self) -> Option<Found> {
-        self.state.borrow().result.clone()?.ok()
+        let state = self.state.borrow();
+        state.found.clone().or_else(|| state.result.clone()?.ok())
     }
 
     /// Returns the result in a cache outside of this node, if the step has found one.

@@ -360,7 +360,7 @@ impl Shared {
         };
         if let Some(found) = found {
             cache.add_key(work.definition, &found);
-            node.publish(work.probe(Some(&found)));
+            node.publish_found(work.probe(Some(&found)), &found);
             node.report.end_cached();
             return Ok(Some(found));
         }
@@ -389,7 +389,7 @@ impl Shared {
             found
         };
         let found = found.map_err(|error| node.blame(error))?;
-        node.publish(work.probe(Some(&found)));
+        node.publish_found(work.probe(Some(&found)), &found);
         node.report.end();
         Ok(Some(found))
     }
