@@ -188,11 +188,14 @@ pub(super) fn take_pipes(
     {
         let flags =
             rustix::fs::OFlags::RDWR | rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::CLOEXEC;
-        let null = rustix::fs::openat(root, "dev/null", flags, rustix::fs::Mode::empty())?;
-        if rustix::fs::fstat(&null)?.st_rdev != status.st_rdev {
-            return Err(io::Error::other("/dev/null is not the null device"));
-        }
-        rustix::stdio::dup2_stdin(&null)?;
+        let is_null =
+            |file: &OwnedFd| rustix::fs::fstat(file).is_ok_and(|it| it.st_rdev == status.st_rdev);
+        let empty = match rustix::fs::openat(root, "dev/null", flags, rustix::fs::Mode::empty()) {
+            Ok(null) if is_null(&null) => null,
+            // Servers delete the device if it is their pid file. A pipe without a writer is empty, too.
+            _ => rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?.0,
+        };
+        rustix::stdio::dup2_stdin(&empty)?;
     }
     Ok(())
 }
