@@ -184,6 +184,9 @@ impl Server {
     /// Runs the main loop until the process has exited and the exit was reported to all clients.
     pub(super) fn run(&mut self) -> io::Result<()> {
         while self.exit.is_none() {
+            if self.ended.is_some() {
+                self.streams.release_terminal();
+            }
             self.poll_once(self.timeout())?;
             self.give_up_if_abandoned();
             self.release_memory();

@@ -509,3 +509,19 @@ fn exec_works_after_a_program_has_replaced_the_null_device() -> anyhow::Result<(
     daemon.line("rm -f app")?;
     daemon.stop()
 }
+
+#[test]
+fn a_terminal_outlasts_the_redirection_of_all_streams() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("hangup")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let script = "exec </dev/null >/dev/null 2>&1; sleep 0.5; echo back >/dev/tty";
+    ensure!(daemon.script("--rm -t", script)? == "back");
+    daemon.line("run -d --name app IMAGE sleep 999")?;
+    ensure!(daemon.ok(&["exec", "-t", "app", "sh", "-c", script])? == "back");
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{Gid, Mode, OFlags, Uid};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 use shoal_engine_sys::pty;
 use shoal_kit::clock::{Clock, SystemClock};
 
@@ -43,6 +44,9 @@ pub(in crate::shim) struct Streams {
     child: Option<ChildStreams>,
     console: Option<UnixListener>,
     terminal: Option<OwnedFd>,
+    /// The process's side of the terminal. Without it, the terminal would be hung up as soon as the process
+    /// redirects all of its streams.
+    slave: Option<OwnedFd>,
     stdin: Option<OwnedFd>,
     stdout: Option<OwnedFd>,
     stderr: Option<OwnedFd>,
@@ -155,6 +159,9 @@ impl Streams {
             socket.set_nonblocking(false)?;
             let master = pty::receive_descriptor(&socket)?;
             rustix::io::ioctl_fionbio(&master, true)?;
+            // The container may already have locked its terminal, which is no reason to fail.
+            let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+            self.slave = ioctl_tiocgptpeer(&master, flags).ok();
             self.terminal = Some(master);
             self.awaits_terminal = false;
         }
@@ -163,6 +170,11 @@ impl Streams {
 
     pub(super) fn terminal(&self) -> Option<BorrowedFd<'_>> {
         self.terminal.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Lets the terminal's output end, after the process has exited.
+    pub(super) fn release_terminal(&mut self) {
+        self.slave = None;
     }
 
     /// Closes the process's ends of the streams when no process will be created.
