@@ -48,6 +48,8 @@ pub(crate) struct BuiltinExec {
 struct Prepared {
     init: OwnedFd,
     init_pid: u32,
+    /// Whether the container was started in a user namespace.
+    is_remapped: bool,
     cgroup: Cgroup,
     /// Whether the shim moves the new process into the cgroup, because a fork there may fail.
     is_crowded: bool,
@@ -87,6 +89,7 @@ impl BuiltinExec {
         Ok(Prepared {
             init,
             init_pid: state.init_pid,
+            is_remapped: self.container.id_map.is_some(),
             is_crowded: cgroup
                 .free_processes()
                 .is_some_and(|free| free < FEW_PROCESSES),
@@ -197,8 +200,12 @@ fn join(
             .enter_beside(single, prepared.init_pid)
             .map_err(|error| cannot("enter the container's cgroup", &error))?;
     }
-    namespace::enter_all(prepared.init.as_fd(), prepared.init_pid)
-        .map_err(|error| cannot("enter the container's namespaces", &error))?;
+    namespace::enter_all(
+        prepared.init.as_fd(),
+        prepared.init_pid,
+        prepared.is_remapped,
+    )
+    .map_err(|error| cannot("enter the container's namespaces", &error))?;
 
     let forked = single.fork_sibling();
     match forked.map_err(|error| cannot("fork", &error))? {

@@ -191,11 +191,13 @@ fn parse_id(text: &str) -> Result<Option<u32>, UserError> {
 }
 
 /// Reads `/etc/passwd` or `/etc/group` of the container. A missing file counts as empty, because
-/// minimal images contain neither.
+/// minimal images contain neither. So does a folder or a device: `-v` mounts a folder if its source is missing, and
+/// `/dev/null` is mounted to hide a file.
 fn read(rootfs: &Directory, file: &'static str) -> Result<String, UserError> {
     let opened = match rootfs.open_file(Path::new(file)) {
         Ok(opened) => opened,
         Err(error) if matches!(error.raw_os_error(), Some(2 | 20)) => return Ok(String::new()),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => return Ok(String::new()),
         Err(source) => return Err(UserError::Read { file, source }),
     };
     read_text(opened).map_err(|source| UserError::Read { file, source })

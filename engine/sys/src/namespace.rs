@@ -5,13 +5,15 @@
     reason = "the kernel's call for new namespaces has no safe wrapper"
 )]
 
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, PidfdFlags};
-use rustix::thread::{ThreadNameSpaceType, UnshareFlags};
+use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType, UnshareFlags};
 
 /// Opens a pidfd for a process. Unlike the process id, the pidfd never refers to a later process.
 /// Fails with `ESRCH` if there is no such process.
@@ -41,16 +43,15 @@ pub fn is_alive(process: impl AsFd) -> bool {
     )
 }
 
-/// Moves the calling process into all namespaces of the process behind `pidfd`. The process joins
-/// either all of these namespaces or none. The calling process must have a single thread.
+/// Moves the calling process into the namespaces of the process behind `pidfd`. The calling process must have a
+/// single thread, and must exit after a failure.
 ///
 /// Only children of the calling process enter the PID namespace. The calling process itself stays
-/// in its PID namespace.
+/// in its PID namespace. The time namespace is joined only if it differs from the caller's.
 ///
-/// The user namespace is joined only if it differs from the caller's, because the kernel refuses to
-/// join the caller's own. The process then becomes root in the new user namespace. The time
-/// namespace, too, is joined only if it differs from the caller's.
-pub fn enter_all(pidfd: impl AsFd, pid: u32) -> io::Result<()> {
+/// `is_remapped` says that the other process was started in a user namespace. The caller then becomes root there.
+/// The caller never joins a user namespace that the other process has made itself: it lacks the container's ids.
+pub fn enter_all(pidfd: impl AsFd, pid: u32, is_remapped: bool) -> io::Result<()> {
     let mut kinds = ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::NETWORK
         | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
@@ -58,11 +59,7 @@ pub fn enter_all(pidfd: impl AsFd, pid: u32) -> io::Result<()> {
         | ThreadNameSpaceType::PROCESS_ID
         | ThreadNameSpaceType::CONTROL_GROUP;
 
-    let other_user = std::fs::read_link("/proc/self/ns/user")?
-        != std::fs::read_link(format!("/proc/{pid}/ns/user"))?;
-    if other_user {
-        kinds |= ThreadNameSpaceType::USER;
-    }
+    let user = is_remapped.then(|| first_user_namespace(pid)).transpose()?;
 
     // On kernels without time namespaces, the link `ns/time` is missing for both processes. No time
     // namespace is then joined.
@@ -72,13 +69,34 @@ pub fn enter_all(pidfd: impl AsFd, pid: u32) -> io::Result<()> {
     }
 
     rustix::thread::move_into_thread_name_spaces(pidfd.as_fd(), kinds)?;
+    let Some(user) = user else {
+        return Ok(());
+    };
+
+    rustix::thread::move_into_link_name_space(user.as_fd(), Some(LinkNameSpaceType::User))?;
     // The process has all capabilities in the new user namespace, but its user id has no mapping
     // there. Files that it creates would belong to the overflow user `nobody`. The process
     // therefore becomes root.
-    if other_user {
-        crate::process::become_user(0, 0, &[])
-    } else {
-        Ok(())
+    crate::process::become_user(0, 0, &[])
+}
+
+/// Opens the child of the caller's user namespace that contains a process, directly or in further namespaces.
+fn first_user_namespace(pid: u32) -> io::Result<File> {
+    let own = std::fs::metadata("/proc/self/ns/user")?.ino();
+    let mut namespace = File::open(format!("/proc/{pid}/ns/user"))?;
+    // The kernel nests at most 32 namespaces, and refuses to name the parent of the caller's own.
+    loop {
+        // SAFETY: the file descriptor is open, and the request takes no argument.
+        let parent = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_PARENT) };
+        if parent < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: the kernel has just opened this file descriptor, and nothing else owns it.
+        let parent = unsafe { File::from_raw_fd(parent) };
+        if parent.metadata()?.ino() == own {
+            return Ok(namespace);
+        }
+        namespace = parent;
     }
 }
 
@@ -121,7 +139,7 @@ pub fn isolate_mounts(target: &Path, keep_shared: bool) -> io::Result<()> {
 /// Joins the namespace at `path`. `kind` is its `CLONE_NEW*` flag. The kernel refuses a namespace
 /// of another kind.
 pub fn enter(path: &Path, kind: u32) -> io::Result<()> {
-    let file = std::fs::File::open(path)?;
+    let file = File::open(path)?;
     let kind = ThreadNameSpaceType::from_bits_retain(kind);
     // SAFETY: `setns` changes which namespace this thread uses. It does not affect memory or file
     // descriptors.
@@ -145,7 +163,7 @@ pub fn new_cgroup_namespace() -> io::Result<()> {
 /// capabilities that the process had when it opened the file. The process must have a single
 /// thread.
 #[derive(Debug)]
-pub struct TimeOffsets(std::fs::File);
+pub struct TimeOffsets(File);
 
 impl TimeOffsets {
     /// Opens the file. Fails if the kernel has no time namespaces.

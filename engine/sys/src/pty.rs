@@ -54,7 +54,6 @@ pub fn receive_descriptor(socket: impl AsFd) -> io::Result<OwnedFd> {
 /// at that path before it is opened (CVE-2025-52565).
 pub fn open() -> io::Result<(OwnedFd, OwnedFd)> {
     use rustix::fs::{Mode, OFlags};
-    use rustix::pty::OpenptFlags;
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let master = rustix::fs::open("/dev/pts/ptmx", flags | OFlags::NOFOLLOW, Mode::empty())?;
     let device = rustix::fs::fstat(&master)?.st_rdev;
@@ -67,12 +66,16 @@ pub fn open() -> io::Result<(OwnedFd, OwnedFd)> {
     }
 
     rustix::pty::unlockpt(&master)?;
-    let slave = rustix::pty::ioctl_tiocgptpeer(
-        &master,
-        OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC,
-    )?;
-
+    let slave = open_slave(&master)?;
     Ok((master, slave))
+}
+
+/// Opens the slave side of a terminal through its master.
+pub fn open_slave(master: impl AsFd) -> io::Result<OwnedFd> {
+    use rustix::pty::OpenptFlags;
+
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    Ok(rustix::pty::ioctl_tiocgptpeer(master, flags)?)
 }
 
 /// `DEVPTS_SUPER_MAGIC` from `linux/magic.h`.

@@ -7,6 +7,7 @@ mod firewall;
 mod folders;
 mod habits;
 mod host;
+mod programs;
 mod reboot;
 mod released;
 mod subnets;

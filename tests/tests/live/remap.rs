@@ -153,6 +153,7 @@ fn tasks_run_in_user_namespaces() -> anyhow::Result<()> {
             Ok(())
         })?;
     }
+    exec_stays_outside_a_nested_namespace(&lab)?;
     // A plain container uses the same user namespace ids. With `--userns host`, it uses the ids of
     // the host.
     let plain = lab
@@ -177,4 +178,19 @@ fn tasks_run_in_user_namespaces() -> anyhow::Result<()> {
     lab.ok("m1", "service rm web")?;
     lab.until_empty(&HOSTS)?;
     lab.down()
+}
+
+fn exec_stays_outside_a_nested_namespace(lab: &Lab) -> anyhow::Result<()> {
+    lab.ok(
+        "m1",
+        &format!("run -d --name nested --cap-add SYS_ADMIN {NAME} busybox unshare -Ur sleep 999"),
+    )?;
+    until(10, "the program has only the id 0", || {
+        let map = lab.ok("m1", "exec nested cat /proc/1/uid_map")?;
+        ensure!(map.ends_with(" 1"), "{map}");
+        Ok(())
+    })?;
+    let map = lab.ok("m1", "exec nested cat /proc/self/uid_map")?;
+    ensure!(map.split_whitespace().eq(["0", "300000", "65536"]), "{map}");
+    lab.ok("m1", "rm -f nested").map(drop)
 }

@@ -491,37 +491,3 @@ fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
     daemon.line("rm site-1")?;
     daemon.stop()
 }
-
-#[test]
-fn exec_works_after_a_program_has_replaced_the_null_device() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("null")?;
-    let daemon = host.start("a", &[])?;
-    daemon.load_image()?;
-    daemon.line("run -d --name app IMAGE sleep 999")?;
-    for damage in ["rm /dev/null", "echo text > /dev/null"] {
-        daemon.ok(&["exec", "app", "sh", "-c", damage])?;
-        let input = daemon.line("exec app cat")?;
-        ensure!(input.is_empty(), "{damage}: {input}");
-    }
-    daemon.line("rm -f app")?;
-    daemon.stop()
-}
-
-#[test]
-fn a_terminal_outlasts_the_redirection_of_all_streams() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("hangup")?;
-    let daemon = host.start("a", &[])?;
-    daemon.load_image()?;
-    let script = "exec </dev/null >/dev/null 2>&1; sleep 0.5; echo back >/dev/tty";
-    ensure!(daemon.script("--rm -t", script)? == "back");
-    daemon.line("run -d --name app IMAGE sleep 999")?;
-    ensure!(daemon.ok(&["exec", "-t", "app", "sh", "-c", script])? == "back");
-    daemon.line("rm -f app")?;
-    daemon.stop()
-}

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::{Gid, Mode, OFlags, Uid};
-use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer};
 use shoal_engine_sys::pty;
 use shoal_kit::clock::{Clock, SystemClock};
 
@@ -160,8 +159,7 @@ impl Streams {
             let master = pty::receive_descriptor(&socket)?;
             rustix::io::ioctl_fionbio(&master, true)?;
             // The container may already have locked its terminal, which is no reason to fail.
-            let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-            self.slave = ioctl_tiocgptpeer(&master, flags).ok();
+            self.slave = pty::open_slave(&master).ok();
             self.terminal = Some(master);
             self.awaits_terminal = false;
         }

@@ -1,0 +1,78 @@
+//! Tests containers whose programs change their own surroundings.
+
+use anyhow::ensure;
+
+use super::host::Host;
+use super::{live, until};
+
+#[test]
+fn exec_works_after_a_program_has_replaced_the_null_device() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("null")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --name app IMAGE sleep 999")?;
+    for damage in ["rm /dev/null", "echo text > /dev/null"] {
+        daemon.ok(&["exec", "app", "sh", "-c", damage])?;
+        let input = daemon.line("exec app cat")?;
+        ensure!(input.is_empty(), "{damage}: {input}");
+    }
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}
+
+#[test]
+fn a_terminal_outlasts_the_redirection_of_all_streams() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("hangup")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    let script = "exec </dev/null >/dev/null 2>&1; sleep 0.5; echo back >/dev/tty";
+    ensure!(daemon.script("--rm -t", script)? == "back");
+    daemon.line("run -d --name app IMAGE sleep 999")?;
+    ensure!(daemon.ok(&["exec", "-t", "app", "sh", "-c", script])? == "back");
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}
+
+#[test]
+fn exec_stays_outside_a_user_namespace_that_the_program_has_made() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("nested")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --name app --cap-add SYS_ADMIN IMAGE busybox unshare -Ur sleep 999")?;
+    until(10, "the program has only the id 0", || {
+        let map = daemon.line("exec app cat /proc/1/uid_map")?;
+        ensure!(map.ends_with(" 1"), "{map}");
+        Ok(())
+    })?;
+    let id = daemon.line("exec -u 1000 app id -u")?;
+    ensure!(id == "1000", "{id}");
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}
+
+#[test]
+fn exec_works_if_the_lists_of_users_are_no_files() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("nolists")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --name app -v /dev/null:/etc/passwd IMAGE sleep 999")?;
+    daemon.line("exec app rm -f /etc/group")?;
+    daemon.line("exec app mkdir /etc/group")?;
+    let id = daemon.line("exec -u 7:8 app id -g")?;
+    ensure!(id == "8", "{id}");
+    ensure!(daemon.line("exec -u 7:staff app true").is_err());
+    daemon.line("rm -f app")?;
+    daemon.stop()
+}
