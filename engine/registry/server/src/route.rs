@@ -36,6 +36,8 @@ pub(crate) enum Target {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
+    /// The page that load balancers check. As in registry 2, it needs no login.
+    Root,
     /// The request by which clients find out whether this is a registry.
     Version,
     /// The list of all repositories.
@@ -48,6 +50,9 @@ pub(crate) enum Route {
 
 impl Route {
     pub(crate) fn parse(path: &str) -> Result<Self, Refusal> {
+        if path == "/" {
+            return Ok(Self::Root);
+        }
         let unknown = || Refusal::missing("UNSUPPORTED", "the registry has no such page");
         let rest = path.strip_prefix("/v2").ok_or_else(unknown)?;
         let rest = match rest {
@@ -201,7 +206,7 @@ mod tests {
     #[test]
     fn nonsense_is_refused_with_the_code_of_the_specification() {
         for (path, code) in [
-            ("/", "UNSUPPORTED"),
+            ("/v1/", "UNSUPPORTED"),
             ("/v2/app", "UNSUPPORTED"),
             ("/v2/App/tags/list", "NAME_INVALID"),
             ("/v2/../etc/tags/list", "NAME_INVALID"),

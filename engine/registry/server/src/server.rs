@@ -312,6 +312,7 @@ async fn dispatch(
         };
     }
     let (repository, target) = match Route::parse(request.uri().path())? {
+        Route::Root if is_read => return Ok(json(&serde_json::json!({}))),
         Route::Version if is_read => {
             shared.access.check_login(&user, request.headers())?;
             return Ok(json(&serde_json::json!({})));

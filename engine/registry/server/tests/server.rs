@@ -453,6 +453,7 @@ async fn users_get_what_their_rights_allow() {
     assert_eq!(token(&wrong).await, "");
     for (method, path, user, status) in [
         ("GET", "/v2/", &[][..], 401),
+        ("GET", "/", &[], 200),
         ("GET", "/v2/", &guest, 401),
         ("GET", "/v2/", &bearer, 200),
         ("POST", &push, &guest, 401),
