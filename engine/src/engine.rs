@@ -191,6 +191,13 @@ impl Engine {
     /// A folder cannot be created or read, or another engine uses the data root.
     pub async fn open(mut options: EngineOptions) -> Result<Self, Failure> {
         defaults::check(&options)?;
+        // Containers that run already, or that have settings of their own, still need their daemon.
+        if let Err(failure) = defaults::check_start(&options.containers) {
+            tracing::warn!(
+                error = failure.message,
+                "containers cannot start with the daemon's defaults"
+            );
+        }
         raise_descriptor_limit();
         let made = tokio::task::spawn_blocking(move || {
             let lock = prepare_roots(&mut options)?;
@@ -350,7 +357,8 @@ impl Engine {
         if let Some(bip) = &options.bip {
             shoal_network::check_default_bridge(&bip.trunc(), &options.local_networks)?;
         }
-        defaults::check(options)
+        defaults::check(options)?;
+        defaults::check_start(&options.containers)
     }
 
     /// Changes options while the engine runs: labels, debug mode, runtimes, defaults for new

@@ -21,7 +21,7 @@ use shoal_model::remap::IdMap;
 pub use build::build;
 pub(crate) use mounts::{INIT_PATH, REPLACEABLE_IN_PROC};
 pub use mounts::{MASKED_PATHS, READ_ONLY_PATHS, THIS_PROGRAM};
-pub use process::{ExecBasis, exec_process};
+pub use process::{ExecBasis, exec_process, rlimits};
 
 use crate::cgroup::limits::Limits;
 use crate::seccomp::{Filter, Profile};

@@ -1,8 +1,12 @@
 //! Applies the daemon's defaults to containers whose configuration does not set a value.
 
-use shoal_proto::error::Failure;
+use shoal_proto::error::{Failure, chain};
+use shoal_runtime::seccomp::Filter;
+use shoal_runtime::spec::{SeccompChoice, UlimitInput, rlimits};
 
-use super::validate;
+use super::security::Security;
+use super::validate::logging::LogOptions;
+use super::{log_source, validate};
 use shoal_model::options::{ContainerDefaults, EngineOptions};
 use shoal_model::{ContainerConfig, HostConfig, Ulimit};
 
@@ -62,6 +66,14 @@ pub(crate) fn ulimits(defaults: &ContainerDefaults, host: &HostConfig) -> Option
     all
 }
 
+pub(super) fn ulimit_input(limit: &Ulimit) -> UlimitInput {
+    UlimitInput {
+        name: limit.name.clone(),
+        soft: limit.soft,
+        hard: limit.hard,
+    }
+}
+
 /// Checks that a container with the daemon's defaults would be valid. If not, returns the error
 /// that creating such a container would return.
 pub(crate) fn check(options: &EngineOptions) -> Result<(), Failure> {
@@ -71,6 +83,22 @@ pub(crate) fn check(options: &EngineOptions) -> Result<(), Failure> {
     host.dns = Some(options.containers.dns.clone());
     host.runtime.clone_from(&options.default_runtime);
     validate::host_config(options, &ContainerConfig::default(), &host).map(|_| ())
+}
+
+/// Checks the defaults that only the start of a container reads. The error names the daemon's option.
+pub(crate) fn check_start(defaults: &ContainerDefaults) -> Result<(), Failure> {
+    let invalid = |option: &str, cause: String| Failure::invalid(format!("{option}: {cause}"));
+    let mut host = HostConfig::default();
+    fill_in(defaults, &mut host);
+
+    let limits = Vec::from_iter(defaults.ulimits.iter().map(ulimit_input));
+    rlimits(&limits).map_err(|error| invalid("default-ulimits", chain(&error)))?;
+    if let SeccompChoice::Profile(profile) = Security::read(defaults, &host)?.seccomp {
+        Filter::compile(&profile, &[])
+            .map_err(|error| invalid("seccomp-profile", chain(&error)))?;
+    }
+    let log = LogOptions::read(&host.log_config)?;
+    log_source::check_syntax(&log).map_err(|failure| invalid("log-opts", failure.message))
 }
 
 #[cfg(test)]
@@ -96,6 +124,28 @@ mod tests {
             kind: kind.to_owned(),
             config,
         }
+    }
+
+    #[test]
+    fn defaults_with_which_no_container_starts_are_named() {
+        let refuses = |option: &str, change: &dyn Fn(&mut ContainerDefaults)| {
+            let mut defaults = ContainerDefaults::default();
+            check_start(&defaults).unwrap();
+            change(&mut defaults);
+            let message = check_start(&defaults).unwrap_err().message;
+            assert!(message.starts_with(option), "{message}");
+        };
+        for limit in [ulimit("nofiles", 1), ulimit("nofile", 101)] {
+            refuses("default-ulimits", &|all| all.ulimits.push(limit.clone()));
+        }
+        for option in [("env-regex", "("), ("labels-regex", "["), ("tag", "{{.ID")] {
+            refuses("log-opts", &|all| all.log = log("", &[option]));
+        }
+        let profile = SeccompDefault::Profile {
+            path: "/p.json".into(),
+            text: r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#.to_owned(),
+        };
+        refuses("seccomp-profile", &|all| all.seccomp = profile.clone());
     }
 
     #[test]

@@ -154,18 +154,26 @@ fn target(address: &Address) -> Result<Target, Failure> {
     })
 }
 
+/// Checks the syntax of the patterns and of the tag.
+pub(super) fn check_syntax(options: &LogOptions) -> Result<(), Failure> {
+    pattern(options.labels_regex.as_deref())?;
+    pattern(options.env_regex.as_deref())?;
+    let tag = Template::parse(options.tag.as_deref().unwrap_or_default());
+    tag.map(drop)
+        .map_err(|reason| failed(format_args!("log-tag: {reason}")))
+}
+
+fn pattern(text: Option<&str>) -> Result<Option<Regex>, Failure> {
+    text.filter(|text| !text.is_empty())
+        .map(|text| Regex::new(&go_regex::translate(text)))
+        .transpose()
+        .map_err(|error| failed(chain(&error)))
+}
+
 /// Returns the labels and environment variables that the log options select, sorted by name.
 fn attributes(record: &Record, options: &LogOptions) -> Result<Vec<(String, String)>, Failure> {
-    let pattern = |text: &Option<String>| -> Result<Option<Regex>, Failure> {
-        text.as_deref()
-            .filter(|text| !text.is_empty())
-            .map(|text| Regex::new(&go_regex::translate(text)))
-            .transpose()
-            .map_err(|error| failed(chain(&error)))
-    };
-
-    let label_pattern = pattern(&options.labels_regex)?;
-    let variable_pattern = pattern(&options.env_regex)?;
+    let label_pattern = pattern(options.labels_regex.as_deref())?;
+    let variable_pattern = pattern(options.env_regex.as_deref())?;
     let wanted = |names: &[String], pattern: &Option<Regex>, name: &str| {
         names.iter().any(|wanted| wanted == name)
             || pattern

@@ -19,7 +19,7 @@ use shoal_network::Sandbox;
 use shoal_runtime::cgroup::limits::{DeviceWeight, Limits, Throttle};
 use shoal_runtime::spec::{
     CapabilityChange, DeviceInput, MountInput, MountKind as SpecMount, NamespaceMode, Propagation,
-    Shm, SpecInput, THIS_PROGRAM, UlimitInput,
+    Shm, SpecInput, THIS_PROGRAM,
 };
 use shoal_runtime::user::ContainerUser;
 
@@ -96,11 +96,7 @@ pub(crate) fn describe(
         ulimits: super::defaults::ulimits(&inner.current().containers, host)
             .iter()
             .flatten()
-            .map(|limit| UlimitInput {
-                name: limit.name.clone(),
-                soft: limit.soft,
-                hard: limit.hard,
-            })
+            .map(super::defaults::ulimit_input)
             .collect(),
         sysctls: host.sysctls.clone().unwrap_or_default(),
         oom_score_adj: oom_score(host.oom_score_adj),

@@ -424,6 +424,12 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
              has defaults"
         );
     }
+    let ipv6 = driver_options
+        .values()
+        .find_map(|options| options.get("com.docker.network.enable_ipv6"));
+    if ipv6.is_some_and(|value| value.starts_with(['t', 'T', '1'])) {
+        reader.warn("ignoring enable_ipv6 in default-network-opts: networks have only IPv4");
+    }
     Ok(LocalNetworkOptions {
         bridge,
         fixed_cidr: reader.parsed("fixed-cidr")?,

@@ -176,7 +176,8 @@ fn capability_sets(names: &[String]) -> Result<LinuxCapabilities, SpecError> {
     Ok(sets)
 }
 
-fn rlimits(ulimits: &[UlimitInput]) -> Result<Vec<PosixRlimit>, SpecError> {
+/// Converts ulimits. Fails for an unknown name, and for a soft limit above the hard one.
+pub fn rlimits(ulimits: &[UlimitInput]) -> Result<Vec<PosixRlimit>, SpecError> {
     ulimits.iter().map(rlimit).collect()
 }
 
