@@ -117,6 +117,13 @@ const BSD: &[(&str, Column)] = &[
     ("TIME", Column::TimeBsd),
     ("COMMAND", Column::Args),
 ];
+const SHORT_BSD: &[(&str, Column)] = &[
+    ("PID", Column::Pid),
+    ("TTY", Column::Tty),
+    ("STAT", Column::State),
+    ("TIME", Column::TimeBsd),
+    ("COMMAND", Column::Args),
+];
 const SHORT: &[(&str, Column)] = &[
     ("PID", Column::Pid),
     ("TTY", Column::Tty),
@@ -211,6 +218,8 @@ impl Listing {
                 return Err(Failure::invalid(format!(
                     "ps: unsupported option {word}: use -ef, aux, or -o with a list of columns"
                 )));
+            } else if format == SHORT && (!has_dash || letters.contains('x')) {
+                format = SHORT_BSD;
             }
         }
 
@@ -582,6 +591,10 @@ mod tests {
             ]
         );
         assert_eq!(table("-ef", &host(), &[]).unwrap().titles, top.titles);
+
+        let top = table("axww", &host(), std::slice::from_ref(&process)).unwrap();
+        assert_eq!(top.titles, ["PID", "TTY", "STAT", "TIME", "COMMAND"]);
+        assert_eq!(top.processes[0][4], "prog -x");
 
         let top = table("aux", &host(), std::slice::from_ref(&process)).unwrap();
         assert_eq!(top.titles[2..4], ["%CPU", "%MEM"]);
