@@ -118,6 +118,17 @@ impl NetworkController {
         lock(&self.core.state).network(name).is_ok()
     }
 
+    /// Returns whether a text begins the id of one or several local networks, and is the name or id of none.
+    pub fn is_id_prefix(&self, text: &str) -> bool {
+        if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return false;
+        }
+        match lock(&self.core.state).network(text) {
+            Ok(network) => network.name != text && network.id != text,
+            Err(failure) => failure.kind != ErrorKind::NotFound,
+        }
+    }
+
     /// Returns the id and the name of the local network with this name, id or prefix of an id.
     pub fn id_and_name(&self, wanted: &str) -> Option<(String, String)> {
         let state = lock(&self.core.state);

@@ -276,12 +276,7 @@ impl Shared {
             return Ok(());
         };
         for name in networks {
-            if inner.networks.has_network(&name) {
-                let attach = || network::attach_one(inner, record, &name, Vec::new());
-                inner.teardowns.patiently(attach).await?;
-            } else {
-                network::join_step(inner, record, &name).await?;
-            }
+            network::join_step(inner, record, &name).await?;
         }
         Ok(())
     }

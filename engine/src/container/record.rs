@@ -64,7 +64,7 @@ pub struct Record {
     /// task receives its addresses from the manager.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub places: BTreeMap<String, ClusterEndpoint>,
-    /// Ids of the local networks that the client has given by their ids, by network name.
+    /// Ids of the networks that the client has given by their ids, by network name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub network_ids: BTreeMap<String, String>,
     /// Ids of the targets of links on the default bridge, by alias. Older records lack them.

@@ -428,17 +428,79 @@ fn build_steps_reach_containers_on_an_overlay_network() -> anyhow::Result<()> {
     }
     let lab = Lab::up("stepnet", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
-    lab.ok("m1", "network create -d overlay --attachable app")?;
-    run(&lab, "m1", "db", "--network app")?;
+    // The name also begins the id of a local network.
+    let name = &lab.ok("w1", "network create local")?[..8];
+    lab.ok(
+        "m1",
+        &format!("network create -d overlay --attachable {name}"),
+    )?;
+    run(&lab, "m1", "db", &format!("--network {name}"))?;
 
     let step = "RUN for try in 1 2 3 4 5; do ping -c 1 -W 2 db && exit; sleep 1; done; false\n";
-    let mut build = lab.docker_command("w1", &["build", "--network", "app", "-"]);
+    let mut build = lab.docker_command("w1", &["build", "--network", name, "-"]);
     build.env("DOCKER_BUILDKIT", "0");
     run_with_input(build, format!("FROM {NAME}\n{step}{step}").as_bytes())?.ok()?;
 
     lab.ok("m1", "rm -f db")?;
     until(10, "the steps have released their addresses", || {
-        lab.ok("m1", "network rm app").map(drop)
+        lab.ok("m1", &format!("network rm {name}")).map(drop)
     })?;
+    lab.down()
+}
+
+#[test]
+fn an_overlay_network_is_found_by_a_name_that_begins_several_ids() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("twoids", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let mut digits = std::collections::BTreeSet::new();
+    let name = loop {
+        let id = lab.ok("m1", &format!("network create n{}", digits.len()))?;
+        if let Some(digit) = digits.replace(id[..1].to_owned()) {
+            break digit;
+        }
+    };
+    run(&lab, "m1", "app", "--network n0")?;
+    let connect = || lab.docker("m1", &["network", "connect", &name, "app"]);
+    connect()?.refused()?;
+
+    let create = "network create -d overlay --attachable --subnet 10.77.0.0/24";
+    lab.ok("m1", &format!("{create} {name}"))?;
+    connect()?.ok()?;
+    lab.ok("m1", "restart app")?;
+    let addresses = inside(&lab, "m1", "app", "ip -o -4 address")?;
+    ensure!(addresses.contains("10.77.0."), "{addresses}");
+    lab.ok("m1", &format!("network disconnect {name} app"))?;
+    lab.ok("m1", &format!("network rm {name}"))?;
+    lab.down()
+}
+
+#[test]
+fn a_namesake_replaces_no_overlay_network_that_was_given_by_id() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("overlayid", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    let create = "network create -d overlay --attachable app";
+    let id = lab.ok("m1", create)?;
+    run(&lab, "m1", "by-id", &format!("--network {id}"))?;
+    run(&lab, "m1", "by-name", "--network app")?;
+    lab.ok("m1", "restart by-id")?;
+    reaches(&lab, "m1", "by-id", "by-name")?;
+
+    for namesake in ["network create app", create] {
+        lab.ok("m1", "stop by-id by-name")?;
+        lab.ok("m1", "network rm app")?;
+        lab.ok("m1", namesake)?;
+        lab.ok("m1", "start by-name")?;
+        let refused = lab.docker("m1", &["start", "by-id"])?.refused()?;
+        ensure!(refused.contains("network connect app by-id"), "{refused}");
+    }
+    lab.ok("m1", "network connect app by-id")?;
+    lab.ok("m1", "start by-id")?;
+    reaches(&lab, "m1", "by-id", "by-name")?;
     lab.down()
 }

@@ -190,18 +190,16 @@ pub(super) async fn connect(context: Arc<Context>, mut request: Request) -> Answ
     Ok(empty(StatusCode::OK))
 }
 
-/// Returns whether a text is the name of an overlay network, and not of a local one. A name such as `db` has priority
-/// over a local network whose id begins so.
+/// Returns whether a text such as `db` begins the id of a local network, but is the name of an overlay network, which
+/// has priority.
 fn names_overlay(context: &Context, text: &str) -> bool {
     let networks = context.engine.networks();
     let controller = networks.controller();
-    let local = controller.id_and_name(text);
-    let may_be_id = text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if !may_be_id || local.is_some_and(|(id, name)| id == text || name == text) {
+    if !controller.is_id_prefix(text) {
         return false;
     }
     match context.node.manager() {
-        Some(manager) => manager.local().networks().any(|one| one.spec.name == text),
+        Some(manager) => manager.local().network_by_name(text).is_some(),
         None => controller
             .cluster_networks()
             .iter()

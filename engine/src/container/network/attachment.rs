@@ -13,8 +13,8 @@ use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
-use super::names::{SHORT_ID, is_local, is_prefix};
-use super::{Mode, endpoint, fill, mode, store_ports, tell};
+use super::names::{SHORT_ID, gone, is_local, is_prefix, overlay_id};
+use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster, Place};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
@@ -51,16 +51,26 @@ pub(super) async fn namesake(
     if !is_prefix(inner, name) || container.record().internal.task.is_some() {
         return Ok(None);
     }
-    if let Some(known) = container.record().places.get(name) {
-        return Ok(Some(*known));
+    let record = container.record().clone();
+    match record.places.get(name) {
+        Some(known) => Ok(Some(*known)),
+        None => attach_by_name(inner, &record, name).await,
     }
+}
+
+/// Asks the managers for an address on the overlay network with exactly this name, if there is one.
+async fn attach_by_name(
+    inner: &Inner,
+    record: &Record,
+    name: &str,
+) -> Result<Option<ClusterEndpoint>, Failure> {
     let Some(cluster) = inner.cluster.networks().await else {
         return Ok(None);
     };
     let wish = AttachmentWish {
         network: name.to_owned(),
-        container_id: container.id.clone(),
-        name: container.name(),
+        container_id: record.id.clone(),
+        name: record.name.clone(),
         aliases: Vec::new(),
         addr: None,
         last_addr: None,
@@ -128,7 +138,7 @@ fn request(
         options.aliases.push(hostname.clone());
     }
     Ok(AttachmentWish {
-        network: name.to_owned(),
+        network: overlay_id(record, name).unwrap_or(name).to_owned(),
         container_id: record.id.clone(),
         name: record.name.clone(),
         aliases: options.aliases,
@@ -152,6 +162,10 @@ pub(super) async fn join(
     {
         let mut record = container.record();
         if attached.network_name != asked {
+            let id = attached.network.to_string();
+            if id.starts_with(asked) {
+                record.network_ids.insert(attached.network_name.clone(), id);
+            }
             record.places.remove(asked);
             if let Some(settings) = record.networks.remove(asked) {
                 record
@@ -172,13 +186,24 @@ pub(super) async fn join(
     plug_in(inner, &record.id, attachment, ports).await
 }
 
-/// Attaches the sandbox of a build step to a cluster network. The caller holds the step's attachments.
-pub(crate) async fn join_step(inner: &Inner, record: &Record, asked: &str) -> Result<(), Failure> {
+/// Attaches the sandbox of a build step to a local or a cluster network. The caller holds the step's attachments.
+pub(crate) async fn join_step(
+    inner: &Arc<Inner>,
+    record: &Record,
+    asked: &str,
+) -> Result<(), Failure> {
     // A step has no name, but other nodes need one for its address.
     let named = Record {
         name: format!("build-{}", &record.id[..SHORT_ID]),
         ..record.clone()
     };
+    let is_overlay =
+        is_doubtful(inner, asked) && attach_by_name(inner, &named, asked).await?.is_some();
+    if !is_overlay && inner.networks.has_network(asked) {
+        let attach = || attach_one(inner, record, asked, Vec::new());
+        return inner.teardowns.patiently(attach).await.map(drop);
+    }
+
     let (_, attachment) = obtain(inner, &named, asked).await?;
     plug_in(inner, &record.id, attachment, Vec::new())
         .await
@@ -197,7 +222,13 @@ async fn obtain(
     let cluster = inner.cluster.networks().await;
     let cluster =
         cluster.ok_or_else(|| Failure::not_found(format!("network {asked} not found")))?;
-    let attached = cluster.attach(request).await.map_err(refusal)?;
+    let attached = match (cluster.attach(request).await, overlay_id(record, asked)) {
+        (Err(failure), Some(id)) if failure.kind == ErrorKind::NotFound => {
+            Err(gone(record, asked, id))
+        }
+        (other, _) => other,
+    };
+    let attached = attached.map_err(refusal)?;
 
     let link = endpoint::link_options(settings.driver_opts.iter().flatten())?;
     let attachment = OverlayAttachment {
@@ -248,6 +279,7 @@ pub(super) async fn connect(
         }
         (record.state.phase.has_process(), stored)
     };
+    let asked = network;
     let network = stored.as_deref().unwrap_or(network);
 
     if stored.is_some() && running {
@@ -262,6 +294,7 @@ pub(super) async fn connect(
         let mut record = container.record();
         record.networks_before = running.then(|| record.networks.keys().cloned().collect());
         record.networks.insert(network.to_owned(), settings);
+        record.network_ids.remove(asked);
     }
 
     if running {

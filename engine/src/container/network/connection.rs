@@ -38,14 +38,13 @@ pub(crate) async fn connect(
     let _keeps_attachments =
         attachment::is_doubtful(inner, network).then(|| Cluster::hold(inner, &container.id));
     let is_overlay = match &found {
-        Ok(_) => attachment::namesake(inner, container, network)
+        Err(failure) if failure.kind == ErrorKind::NotFound => inner.cluster.is_inside(),
+        _ => attachment::namesake(inner, container, network)
             .await?
             .is_some(),
-        Err(failure) => failure.kind == ErrorKind::NotFound && inner.cluster.is_inside(),
     };
     if is_overlay {
         check_alone(&container.record(), network)?;
-        container.record().network_ids.remove(network);
         return attachment::connect(inner, container, network, settings).await;
     }
     let found = found?;

@@ -13,13 +13,13 @@ pub(super) const SHORT_ID: usize = 12;
 /// Returns whether a short text begins the id of a local network. It may also be the name of an overlay network, such
 /// as `db`, which has priority.
 pub(super) fn is_prefix(inner: &Inner, asked: &str) -> bool {
-    let begins = |(id, name): (String, String)| name != asked && id.starts_with(asked);
-    asked.len() < SHORT_ID && inner.networks.id_and_name(asked).is_some_and(begins)
+    asked.len() < SHORT_ID && inner.networks.is_id_prefix(asked)
 }
 
 /// Returns whether a network of a container is a local one.
 pub(super) fn is_local(inner: &Inner, record: &Record, name: &str) -> bool {
     inner.networks.has_network(name)
+        && overlay_id(record, name).is_none()
         && !(record.places.contains_key(name) && is_prefix(inner, name))
 }
 
@@ -87,16 +87,29 @@ pub(super) fn note_id(record: &mut Record, asked: &str, id: &str, name: &str) {
     }
 }
 
-/// Fails if a network that was given by its id is gone. Another one of its name may be less isolated.
+/// Fails if a local network that was given by its id is gone. Another one of its name may be less isolated.
 pub(super) fn check_ids(inner: &Inner, record: &Record) -> Result<(), Failure> {
     let mut all = record.network_ids.iter();
-    match all.find(|(_, id)| !inner.networks.has_network(id)) {
-        Some((name, id)) => Err(Failure::not_found(format!(
-            "network {id} not found: to use a new network {name}, run 'docker network connect {name} {}'",
-            record.name
-        ))),
+    match all
+        .find(|(name, id)| overlay_id(record, name).is_none() && !inner.networks.has_network(id))
+    {
+        Some((name, id)) => Err(gone(record, name, id)),
         None => Ok(()),
     }
+}
+
+/// Returns the id of an overlay network of the container, if the client has given that network by its id.
+pub(super) fn overlay_id<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
+    let id = record.network_ids.get(name)?;
+    (record.places.get(name)?.network.to_string() == *id).then_some(id)
+}
+
+/// Returns the failure for a network that was given by its id, and exists no longer.
+pub(super) fn gone(record: &Record, name: &str, id: &str) -> Failure {
+    Failure::not_found(format!(
+        "network {id} not found: to use a new network {name}, run 'docker network connect {name} {}'",
+        record.name
+    ))
 }
 
 /// Returns the name of the network that the container's network mode selects, unless the container has left it.
