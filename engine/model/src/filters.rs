@@ -2,6 +2,7 @@
 //! if it matches at least one value of every filter.
 
 mod instant;
+mod pattern;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,6 +11,8 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use shoal_proto::error::Failure;
+
+use pattern::matches_value;
 
 /// Filters of a list request, a prune request or an event subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -184,46 +187,6 @@ impl Filters {
             _ => Err(Failure::invalid(format!("invalid filter '{name}'"))),
         }
     }
-}
-
-/// Returns whether `text` equals `value` or matches `value` as a regular expression.
-fn matches_value(text: &str, value: &str) -> bool {
-    if text == value {
-        return true;
-    }
-
-    let without_start = value.strip_prefix('^');
-    let anchored_start = without_start.is_some();
-    let pattern = without_start.unwrap_or(value);
-
-    let without_end = pattern.strip_suffix('$');
-    let anchored_end = without_end.is_some();
-    let pattern = without_end.unwrap_or(pattern);
-
-    if !is_literal(pattern) {
-        let expression = regex::bytes::RegexBuilder::new(&crate::go_regex::translate(value))
-            .unicode(false)
-            .size_limit(1 << 20)
-            .build();
-        return expression.is_ok_and(|expression| expression.is_match(text.as_bytes()));
-    }
-
-    // Literal text with optional anchors is the usual filter. Comparing strings is faster than
-    // compiling a regular expression.
-    match (anchored_start, anchored_end) {
-        (true, true) => text == pattern,
-        (true, false) => text.starts_with(pattern),
-        (false, true) => text.ends_with(pattern),
-        (false, false) => text.contains(pattern),
-    }
-}
-
-/// Returns whether `pattern` contains only characters without a special meaning in regular
-/// expressions.
-fn is_literal(pattern: &str) -> bool {
-    pattern
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"_-/:@%= ".contains(&byte))
 }
 
 #[cfg(test)]
