@@ -131,6 +131,8 @@ fn a_refused_join_has_a_reason() -> anyhow::Result<()> {
     for (token, expected) in [
         (&*wrong, "wrong"),
         (&*foreign, "another cluster"),
+        // A token of Swarm has the same form.
+        (&*foreign, "can't join clusters of Docker's Swarm"),
         (&*rotated, "rotated"),
         ("nonsense", "token"),
     ] {

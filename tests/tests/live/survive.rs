@@ -453,3 +453,45 @@ fn a_lost_majority_is_named_by_docker_info() -> anyhow::Result<()> {
     })?;
     lab.down()
 }
+
+#[test]
+fn the_log_says_once_that_a_manager_is_away_and_back() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up("awaylog", 3, 0)?;
+    let leader = leader(&lab, "m1")?;
+    let away = if leader == "m3" { "m2" } else { "m3" };
+    let address = node_address(&lab, away)?;
+    let log = || std::fs::read_to_string(format!("{}/{leader}/daemon.log", lab.dir()));
+    let start = log()?.len();
+    let says_once = |text: &str| {
+        let log = log()?.split_off(start);
+        let is_meant = |line: &&str| {
+            [text, away, &address]
+                .iter()
+                .all(|part| line.contains(part))
+        };
+        ensure!(log.lines().filter(is_meant).count() == 1, "{log}");
+        ensure!(log.lines().count() < 20, "{log}");
+        Ok(())
+    };
+
+    lab.shoal(&["kill", away, "-9"])?.ok()?;
+    until(20, "the log names the manager", || {
+        says_once("a manager does not answer")
+    })?;
+    // The leader tries to send each change.
+    for round in 0..20 {
+        lab.ok(
+            &leader,
+            &format!("node update --label-add round={round} m1"),
+        )?;
+    }
+    lab.shoal(&["start", away])?.ok()?;
+    until(30, "the manager is back", || {
+        says_once("a manager answers again")
+    })?;
+    says_once("a manager does not answer")?;
+    lab.down()
+}

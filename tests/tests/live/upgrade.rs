@@ -232,9 +232,15 @@ fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.accepts_all_requests("old-leader")?;
 
     cluster.install(others[1], &new)?;
-    cluster.install(first, old)?;
+    // A leader may win the election after its restart.
+    for _ in 0..5 {
+        cluster.install(first, old)?;
+        if cluster.leader()? != first {
+            break;
+        }
+    }
     let second = cluster.leader()?;
-    ensure!(second != first, "{first} still leads after its restart");
+    ensure!(second != first, "{first} still leads after its restarts");
     cluster.accepts_all_requests("new-leader")?;
 
     // Until the last manager is new, each one can return.

@@ -238,7 +238,7 @@ mod tests {
     use shoal_proto::spec::Protocol;
     use tokio::io::AsyncReadExt;
 
-    use super::super::Relay;
+    use super::super::{LINGER, Relay, skip};
     use super::*;
 
     /// Returns a relay, and the client's and the container's end of a connection through it.
@@ -280,6 +280,41 @@ mod tests {
         let (relay, mut client, mut server) = connection().await;
         drop(relay);
         transfer(&mut server, &mut client).await;
+    }
+
+    #[tokio::test]
+    async fn the_connections_of_a_closed_port_end() {
+        let (relay, mut client, _server) = connection().await;
+        drop(relay);
+        skip(2 * LINGER).await;
+        let end = tokio::time::timeout(LINGER / 2, client.read_u8()).await;
+        assert_eq!(
+            end.unwrap().unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
+    }
+
+    #[tokio::test]
+    async fn a_half_closed_connection_lasts_as_long_as_its_peer() {
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut peer = TcpStream::connect(port.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (own, _) = port.accept().await.unwrap();
+        peer.shutdown().await.unwrap();
+
+        tokio::time::pause();
+        let wait = || {
+            tokio::time::timeout(
+                100 * HALF_CLOSED_INTERVAL,
+                until_gone(&own, std::future::pending()),
+            )
+        };
+        wait().await.unwrap_err();
+        reset(&peer);
+        drop(peer);
+        own.ready(Interest::ERROR).await.unwrap();
+        wait().await.unwrap();
     }
 
     #[tokio::test]

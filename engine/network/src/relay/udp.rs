@@ -183,8 +183,37 @@ async fn relay_answers(server: Arc<UdpSocket>, socket: Weak<UdpSocket>, to: Flow
 mod tests {
     use shoal_proto::spec::Protocol;
 
-    use super::super::Relay;
+    use super::super::{Relay, skip};
     use super::*;
+
+    #[tokio::test]
+    async fn a_client_keeps_its_container_until_it_is_silent() {
+        let bind = async || UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let servers = [bind().await, bind().await];
+        let ports = servers
+            .each_ref()
+            .map(|one| one.local_addr().unwrap().port());
+        let targets = ports.map(|port| SocketAddrV4::new([127, 0, 0, 1].into(), port));
+        let socket = bind().await.into_std().unwrap();
+        let client = bind().await;
+        client.connect(socket.local_addr().unwrap()).await.unwrap();
+        let _relay = Relay::start(socket.into(), Protocol::Udp, &targets).unwrap();
+        let receiver = async || {
+            client.send(b"?").await.unwrap();
+            tokio::select! {
+                _ = servers[0].recv(&mut []) => 0,
+                _ = servers[1].recv(&mut []) => 1,
+            }
+        };
+
+        let first = receiver().await;
+        for _ in 0..4 {
+            skip(IDLE_TIMEOUT * 2 / 5).await;
+            assert_eq!(receiver().await, first);
+        }
+        skip(IDLE_TIMEOUT * 3).await;
+        assert_ne!(receiver().await, first);
+    }
 
     #[tokio::test]
     async fn answers_come_from_the_address_that_the_client_has_written_to() {
