@@ -44,6 +44,8 @@ pub enum Outcome {
     Fetched,
     Prepared(ContainerStatus),
     Started(ContainerStatus),
+    /// The start has failed, and has left this container, whose exit code tells the kind of failure.
+    Unstarted(Failure, ContainerStatus),
     Healthy,
     Exited(Exit),
     Stopped(ContainerStatus),
@@ -158,6 +160,10 @@ impl Life {
                 self.container = Some(container);
                 self.state = self.state.max(TaskState::Starting);
                 true
+            }
+            Outcome::Unstarted(failure, container) => {
+                self.container = Some(container);
+                self.failed(operation, &failure)
             }
             Outcome::Healthy => self.enter(TaskState::Running, "started"),
             Outcome::Exited(exit) => self.exited(exit),

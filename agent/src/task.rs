@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::assignments::Assignments;
-use crate::executor::{Controller, End};
+use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
 use crate::reporter::Reporter;
 
@@ -180,7 +180,7 @@ async fn carry_out<C: Controller>(
         Operation::Observe => controller.observe().await.map(Outcome::Observed),
         Operation::Fetch => controller.fetch().await.map(|()| Outcome::Fetched),
         Operation::Prepare => controller.prepare().await.map(Outcome::Prepared),
-        Operation::Start => controller.start().await.map(Outcome::Started),
+        Operation::Start => start(controller).await,
         Operation::Healthy => {
             let end = controller.healthy().await;
             end.map(|end| end.map_or(Outcome::Healthy, ended))
@@ -195,6 +195,18 @@ async fn carry_out<C: Controller>(
         }
     };
     result.unwrap_or_else(Outcome::Failed)
+}
+
+async fn start<C: Controller>(controller: &mut C) -> Result<Outcome, Failure> {
+    let failure = match controller.start().await {
+        Ok(container) => return Ok(Outcome::Started(container)),
+        Err(failure) => failure,
+    };
+    // Scripts take the exit code 0 of a finished task for a success.
+    match controller.observe().await {
+        Ok(Observed::Created(container)) => Ok(Outcome::Unstarted(failure, container)),
+        _ => Err(failure),
+    }
 }
 
 async fn remove<C: Controller>(controller: &mut C, task: TaskId, shared: &Shared) {

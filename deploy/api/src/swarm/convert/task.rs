@@ -291,6 +291,8 @@ pub(crate) fn task<'a>(
             },
             addresses: attachment.addr.iter().map(ToString::to_string).collect(),
         });
+    // Ansible reads the container of each task, also of a rejected one.
+    let has_ended = status.state.is_terminal();
     let open_ports = status.ports.iter().filter(|_| !status.state.is_terminal());
     model::Task {
         id: task.id.to_string(),
@@ -312,7 +314,8 @@ pub(crate) fn task<'a>(
                     container_id: container.container_id.clone(),
                     pid: container.pid,
                     exit_code: container.exit_code.unwrap_or(0),
-                }),
+                })
+                .or_else(|| has_ended.then(model::ContainerStatus::default)),
             port_status: model::PortStatus {
                 ports: open_ports.map(service::port_json).collect(),
             },
