@@ -311,6 +311,7 @@ impl Core {
         let subnet = match requested.subnet {
             Some(subnet) => {
                 check_overlap(&subnet, lock(&self.state).networks.values())?;
+                self.check_overlays(&subnet)?;
                 subnet
             }
             None => self.free_subnet(None)?,

@@ -437,6 +437,9 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
     Ok(())
 }
 
+pub(super) const POOL_OVERLAPS: &str =
+    "invalid pool request: Pool overlaps with other one on this address space";
+
 /// Checks that a requested subnet overlaps with no other network. Fails with dockerd's error
 /// message.
 pub(super) fn check_overlap<'a>(
@@ -451,8 +454,7 @@ pub(super) fn check_overlap<'a>(
     });
 
     if clash {
-        let message = "invalid pool request: Pool overlaps with other one on this address space";
-        return Err(Failure::new(ErrorKind::PermissionDenied, message));
+        return Err(Failure::new(ErrorKind::PermissionDenied, POOL_OVERLAPS));
     }
 
     Ok(())

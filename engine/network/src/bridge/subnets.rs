@@ -10,11 +10,12 @@ use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_model::options::AddressPool;
+use shoal_proto::error::{ErrorKind, Failure};
 
 use super::BRIDGE_ALIAS;
 use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_size};
 use crate::core::Core;
-use crate::definition::Bridge;
+use crate::definition::{Bridge, POOL_OVERLAPS};
 use crate::error::{NetworkError, Result};
 use crate::state::lock;
 
@@ -63,6 +64,24 @@ impl Core {
 
         let cluster = cluster.filter_map(|network| network.record.subnet);
         Ok(routed.chain(local).chain(cluster).collect())
+    }
+
+    /// Fails if a subnet overlaps an overlay network that this node uses: a container could reach only one of both.
+    /// The routing mesh does not count, because users cannot join it.
+    pub(super) fn check_overlays(&self, subnet: &Ipv4Net) -> Result<()> {
+        let state = lock(&self.state);
+        let all = state
+            .cluster
+            .iter()
+            .flat_map(|cluster| cluster.networks.values());
+        let clash = all
+            .map(|network| &network.record)
+            .find(|one| !one.ingress && one.subnet.is_some_and(|other| overlap(&other, subnet)));
+        let Some(overlay) = clash else {
+            return Ok(());
+        };
+        let message = format!("{POOL_OVERLAPS}: overlay network {}", overlay.name);
+        Err(Failure::new(ErrorKind::PermissionDenied, message).into())
     }
 
     /// Returns whether the default bridge can keep its subnet. While the bridge did not exist, another
