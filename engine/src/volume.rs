@@ -31,7 +31,7 @@ use shoal_proto::time::Timestamp;
 use shoal_image::folders::{open_or_make, remove_leftover};
 use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, VolumesPruneReport};
 
-mod name;
+pub(crate) mod name;
 mod options;
 mod server;
 

@@ -209,7 +209,7 @@ fn parse_bind(text: &str, volume_driver: &str) -> Result<MountRecord, Failure> {
         return Ok(mount);
     }
 
-    check_volume_name(source)?;
+    crate::volume::name::check(source)?;
     source.clone_into(&mut mount.volume);
     Ok(mount)
 }
@@ -236,17 +236,6 @@ fn is_mode(text: &str) -> bool {
             "ro" | "rw" | "z" | "Z" | "nocopy" | "cached" | "delegated" | "consistent"
         ) || PROPAGATIONS.contains(&option)
     })
-}
-
-fn check_volume_name(name: &str) -> Result<(), Failure> {
-    if super::names::is_valid(name) {
-        return Ok(());
-    }
-    Err(Failure::invalid(format!(
-        "\"{name}\" includes invalid characters for a local volume name, only \
-         \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use \
-         absolute path"
-    )))
 }
 
 fn driver_or_local(driver: &str) -> String {

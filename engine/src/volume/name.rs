@@ -7,7 +7,7 @@ use shoal_proto::error::Failure;
 const LONGEST: usize = 255;
 
 /// Checks the length and the characters of a volume name, as dockerd's `local` driver does.
-pub(super) fn check(name: &str) -> Result<(), Failure> {
+pub(crate) fn check(name: &str) -> Result<(), Failure> {
     if name.len() == 1 {
         return Err(Failure::invalid(
             "volume name is too short, names should be at least two alphanumeric characters",

@@ -5,7 +5,7 @@ use std::path::{Component, Path};
 use shoal_model::Mount;
 use shoal_proto::error::Failure;
 
-use super::{PROPAGATIONS, absolute, check_volume_name, clean, driver_or_local};
+use super::{PROPAGATIONS, absolute, clean, driver_or_local};
 use crate::container::record::{MountKind, MountRecord};
 
 /// Checks a mount, and returns the record for it.
@@ -137,7 +137,7 @@ fn from_volume(
         }
         record.anonymous = true;
     } else {
-        check_volume_name(&mount.source)?;
+        crate::volume::name::check(&mount.source)?;
         record.volume.clone_from(&mount.source);
     }
 
