@@ -205,8 +205,8 @@ fn host_config(task: &Task, values: &Values<'_>) -> Result<HostConfig, SpecError
         cpu_period,
         cpu_quota,
         pids_limit: (resources.limits.pids != 0).then_some(resources.limits.pids),
-        ulimits: (!container.ulimits.is_empty())
-            .then(|| container.ulimits.iter().map(ulimit).collect()),
+        ulimits: Some(container.ulimits.iter().map(ulimit).collect()),
+        port_bindings: Some(BTreeMap::new()),
         mounts: (!container.mounts.is_empty())
             .then(|| {
                 container

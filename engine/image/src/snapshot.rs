@@ -719,6 +719,7 @@ impl Snapshots {
                 .iter()
                 .rev()
                 .map(|layer| show(self.inner.layers.files_path(layer)));
+            data.insert("ID".to_owned(), container.to_owned());
             data.insert("LowerDir".to_owned(), lower.collect::<Vec<_>>().join(":"));
             data.insert("UpperDir".to_owned(), show(path.join("upper")));
             data.insert("WorkDir".to_owned(), show(path.join("work")));

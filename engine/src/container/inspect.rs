@@ -129,6 +129,12 @@ fn network_settings(inner: &Arc<Inner>, record: &Record) -> NetworkSettings {
         ..NetworkSettings::default()
     };
 
+    // Scripts pass the key to `nsenter`.
+    if network::mode(record) == Mode::Host && record.state.phase.has_process() {
+        settings.sandbox_id.clone_from(&record.id);
+        settings.sandbox_key = format!("/proc/{}/ns/net", record.state.pid);
+    }
+
     // The top-level address fields describe the container's endpoint on the default bridge. Older
     // clients read them.
     if let Some(bridge) = record.networks.get("bridge") {

@@ -4,6 +4,7 @@
 mod assigned;
 mod attachment;
 mod connection;
+pub(crate) mod host;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use shoal_proto::error::Failure;
 use shoal_runtime::capabilities;
 
 pub(super) use assigned::{fill, recall, settle_connection};
-use assigned::{host_endpoint, store, store_ports};
+use assigned::{store, store_ports};
 pub(crate) use attachment::{
     hold, join_step, joins_cluster, lost, lost_networks, regain, rename_attachments,
 };
@@ -377,7 +378,7 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
     names::replace_prefixes(inner, &mut container.record());
     let record = container.record().clone();
     let Mode::Own(networks) = mode(&record) else {
-        host_endpoint(inner, container);
+        host::connect(inner, container);
         return Ok(());
     };
 
@@ -569,6 +570,8 @@ pub(crate) fn detach(inner: &Arc<Inner>, container: &Arc<Container>) {
         for (id, name) in networks.iter().filter(|(id, _)| !id.is_empty()) {
             tell(inner, "disconnect", id, name, &container.id);
         }
+    } else {
+        host::disconnect(inner, container);
     }
 
     forget(&mut container.record());

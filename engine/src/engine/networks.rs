@@ -72,7 +72,11 @@ impl Networks {
     /// # Errors
     /// No network matches, or more than one.
     pub fn inspect(&self, name: &str) -> Result<NetworkInspect, Failure> {
-        self.inner.networks.inspect_network(name)
+        let mut found = self.inner.networks.inspect_network(name)?;
+        if found.name == network::host::NAME {
+            found.containers = network::host::containers(&self.inner);
+        }
+        Ok(found)
     }
 
     /// Returns the local networks that match the filters.

@@ -23,6 +23,7 @@ mod engine;
 mod exchange;
 mod grpc;
 mod hostile;
+mod inspect;
 mod killed;
 mod logs;
 mod mesh;

@@ -10,7 +10,7 @@ use shoal_manager_core::store::Store;
 use shoal_manager_core::validate::awaits_removal;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::{ControlRequest, ControlResponse};
-use shoal_proto::id::NetworkId;
+use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::Network;
 use shoal_proto::spec::NetworkSpec;
 use shoal_proto::task_state::TaskState;
@@ -207,10 +207,33 @@ pub(crate) fn services(store: &Store, id: NetworkId) -> BTreeMap<String, Service
         };
         Some((service.spec.name.clone(), info))
     });
-    described.collect()
+    described.chain(plain_containers(store, id)).collect()
 }
 
-fn tasks(store: &Store, service: shoal_proto::id::ServiceId, network: NetworkId) -> Vec<TaskInfo> {
+/// Describes the containers that are no tasks. As in dockerd, they form a service without a name.
+fn plain_containers(store: &Store, id: NetworkId) -> Option<(String, ServiceInfo)> {
+    let tasks = store.attachments_on_network(id).map(|one| TaskInfo {
+        name: one.name.clone(),
+        endpoint_id: one.id.to_string(),
+        endpoint_ip: one.addr.addr().to_string(),
+        info: host_info(store, Some(one.node_id)),
+    });
+    let info = ServiceInfo {
+        vip: "<nil>".to_owned(),
+        ports: Vec::new(),
+        local_lb_index: 0,
+        tasks: tasks.collect(),
+    };
+    (!info.tasks.is_empty()).then(|| (String::new(), info))
+}
+
+fn host_info(store: &Store, node: Option<NodeId>) -> BTreeMap<String, String> {
+    let addr = node.and_then(|id| store.node(id)?.status.addr);
+    let addr = addr.map(|addr| addr.to_string()).unwrap_or_default();
+    BTreeMap::from([("Host IP".to_owned(), addr)])
+}
+
+fn tasks(store: &Store, service: ServiceId, network: NetworkId) -> Vec<TaskInfo> {
     let running = store
         .tasks_of_service(service)
         .filter(|task| task.status.state == TaskState::Running);
@@ -220,16 +243,11 @@ fn tasks(store: &Store, service: shoal_proto::id::ServiceId, network: NetworkId)
             .iter()
             .find(|attachment| attachment.network == network)?
             .addr?;
-        let node = task.node_id.and_then(|id| store.node(id));
-        let host = node
-            .and_then(|node| node.status.addr)
-            .map(|addr| addr.to_string())
-            .unwrap_or_default();
         Some(TaskInfo {
             name: task.name(),
             endpoint_id: task.id.to_string(),
             endpoint_ip: addr.addr().to_string(),
-            info: BTreeMap::from([("Host IP".to_owned(), host)]),
+            info: host_info(store, task.node_id),
         })
     });
     described.collect()

@@ -10,14 +10,14 @@ use super::super::instance::Container;
 use super::super::ports;
 use super::super::record::{ClusterEndpoint, Record};
 use super::names::{SHORT_ID, replace_prefixes};
-use super::{Mode, mode};
+use super::{Mode, host, mode};
 use crate::engine::Inner;
 
 /// Completes the record of a running container whose start the previous daemon has not recorded.
 pub(crate) fn recall(inner: &Arc<Inner>, container: &Arc<Container>) {
     replace_prefixes(inner, &mut container.record());
     if !matches!(mode(&container.record()), Mode::Own(_)) {
-        return host_endpoint(inner, container);
+        return host::connect(inner, container);
     }
     for endpoint in inner.networks.endpoints(&container.id) {
         if !inner.networks.has_network(&endpoint.network_id) {
@@ -88,18 +88,6 @@ pub(super) fn store_ports(inner: &Inner, container: &Container) {
         &record.config,
         endpoints.iter().flat_map(|endpoint| &endpoint.ports),
     );
-}
-
-/// Stores the id of the network `host` in the container's record, so that `inspect` shows the
-/// network. The container has no address on this network.
-pub(super) fn host_endpoint(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let Ok(network) = inner.networks.inspect_network("host") else {
-        return;
-    };
-    let mut record = container.record();
-    if let Some(settings) = record.networks.get_mut("host") {
-        settings.network_id = network.id;
-    }
 }
 
 /// Stores the assigned addresses in the container's record. As in Docker, the gateway bridge of tasks
