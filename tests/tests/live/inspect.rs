@@ -74,6 +74,11 @@ fn the_network_host_knows_its_containers() -> anyhow::Result<()> {
     let namespace = std::fs::read_link(settings["SandboxKey"].as_str().unwrap_or_default())?;
     ensure!(namespace == std::fs::read_link(format!("/proc/{}/ns/net", lab.daemon("m1")?))?);
 
+    let refused = lab
+        .docker("m1", &["network", "disconnect", "-f", "host", "app"])?
+        .refused()?;
+    ensure!(refused.contains("host network mode"), "{refused}");
+
     lab.ok("m1", "stop -t 0 app")?;
     ensure!(lab.get("m1", "/networks/host")?["Containers"] == json!({}));
     lab.ok("m1", "rm app")?;

@@ -8,7 +8,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::assigned::{fill, store_ports};
 use super::names::{self, replace_ids};
-use super::{Mode, attach_one, attachment, mode, tell};
+use super::{Mode, attach_one, attachment, host, mode, tell};
 use crate::cluster::Cluster;
 use crate::container::instance::Container;
 use crate::container::record::Record;
@@ -181,6 +181,11 @@ pub(crate) async fn disconnect(
         )));
     }
 
+    if running && found.name == host::NAME {
+        return Err(Failure::invalid(
+            "cannot disconnect container from host network - container was created in host network mode",
+        ));
+    }
     if running {
         let left = inner.networks.detach(&container.id, &found.name).await;
         if let Err(failure) = left
