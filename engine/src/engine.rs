@@ -191,13 +191,7 @@ impl Engine {
     /// A folder cannot be created or read, or another engine uses the data root.
     pub async fn open(mut options: EngineOptions) -> Result<Self, Failure> {
         defaults::check(&options)?;
-        // Containers that run already, or that have settings of their own, still need their daemon.
-        if let Err(failure) = defaults::check_start(&options.containers) {
-            tracing::warn!(
-                error = failure.message,
-                "containers cannot start with the daemon's defaults"
-            );
-        }
+        defaults::warn_of_start(&options.containers);
         raise_descriptor_limit();
         let made = tokio::task::spawn_blocking(move || {
             let lock = prepare_roots(&mut options)?;

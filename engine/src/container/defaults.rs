@@ -101,6 +101,16 @@ pub(crate) fn check_start(defaults: &ContainerDefaults) -> Result<(), Failure> {
     log_source::check_syntax(&log).map_err(|failure| invalid("log-opts", failure.message))
 }
 
+/// Logs the error of [`check_start`]. Containers that run already, or have their own settings, still need a daemon.
+pub(crate) fn warn_of_start(defaults: &ContainerDefaults) {
+    if let Err(failure) = check_start(defaults) {
+        tracing::warn!(
+            error = failure.message,
+            "containers cannot start with the daemon's defaults"
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
