@@ -12,6 +12,8 @@
 //! - The shim identifies the container's first process by its start time and holds a pidfd of it.
 //!   So an exec never joins a later process that has got the same process id.
 
+mod sandbox;
+
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -200,11 +202,13 @@ fn join(
             .enter_beside(single, prepared.init_pid)
             .map_err(|error| cannot("enter the container's cgroup", &error))?;
     }
+    let proc = File::open("/proc").map_err(|error| cannot("open /proc", &error))?;
     namespace::enter_all(
         prepared.init.as_fd(),
         prepared.init_pid,
         prepared.is_remapped,
     )
+    .and_then(|()| sandbox::check(proc, prepared.init_pid, oci.user()))
     .map_err(|error| cannot("enter the container's namespaces", &error))?;
 
     let forked = single.fork_sibling();

@@ -191,8 +191,8 @@ fn parse_id(text: &str) -> Result<Option<u32>, UserError> {
 }
 
 /// Reads `/etc/passwd` or `/etc/group` of the container. A missing file counts as empty, because
-/// minimal images contain neither. So does a folder or a device: `-v` mounts a folder if its source is missing, and
-/// `/dev/null` is mounted to hide a file.
+/// minimal images contain neither. So does a folder or a device: `-v` mounts a folder if its source
+/// is missing, and `/dev/null` is mounted to hide a file.
 fn read(rootfs: &Directory, file: &'static str) -> Result<String, UserError> {
     let opened = match rootfs.open_file(Path::new(file)) {
         Ok(opened) => opened,

@@ -43,14 +43,15 @@ pub fn is_alive(process: impl AsFd) -> bool {
     )
 }
 
-/// Moves the calling process into the namespaces of the process behind `pidfd`. The calling process must have a
-/// single thread, and must exit after a failure.
+/// Moves the calling process into the namespaces of the process behind `pidfd`. The calling process
+/// must have a single thread, and must exit after a failure.
 ///
 /// Only children of the calling process enter the PID namespace. The calling process itself stays
 /// in its PID namespace. The time namespace is joined only if it differs from the caller's.
 ///
-/// `is_remapped` says that the other process was started in a user namespace. The caller then becomes root there.
-/// The caller never joins a user namespace that the other process has made itself: it lacks the container's ids.
+/// `is_remapped` says that the other process was started in a user namespace. The caller then
+/// becomes root there. The caller never joins a user namespace that the other process has made
+/// itself. Such a namespace lacks the container's ids.
 pub fn enter_all(pidfd: impl AsFd, pid: u32, is_remapped: bool) -> io::Result<()> {
     let mut kinds = ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::NETWORK
@@ -80,24 +81,31 @@ pub fn enter_all(pidfd: impl AsFd, pid: u32, is_remapped: bool) -> io::Result<()
     crate::process::become_user(0, 0, &[])
 }
 
-/// Opens the child of the caller's user namespace that contains a process, directly or in further namespaces.
+/// Opens the child of the caller's user namespace that contains a process, directly or in further
+/// namespaces.
 fn first_user_namespace(pid: u32) -> io::Result<File> {
     let own = std::fs::metadata("/proc/self/ns/user")?.ino();
     let mut namespace = File::open(format!("/proc/{pid}/ns/user"))?;
     // The kernel nests at most 32 namespaces, and refuses to name the parent of the caller's own.
     loop {
-        // SAFETY: the file descriptor is open, and the request takes no argument.
-        let parent = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_PARENT) };
-        if parent < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the kernel has just opened this file descriptor, and nothing else owns it.
-        let parent = unsafe { File::from_raw_fd(parent) };
+        let parent = user_namespace_of(&namespace)?;
         if parent.metadata()?.ino() == own {
             return Ok(namespace);
         }
         namespace = parent;
     }
+}
+
+/// Opens the user namespace that owns a namespace. The owner of a user namespace is its parent.
+/// Fails with `EPERM` if the owner lies above the caller's user namespace.
+pub fn user_namespace_of(namespace: &File) -> io::Result<File> {
+    // SAFETY: the file descriptor is open, and the request takes no argument.
+    let owner = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) };
+    if owner < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the kernel has just opened this file descriptor, and nothing else owns it.
+    Ok(unsafe { File::from_raw_fd(owner) })
 }
 
 /// Creates a mount namespace for the calling process, as a copy of the current one. The process

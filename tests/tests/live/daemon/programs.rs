@@ -60,7 +60,7 @@ fn exec_stays_outside_a_user_namespace_that_the_program_has_made() -> anyhow::Re
 }
 
 #[test]
-fn exec_works_if_the_lists_of_users_are_no_files() -> anyhow::Result<()> {
+fn exec_works_if_the_lists_of_users_are_not_files() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
@@ -74,5 +74,37 @@ fn exec_works_if_the_lists_of_users_are_no_files() -> anyhow::Result<()> {
     ensure!(id == "8", "{id}");
     ensure!(daemon.line("exec -u 7:staff app true").is_err());
     daemon.line("rm -f app")?;
+    daemon.stop()
+}
+
+#[test]
+fn exec_gives_no_further_ids_to_a_program_that_controls_the_mounts() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("ownmounts")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    for user in ["root", "web"] {
+        let flags = format!("--name {user} -u {user} --security-opt seccomp=unconfined");
+        daemon.line(&format!(
+            "run -d {flags} IMAGE busybox unshare -Urm sleep 999"
+        ))?;
+        until(10, "the program has only one id", || {
+            let map = daemon.line(&format!("exec {user} cat /proc/1/uid_map"))?;
+            ensure!(map.ends_with(" 1"), "{map}");
+            Ok(())
+        })?;
+    }
+    daemon.line("exec web true")?;
+    for other in ["0", "web:0", "7:1000"] {
+        daemon.line(&format!("exec -u {other} root true"))?;
+        let refused = daemon.line(&format!("exec -u {other} web true"));
+        ensure!(
+            format!("{refused:?}").contains("controls all files"),
+            "{refused:?}"
+        );
+    }
+    daemon.line("rm -f root web")?;
     daemon.stop()
 }
