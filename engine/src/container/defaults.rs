@@ -85,7 +85,8 @@ pub(crate) fn check(options: &EngineOptions) -> Result<(), Failure> {
     validate::host_config(options, &ContainerConfig::default(), &host).map(|_| ())
 }
 
-/// Checks the defaults that only the start of a container reads. The error names the daemon's option.
+/// Checks the defaults that only the start of a container reads. The error names the daemon's
+/// option.
 pub(crate) fn check_start(defaults: &ContainerDefaults) -> Result<(), Failure> {
     let invalid = |option: &str, cause: String| Failure::invalid(format!("{option}: {cause}"));
     let mut host = HostConfig::default();
@@ -101,7 +102,8 @@ pub(crate) fn check_start(defaults: &ContainerDefaults) -> Result<(), Failure> {
     log_source::check_syntax(&log).map_err(|failure| invalid("log-opts", failure.message))
 }
 
-/// Logs the error of [`check_start`]. Containers that run already, or have their own settings, still need a daemon.
+/// Logs the error of [`check_start`]. Containers that run already, or have their own settings,
+/// still need a daemon.
 pub(crate) fn warn_of_start(defaults: &ContainerDefaults) {
     if let Err(failure) = check_start(defaults) {
         tracing::warn!(

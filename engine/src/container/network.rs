@@ -371,9 +371,7 @@ pub(crate) fn owner(inner: &Arc<Inner>, container: &Arc<Container>) -> Arc<Conta
 pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<(), Failure> {
     let asked = Vec::from_iter(container.record().networks.keys().cloned());
     for name in asked {
-        if let Some(place) = attachment::namesake(inner, container, &name).await? {
-            container.record().places.insert(name, place);
-        }
+        attachment::resolve(inner, container, &name).await?;
     }
     names::replace_prefixes(inner, &mut container.record());
     let record = container.record().clone();

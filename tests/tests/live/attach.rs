@@ -502,5 +502,15 @@ fn a_namesake_replaces_no_overlay_network_that_was_given_by_id() -> anyhow::Resu
     lab.ok("m1", "network connect app by-id")?;
     lab.ok("m1", "start by-id")?;
     reaches(&lab, "m1", "by-id", "by-name")?;
+
+    // SDKs connect by the new id.
+    for _ in 0..2 {
+        lab.ok("m1", "stop by-id by-name")?;
+        lab.ok("m1", "network rm app")?;
+        let id = lab.ok("m1", create)?;
+        lab.ok("m1", &format!("network connect --alias new {id} by-id"))?;
+        lab.ok("m1", "start by-id by-name")?;
+        reaches(&lab, "m1", "by-name", "new")?;
+    }
     lab.down()
 }

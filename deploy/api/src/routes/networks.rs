@@ -190,8 +190,8 @@ pub(super) async fn connect(context: Arc<Context>, mut request: Request) -> Answ
     Ok(empty(StatusCode::OK))
 }
 
-/// Returns whether a text such as `db` begins the id of a local network, but is the name of an overlay network, which
-/// has priority.
+/// Returns whether a text such as `db` begins the id of a local network, but is the name of an
+/// overlay network, which has priority.
 fn names_overlay(context: &Context, text: &str) -> bool {
     let networks = context.engine.networks();
     let controller = networks.controller();
@@ -199,7 +199,10 @@ fn names_overlay(context: &Context, text: &str) -> bool {
         return false;
     }
     match context.node.manager() {
-        Some(manager) => manager.local().network_by_name(text).is_some(),
+        Some(manager) => manager
+            .local()
+            .network_by_name(text)
+            .is_some_and(|one| one.spec.name == text),
         None => controller
             .cluster_networks()
             .iter()

@@ -9,7 +9,7 @@ use shoal_network::EndpointInfo;
 use super::super::instance::Container;
 use super::super::ports;
 use super::super::record::{ClusterEndpoint, Record};
-use super::names::{SHORT_ID, replace_prefixes};
+use super::names::{SHORT_ID, note_overlay, replace_prefixes};
 use super::{Mode, host, mode};
 use crate::engine::Inner;
 
@@ -67,15 +67,9 @@ fn recall_place(record: &mut Record, endpoint: &EndpointInfo) {
         .keys()
         .find(|asked| asked.len() >= SHORT_ID && endpoint.network_id.starts_with(*asked))
         .cloned();
-    if !record.networks.contains_key(name)
-        && let Some(settings) = asked.and_then(|asked| record.networks.remove(&asked))
-    {
-        record.networks.insert(name.clone(), settings);
-    }
-    if record.networks.contains_key(name) {
-        record
-            .places
-            .insert(name.clone(), ClusterEndpoint { network, addr });
+    let asked = asked.as_ref().unwrap_or(name);
+    if record.networks.contains_key(asked) {
+        note_overlay(record, asked, name, ClusterEndpoint { network, addr });
     }
 }
 

@@ -13,7 +13,7 @@ use super::super::files;
 use super::super::instance::Container;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
-use super::names::{SHORT_ID, gone, is_local, is_prefix, overlay_id};
+use super::names::{SHORT_ID, gone, is_local, is_prefix, note_overlay, overlay_id};
 use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster, Place};
 use crate::engine::Inner;
@@ -158,35 +158,40 @@ pub(super) async fn join(
     ports: Vec<PortPublish>,
 ) -> Result<Vec<EndpointInfo>, Failure> {
     let record = container.record().clone();
-    let (attached, attachment) = obtain(inner, &record, asked).await?;
-    {
-        let mut record = container.record();
-        if attached.network_name != asked {
-            let id = attached.network.to_string();
-            if id.starts_with(asked) {
-                record.network_ids.insert(attached.network_name.clone(), id);
-            }
-            record.places.remove(asked);
-            if let Some(settings) = record.networks.remove(asked) {
-                record
-                    .networks
-                    .entry(attached.network_name.clone())
-                    .or_insert(settings);
-            }
-        }
-        let endpoint = ClusterEndpoint {
-            network: attached.network,
-            addr: attached.addr,
-        };
-        record
-            .places
-            .insert(attached.network_name.clone(), endpoint);
-    }
-
+    let attachment = obtain_for(inner, container, &record, asked).await?;
     plug_in(inner, &record.id, attachment, ports).await
 }
 
-/// Attaches the sandbox of a build step to a local or a cluster network. The caller holds the step's attachments.
+/// Asks the managers what a key in the networks of a starting container means, where this node
+/// cannot tell.
+pub(super) async fn resolve(
+    inner: &Inner,
+    container: &Container,
+    asked: &str,
+) -> Result<(), Failure> {
+    if let Some(place) = namesake(inner, container, asked).await? {
+        container.record().places.insert(asked.to_owned(), place);
+    }
+
+    // A new id may replace a removed network that the container lists by name.
+    let record = {
+        let record = container.record();
+        if record.places.is_empty() || record.places.contains_key(asked) {
+            return Ok(());
+        }
+        record.clone()
+    };
+    if asked.len() >= SHORT_ID
+        && !inner.networks.has_network(asked)
+        && !record.network_ids.contains_key(asked)
+    {
+        obtain_for(inner, container, &record, asked).await?;
+    }
+    Ok(())
+}
+
+/// Attaches the sandbox of a build step to a local or a cluster network. The caller holds the
+/// step's attachments.
 pub(crate) async fn join_step(
     inner: &Arc<Inner>,
     record: &Record,
@@ -208,6 +213,28 @@ pub(crate) async fn join_step(
     plug_in(inner, &record.id, attachment, Vec::new())
         .await
         .map(drop)
+}
+
+/// Does the same as [`obtain`], and stores the address in the container's record, of which `record`
+/// is a copy.
+async fn obtain_for(
+    inner: &Inner,
+    container: &Container,
+    record: &Record,
+    asked: &str,
+) -> Result<OverlayAttachment, Failure> {
+    let (attached, attachment) = obtain(inner, record, asked).await?;
+    let endpoint = ClusterEndpoint {
+        network: attached.network,
+        addr: attached.addr,
+    };
+    note_overlay(
+        &mut container.record(),
+        asked,
+        &attached.network_name,
+        endpoint,
+    );
+    Ok(attachment)
 }
 
 /// Asks the managers for a container's address on a network. Returns it with the settings of its endpoint.
@@ -294,7 +321,11 @@ pub(super) async fn connect(
         let mut record = container.record();
         record.networks_before = running.then(|| record.networks.keys().cloned().collect());
         record.networks.insert(network.to_owned(), settings);
-        record.network_ids.remove(asked);
+        let known = record
+            .places
+            .get(network)
+            .map(|place| place.network.to_string());
+        super::names::note_id(&mut record, asked, &known.unwrap_or_default(), network);
     }
 
     if running {

@@ -161,7 +161,8 @@ pub(crate) async fn disconnect(
         container.check_saving().await?;
     }
     let is_listed = container.record().networks.contains_key(network);
-    let found = if is_listed && names::is_prefix(inner, network) {
+    let is_overlay = names::overlay_id(&container.record(), network).is_some();
+    let found = if is_listed && (is_overlay || names::is_prefix(inner, network)) {
         Err(Failure::not_found(format!("network {network} not found")))
     } else {
         inner.networks.inspect_network(network)

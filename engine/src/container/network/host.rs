@@ -1,4 +1,5 @@
-//! Containers on the network `host`. They have no sandbox, so only their records know their endpoints.
+//! Containers on the network `host`. They have no sandbox, so only their records know their
+//! endpoints.
 
 use std::collections::BTreeMap;
 

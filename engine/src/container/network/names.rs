@@ -4,7 +4,7 @@ use shoal_model::EndpointSettings;
 use shoal_proto::error::Failure;
 
 use super::network_of;
-use crate::container::record::Record;
+use crate::container::record::{ClusterEndpoint, Record};
 use crate::engine::Inner;
 
 /// Length of an id as Docker's lists show it. Something shorter may be the name of a network that does not exist yet.
@@ -87,7 +87,8 @@ pub(super) fn note_id(record: &mut Record, asked: &str, id: &str, name: &str) {
     }
 }
 
-/// Fails if a local network that was given by its id is gone. Another one of its name may be less isolated.
+/// Fails if a local network that was given by its id is gone. Another one of its name may be less
+/// isolated.
 pub(super) fn check_ids(inner: &Inner, record: &Record) -> Result<(), Failure> {
     let mut all = record.network_ids.iter();
     match all
@@ -98,13 +99,36 @@ pub(super) fn check_ids(inner: &Inner, record: &Record) -> Result<(), Failure> {
     }
 }
 
-/// Returns the id of an overlay network of the container, if the client has given that network by its id.
+/// Stores the container's address on an overlay network, and lists that network under its `name`.
+/// The client has called the network `asked`.
+pub(super) fn note_overlay(record: &mut Record, asked: &str, name: &str, place: ClusterEndpoint) {
+    let id = place.network.to_string();
+    let mode = &record.host_config.network_mode;
+    if (asked != name && id.starts_with(asked)) || (mode.len() >= SHORT_ID && id.starts_with(mode))
+    {
+        record.network_ids.insert(name.to_owned(), id);
+    }
+
+    if let Some(mut settings) = record.networks.remove(asked) {
+        match record.networks.get(name) {
+            Some(earlier) if !earlier.endpoint_id.is_empty() => settings = earlier.clone(),
+            Some(earlier) => complete(&mut settings, earlier),
+            None => {}
+        }
+        record.networks.insert(name.to_owned(), settings);
+    }
+    record.places.remove(asked);
+    record.places.insert(name.to_owned(), place);
+}
+
+/// Returns the id of an overlay network of the container, if the client has given that network by
+/// its id.
 pub(super) fn overlay_id<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
     let id = record.network_ids.get(name)?;
     (record.places.get(name)?.network.to_string() == *id).then_some(id)
 }
 
-/// Returns the failure for a network that was given by its id, and exists no longer.
+/// Returns the failure for a network that was given by its id, and no longer exists.
 pub(super) fn gone(record: &Record, name: &str, id: &str) -> Failure {
     Failure::not_found(format!(
         "network {id} not found: to use a new network {name}, run 'docker network connect {name} {}'",
