@@ -283,7 +283,7 @@ async fn answer(
     }
     set(&mut reply, VERSION, "registry/2.0");
     let status = reply.status().as_u16();
-    let is_question = method == Method::HEAD || ["/v2/", TOKEN].contains(&path.as_str());
+    let is_question = method == Method::HEAD || ["/", "/v2/", TOKEN].contains(&path.as_str());
     if !is_question || reason.is_some() && status != StatusCode::NOT_FOUND {
         tracing::info!(target: "shoal_registry::audit", %client, user = name, %method, path, status, reason);
     }
