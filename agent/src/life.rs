@@ -44,7 +44,7 @@ pub enum Outcome {
     Fetched,
     Prepared(ContainerStatus),
     Started(ContainerStatus),
-    /// The start has failed, and has left this container, whose exit code tells the kind of failure.
+    /// The start has failed. The container's exit code gives the cause.
     Unstarted(Failure, ContainerStatus),
     Healthy,
     Exited(Exit),

@@ -118,7 +118,8 @@ impl NetworkController {
         lock(&self.core.state).network(name).is_ok()
     }
 
-    /// Returns whether a text begins the id of one or several local networks, and is the name or id of none.
+    /// Returns whether a text begins the id of one or several local networks, and is the name or id
+    /// of none.
     pub fn is_id_prefix(&self, text: &str) -> bool {
         if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return false;

@@ -159,7 +159,8 @@ impl Relay {
     }
 }
 
-/// Lets time pass for the tasks of a test. The clock runs as usual afterwards, or each wait for a socket would advance it.
+/// Lets time pass for the tasks of a test. The clock runs as usual afterwards, or each wait for a
+/// socket would advance it.
 #[cfg(test)]
 async fn skip(time: Duration) {
     tokio::time::pause();

@@ -473,7 +473,7 @@ fn the_log_says_once_that_a_manager_is_away_and_back() -> anyhow::Result<()> {
                 .all(|part| line.contains(part))
         };
         ensure!(log.lines().filter(is_meant).count() == 1, "{log}");
-        ensure!(log.lines().count() < 20, "{log}");
+        ensure!(log.matches(&address).count() < 10, "{log}");
         Ok(())
     };
 

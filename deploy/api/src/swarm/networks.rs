@@ -210,7 +210,7 @@ pub(crate) fn services(store: &Store, id: NetworkId) -> BTreeMap<String, Service
     described.chain(plain_containers(store, id)).collect()
 }
 
-/// Describes the containers that are no tasks. As in dockerd, they form a service without a name.
+/// Describes the containers that are not tasks. As in dockerd, they form a service without a name.
 fn plain_containers(store: &Store, id: NetworkId) -> Option<(String, ServiceInfo)> {
     let tasks = store.attachments_on_network(id).map(|one| TaskInfo {
         name: one.name.clone(),

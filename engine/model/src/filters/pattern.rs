@@ -10,7 +10,8 @@ use crate::go_regex;
 const MOST_COMPILED: usize = 16;
 
 thread_local! {
-    /// Recent expressions, because a list asks once for each object. `None` stands for an invalid one.
+    /// Recent expressions, because a list asks once for each object. `None` stands for an invalid
+    /// one.
     static COMPILED: RefCell<BTreeMap<String, Option<Regex>>> = RefCell::default();
 }
 
@@ -78,11 +79,15 @@ mod tests {
 
     #[test]
     fn only_some_expressions_stay_compiled() {
+        COMPILED.take();
         for slot in 0..3 * MOST_COMPILED {
             let value = format!("^web.{slot}$");
             assert!(matches_value(&format!("web.{slot}"), &value));
             assert!(!matches_value(&format!("web.{slot}0"), &value));
-            assert!((1..=MOST_COMPILED).contains(&COMPILED.with_borrow(BTreeMap::len)));
+            assert_eq!(
+                COMPILED.with_borrow(BTreeMap::len),
+                slot % MOST_COMPILED + 1
+            );
         }
     }
 }

@@ -66,8 +66,8 @@ impl Core {
         Ok(routed.chain(local).chain(cluster).collect())
     }
 
-    /// Fails if a subnet overlaps an overlay network that this node uses: a container could reach only one of both.
-    /// The routing mesh does not count, because users cannot join it.
+    /// Fails if a subnet overlaps an overlay network that this node uses: a container could reach
+    /// only one of the two. The routing mesh does not count, because users cannot join it.
     pub(super) fn check_overlays(&self, subnet: &Ipv4Net) -> Result<()> {
         let state = lock(&self.state);
         let all = state

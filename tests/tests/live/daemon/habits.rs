@@ -491,3 +491,21 @@ fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
     daemon.line("rm site-1")?;
     daemon.stop()
 }
+
+#[test]
+fn a_daemon_starts_with_unusable_defaults_and_warns_of_them() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("unusable")?;
+    let ipv6 = "--default-network-opt=bridge=com.docker.network.enable_ipv6=true";
+    let daemon = host.start("a", &[ipv6, "--log-opt=env-regex=("])?;
+    for warning in [
+        "ignoring enable_ipv6",
+        "containers cannot start",
+        "log-opts",
+    ] {
+        ensure!(daemon.log().contains(warning), "{}", daemon.log());
+    }
+    daemon.stop()
+}

@@ -292,7 +292,7 @@ pub(crate) fn task<'a>(
             addresses: attachment.addr.iter().map(ToString::to_string).collect(),
         });
     // Ansible reads the container of each task, also of a rejected one.
-    let has_ended = status.state.is_terminal();
+    let has_ended = task.node_id.is_some() && status.state.is_terminal();
     let open_ports = status.ports.iter().filter(|_| !status.state.is_terminal());
     model::Task {
         id: task.id.to_string(),
