@@ -434,7 +434,9 @@ impl Core {
     pub(super) fn leave_unused_host(&self) -> Result<()> {
         let is_used = {
             let state = lock(&self.state);
-            !state.records.is_empty() || state.cluster.is_some()
+            // A node that has left its cluster keeps an empty state of it.
+            let mut cluster = state.cluster.iter();
+            !state.records.is_empty() || cluster.any(|one| !one.networks.is_empty())
         };
         let mut errors = Collected::default();
         if !is_used {

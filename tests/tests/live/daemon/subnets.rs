@@ -156,3 +156,30 @@ fn containers_join_the_network_of_another_router() -> anyhow::Result<()> {
     ensure!(shell("cat /proc/sys/net/ipv4/conf/lan/route_localnet")? == "0");
     Ok(())
 }
+
+#[test]
+fn a_daemon_that_has_left_its_cluster_leaves_no_links_and_rules() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("retired")?;
+    let links = || host.run(&["ip", "-br", "link"])?.ok();
+    let before = links()?;
+    for _ in 0..2 {
+        let daemon = host.start("a", &[])?;
+        daemon.load_image()?;
+        daemon.line("swarm init --advertise-addr 127.0.0.1")?;
+        daemon.line("service create -d --no-resolve-image --init -p 8080:80 IMAGE sleep 999")?;
+        until(20, "the task runs", || {
+            ensure!(!daemon.line("ps -q")?.is_empty());
+            Ok(())
+        })?;
+        daemon.line("swarm leave --force")?;
+        daemon.stop()?;
+
+        ensure!(links()? == before, "{}", links()?);
+        let tables = host.run(&["nft", "list", "tables"])?.ok()?;
+        ensure!(!tables.contains("shoal"), "{tables}");
+    }
+    Ok(())
+}
