@@ -23,8 +23,9 @@ pub(crate) enum Found {
     /// This node already has the image. The digest is that of its manifest or index.
     Current(Digest),
     New(Box<New>),
-    /// The registry cannot be reached, and the image comes from no registry.
-    Own,
+    /// The registry cannot be reached, and the image comes from no registry. Has the error of the
+    /// request.
+    Own(Failure),
 }
 
 /// An image to download.
@@ -108,10 +109,11 @@ pub(crate) async fn find(
     }
     // An image that was built or loaded here may be in no registry.
     let is_silent = last.as_ref().is_some_and(RegistryError::is_silence);
+    let failure = operation.explain(refusal(reference, last));
     if is_silent && images.is_own(&known) && is_usable(images, &known, platform) {
-        return Ok(Found::Own);
+        return Ok(Found::Own(failure));
     }
-    Err(operation.explain(refusal(reference, last)))
+    Err(failure)
 }
 
 /// Returns whether this node has an image for the platform, with all its layers.

@@ -139,7 +139,7 @@ async fn take(
         .await;
 
     let (digest, is_same) = match found {
-        Found::Own => {
+        Found::Own(_) => {
             operation.shared.images.tell_transfer("pull", reference);
             let warning = "WARNING: the registry cannot be reached: keeping the image that was \
                            built or loaded here";

@@ -31,8 +31,6 @@ pub struct FindRequest {
 pub enum Located {
     /// This node has the image that the registry has under this name.
     Current,
-    /// The registry is silent, and the image was built or loaded on this node.
-    Own,
     Remote(Arc<RemoteImage>),
 }
 
@@ -69,7 +67,9 @@ pub(crate) async fn locate(shared: Arc<Shared>, request: FindRequest) -> Result<
     let platform = request.platform.or_host();
     Ok(match find(&operation, &reference, &platform).await? {
         Found::Current(_) => Located::Current,
-        Found::Own => Located::Own,
+        // A build asks about an image of this node only with `--pull`, which promises the newest
+        // one.
+        Found::Own(failure) => return Err(failure),
         Found::New(new) => Located::Remote(Arc::new(RemoteImage {
             operation,
             new: *new,

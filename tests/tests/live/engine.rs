@@ -433,3 +433,25 @@ fn a_build_finds_an_image_by_its_id() -> anyhow::Result<()> {
     }
     lab.down()
 }
+
+#[test]
+fn a_build_with_pull_needs_the_registry() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let lab = Lab::up_with("must-pull", 1, 0, &["--no-cluster"])?;
+    lab.load_image(&["m1"])?;
+    lab.ok(
+        "m1",
+        &format!("tag {} 127.0.0.1:1/base", shoal_tests::image::NAME),
+    )?;
+    let build = |pull| {
+        let mut build = lab.docker_command("m1", &["build", pull, "-"]);
+        build.env("DOCKER_BUILDKIT", "0");
+        run_with_input(build, b"FROM 127.0.0.1:1/base\nRUN true\n")
+    };
+    build("--pull=false")?.ok()?;
+    let refused = build("--pull")?.refused()?;
+    ensure!(refused.contains("refused"), "{refused}");
+    lab.down()
+}

@@ -262,7 +262,6 @@ async fn ask_registry(
         platform: platform.clone(),
     });
     Ok(match located.await? {
-        Located::Own => find_here(services, reference, Some(platform))?,
         Located::Current => {
             // An image for a single platform serves for all, as it does if the build loads it from the registry.
             let fits = services
