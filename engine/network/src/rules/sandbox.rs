@@ -14,6 +14,10 @@ use super::{PRIORITY_DESTINATION, PRIORITY_FILTER, accept, balance};
 /// Address of the embedded DNS server, as in Docker.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
+/// The container's own translations come first, so a rule that forces DNS through a VPN holds. With
+/// the priority of iptables, the order would change at the next start of the daemon.
+const PRIORITY: i32 = PRIORITY_DESTINATION + 1;
+
 /// UDP port on which nobody listens.
 const CLOSED_PORT: u16 = 1;
 
@@ -98,18 +102,13 @@ impl SandboxRules {
             // A container may route for others: the clients of a VPN, or containers of its own.
             ruleset.chain(
                 "prerouting",
-                Chain::base(
-                    Purpose::Nat,
-                    Hook::Prerouting,
-                    PRIORITY_DESTINATION,
-                    vec![lookup],
-                ),
+                Chain::base(Purpose::Nat, Hook::Prerouting, PRIORITY, vec![lookup]),
             );
         }
 
         ruleset.chain(
             "output",
-            Chain::base(Purpose::Nat, Hook::Output, PRIORITY_DESTINATION, rules),
+            Chain::base(Purpose::Nat, Hook::Output, PRIORITY, rules),
         );
 
         ruleset

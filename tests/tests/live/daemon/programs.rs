@@ -108,3 +108,34 @@ fn exec_gives_no_further_ids_to_a_program_that_controls_the_mounts() -> anyhow::
     daemon.line("rm -f root web")?;
     daemon.stop()
 }
+
+#[test]
+fn a_redirection_of_dns_in_a_container_outlasts_the_daemon() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("owndns")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("network create lan")?;
+    daemon.line("run -d --name vpn --network lan IMAGE sleep 999")?;
+    let pid = daemon.line("inspect -f {{.State.Pid}} vpn")?;
+    let nft = |rules| host.run(&["nsenter", "-n", "-t", &pid, "nft", rules])?.ok();
+    nft(
+        "table ip own { chain out { type nat hook output priority -100; udp dport 53 redirect to 9; }; }",
+    )?;
+    daemon.stop()?;
+
+    let daemon = host.start("a", &[])?;
+    // A change of networks makes sure that the new daemon has written its rules.
+    daemon.line("network connect bridge vpn")?;
+    let look_up = || daemon.line("exec vpn timeout 2 ping -c 1 vpn.lan");
+    ensure!(
+        look_up().is_err(),
+        "the query has passed the container's rule"
+    );
+    nft("delete table ip own")?;
+    until(10, "the name resolves", || look_up().map(drop))?;
+    daemon.line("rm -f vpn")?;
+    daemon.stop()
+}
