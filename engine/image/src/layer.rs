@@ -210,6 +210,10 @@ impl LayerStore {
         let layers = inside("layers")?;
         let links = inside("l")?;
         let staging = inside("staging")?;
+        // An ACL of the host's disk must not become part of images.
+        for folder in [&root, &staging] {
+            fs::remove_default_acl(folder).map_err(failed)?;
+        }
         for entry in staging.entries().map_err(failed)? {
             remove_leftover(&staging, &entry.name);
         }

@@ -236,6 +236,7 @@ impl Snapshots {
             .root()
             .make_path(Path::new("snapshots"), 0o700)
             .map_err(&opened)?;
+        fs::remove_default_acl(&root).map_err(&opened)?;
         init::make(layers.root()).map_err(&opened)?;
         if let Err(error) = mount_id::link(layers.root()) {
             tracing::warn!(%error, "cAdvisor will not find the containers");

@@ -253,7 +253,9 @@ impl KeptFolders {
         let root = options.root.join("local");
         let cannot = |error: io::Error| failed("cannot open the kept build contexts", &error);
         // Build contexts can contain secrets, which other users of the host must not read.
-        open_or_make(&root).map_err(cannot)?;
+        let folder = open_or_make(&root).map_err(cannot)?;
+        // `COPY` would take an inherited ACL into the image.
+        shoal_engine_sys::fs::remove_default_acl(&folder).map_err(cannot)?;
         let kept = Self {
             boot: std::fs::read_to_string(BOOT_ID)
                 .map_err(cannot)?

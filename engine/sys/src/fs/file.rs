@@ -123,6 +123,17 @@ pub fn remove_attribute(file: impl AsFd, name: &OsStr) -> io::Result<()> {
     Ok(rustix::fs::fremovexattr(file, name)?)
 }
 
+/// Removes the default ACL of a directory, if there is one. New files below the directory would
+/// inherit that ACL, and their modes would ignore the umask.
+pub fn remove_default_acl(directory: impl AsFd) -> io::Result<()> {
+    let name = OsStr::new("system.posix_acl_default");
+    // Some file systems without ACLs refuse even the question.
+    match attribute(&directory, name) {
+        Ok(Some(_)) => remove_attribute(&directory, name),
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
 /// Returns an extended attribute of an open file, or `None` if the file does not have it.
 pub fn attribute(file: impl AsFd, name: &OsStr) -> io::Result<Option<Vec<u8>>> {
     let mut value = vec![0_u8; 256];

@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use shoal_engine_sys::fs::set_attribute;
 use shoal_tests::command::run;
 use shoal_tests::image;
+use shoal_tests::lab::binary;
 
 use super::host::Host;
 use super::{fetch, live, serve, until};
@@ -130,5 +132,49 @@ fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -
     daemon.ok(&["rm", "-f", "db"])?;
     daemon.stop()?;
     std::fs::rename(&moved, host.path("a/data"))?;
+    Ok(())
+}
+
+#[test]
+fn an_acl_of_the_data_root_stays_out_of_images() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("acl")?;
+    // Version 2, and then the rights of the owner, user 77, the group, the mask and the others.
+    let mut acl = 2_u32.to_le_bytes().to_vec();
+    for (tag, rights) in [(0x01, 7), (0x02, 7), (0x04, 5), (0x10, 7), (0x20, 0)] {
+        acl.extend([tag, 0, rights, 0, 77, 0, 0, 0]);
+    }
+    std::fs::create_dir_all(host.path("a/data"))?;
+    let root = std::fs::File::open(host.path("a/data"))?;
+    ensure!(set_attribute(
+        &root,
+        "system.posix_acl_default".as_ref(),
+        &acl
+    )?);
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+
+    std::fs::create_dir(host.path("context"))?;
+    let steps = "RUN mkdir /made; echo > /bin/made\nCOPY . /copied";
+    host.write(
+        "context/Dockerfile",
+        &format!("FROM {}\n{steps}", image::NAME),
+    )?;
+    let context = host.path("context");
+    run(
+        &binary(),
+        &["-H", &daemon.socket, "build", "-t", "built", &context],
+    )?
+    .ok()?;
+    let modes =
+        daemon.line("run --name used -w /a/b built busybox stat -c %a /a /made /bin/made")?;
+    ensure!(modes == "755\n755\n644", "{modes}");
+
+    daemon.line("commit used committed")?;
+    daemon.ok(&["save", "-o", &host.path("saved"), "committed"])?;
+    let saved = std::fs::read(host.path("saved"))?;
+    ensure!(!String::from_utf8_lossy(&saved).contains("system.posix_acl"));
     Ok(())
 }
