@@ -118,16 +118,18 @@ fn resolve_in(
     let user = if user.is_empty() { "0" } else { user };
     // A number is always an id. Otherwise, an image could give root's id to a user named 1000.
     let number = parse_id(user)?;
-    let entry = passwd.iter().find(|entry| match number {
-        Some(uid) => entry.uid == uid,
-        None => entry.name == user,
-    });
+    let by_id = |uid| passwd.iter().find(|entry| entry.uid == uid);
+    let entry = match number {
+        Some(uid) => by_id(uid),
+        None => passwd.iter().find(|entry| entry.name == user),
+    };
     let mut resolved = match (entry, number) {
         (Some(entry), _) => ContainerUser {
             uid: entry.uid,
             gid: entry.gid,
             additional_gids: Vec::new(),
-            home: entry.home.clone(),
+            // runc knows only the id, so the first user with that id decides.
+            home: by_id(entry.uid).unwrap_or(entry).home.clone(),
         },
         (None, Some(uid)) => ContainerUser {
             uid,
@@ -263,6 +265,13 @@ mod tests {
     fn ids(user: &str, add: &[&str]) -> (u32, u32, Vec<u32>, String) {
         let user = resolved(user, add).unwrap();
         (user.uid, user.gid, user.additional_gids, user.home)
+    }
+
+    #[test]
+    fn users_with_one_id_share_the_first_home() {
+        let passwd = parse_passwd("node:x:7:7::/home/node:\napp:x:7:8::/app:\n");
+        let user = resolve_in(&passwd, &[], "app", &[]).unwrap();
+        assert_eq!((user.gid, user.home.as_str()), (8, "/home/node"));
     }
 
     #[test]
