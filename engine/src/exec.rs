@@ -345,6 +345,10 @@ pub(crate) fn inspect(inner: &Inner, exec_id: &str) -> Result<ExecInspect, Failu
     };
     let config = &exec.config;
     let mut words = config.cmd.iter().flatten().cloned();
+    let user = match config.user.as_str() {
+        "" => exec.container.record().config.user.clone(),
+        user => user.to_owned(),
+    };
     Ok(ExecInspect {
         id: exec.id.clone(),
         running,
@@ -354,7 +358,7 @@ pub(crate) fn inspect(inner: &Inner, exec_id: &str) -> Result<ExecInspect, Failu
             entrypoint: words.next().unwrap_or_default(),
             arguments: words.collect(),
             privileged: Some(config.privileged),
-            user: config.user.clone(),
+            user,
         },
         open_stdin: config.attach_stdin,
         open_stderr: config.attach_stderr,
