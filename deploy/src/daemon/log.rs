@@ -25,9 +25,10 @@ impl LogLevel {
 fn filter(level: &str) -> anyhow::Result<EnvFilter> {
     let consensus = if level == "debug" { "warn" } else { "error" };
     // Two modules of openraft take each stop for an error. The manager logs an unplanned one.
+    let stops = if level == "debug" { "warn" } else { "off" };
     let default = format!(
-        "{level},openraft={consensus},openraft::raft::raft_inner=off,\
-         openraft::core::heartbeat=off,h2=warn,hyper=warn,tonic=warn,tower=warn,rustls=warn"
+        "{level},openraft={consensus},openraft::raft::raft_inner={stops},\
+         openraft::core::heartbeat={stops},h2=warn,hyper=warn,tonic=warn,tower=warn,rustls=warn"
     );
     EnvFilter::try_from_env("SHOAL_LOG")
         .or_else(|_| EnvFilter::try_new(default))
