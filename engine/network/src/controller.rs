@@ -137,6 +137,12 @@ impl NetworkController {
         Some((network.id.clone(), network.name.clone()))
     }
 
+    /// Returns the driver of a local network.
+    pub fn driver(&self, network: &str) -> Option<String> {
+        let state = lock(&self.core.state);
+        Some(state.network(network).ok()?.inspect().driver)
+    }
+
     /// Returns whether containers may choose their addresses on a local network.
     pub fn takes_fixed_addresses(&self, network: &str) -> bool {
         let state = lock(&self.core.state);

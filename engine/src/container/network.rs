@@ -580,8 +580,8 @@ pub(crate) fn tell(inner: &Inner, action: &str, network_id: &str, name: &str, co
     // A network that is not in the node's list of local networks is a cluster network.
     let driver = inner
         .networks
-        .inspect_network(network_id)
-        .map_or_else(|_| "overlay".to_owned(), |found| found.driver);
+        .driver(network_id)
+        .unwrap_or_else(|| "overlay".to_owned());
     let attributes = [("container", container), ("name", name), ("type", &driver)]
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value.to_owned()))

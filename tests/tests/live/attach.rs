@@ -464,7 +464,8 @@ fn an_overlay_network_is_found_by_a_name_that_begins_several_ids() -> anyhow::Re
     };
     run(&lab, "m1", "app", "--network n0")?;
     let connect = || lab.docker("m1", &["network", "connect", &name, "app"]);
-    connect()?.refused()?;
+    let refused = connect()?.refused()?;
+    ensure!(refused.contains("ambiguous"), "{refused}");
 
     let create = "network create -d overlay --attachable --subnet 10.77.0.0/24";
     lab.ok("m1", &format!("{create} {name}"))?;
@@ -491,13 +492,28 @@ fn a_namesake_replaces_no_overlay_network_that_was_given_by_id() -> anyhow::Resu
     lab.ok("m1", "restart by-id")?;
     reaches(&lab, "m1", "by-id", "by-name")?;
 
+    // The id also holds after `network connect`, and after a crash.
+    run(&lab, "m1", "late", "")?;
+    for verb in ["connect", "disconnect", "connect"] {
+        lab.ok("m1", &format!("network {verb} {id} late"))?;
+    }
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    reaches(&lab, "m1", "late", "by-name")?;
+    lab.ok("m1", "stop late")?;
+
     for namesake in ["network create app", create] {
         lab.ok("m1", "stop by-id by-name")?;
         lab.ok("m1", "network rm app")?;
         lab.ok("m1", namesake)?;
         lab.ok("m1", "start by-name")?;
-        let refused = lab.docker("m1", &["start", "by-id"])?.refused()?;
-        ensure!(refused.contains("network connect app by-id"), "{refused}");
+        for name in ["by-id", "late"] {
+            let refused = lab.docker("m1", &["start", name])?.refused()?;
+            ensure!(
+                refused.contains(&format!("network connect app {name}")),
+                "{refused}"
+            );
+        }
     }
     lab.ok("m1", "network connect app by-id")?;
     lab.ok("m1", "start by-id")?;

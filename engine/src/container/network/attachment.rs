@@ -51,11 +51,11 @@ pub(super) async fn namesake(
     if !is_prefix(inner, name) || container.record().internal.task.is_some() {
         return Ok(None);
     }
-    let record = container.record().clone();
-    match record.places.get(name) {
-        Some(known) => Ok(Some(*known)),
-        None => attach_by_name(inner, &record, name).await,
+    if let Some(known) = container.record().places.get(name) {
+        return Ok(Some(*known));
     }
+    let record = container.record().clone();
+    attach_by_name(inner, &record, name).await
 }
 
 /// Asks the managers for an address on the overlay network with exactly this name, if there is one.
