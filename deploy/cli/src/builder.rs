@@ -35,6 +35,9 @@ enum BuilderCommand {
     Du(usage::UsageArgs),
     History(history::HistoryArgs),
     Prune(prune::PruneArgs),
+    /// Commands that only docker's plugin has
+    #[command(hide = true, aliases = ["dap", "debug", "imagetools", "inspect", "ls", "rm", "stop", "use", "version"])]
+    Create(RefusedArgs),
 }
 
 impl BuilderArgs {
@@ -46,6 +49,10 @@ impl BuilderArgs {
             ),
             BuilderCommand::Build(args) => args.run(context).await,
             BuilderCommand::Cache(args) => args.run(context).await,
+            BuilderCommand::Create(args) => args.run(
+                "shoal lacks this command of buildx, and 'shoal build' needs no setup: for the \
+                 command, use 'docker buildx' with DOCKER_HOST",
+            ),
             BuilderCommand::Du(args) => args.run(context).await,
             BuilderCommand::History(args) => args.run(context).await,
             BuilderCommand::Prune(args) => args.run(context).await,
