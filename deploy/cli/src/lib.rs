@@ -42,6 +42,7 @@ mod manifest;
 mod manual;
 mod network;
 mod node;
+mod order;
 pub mod output;
 mod parse;
 mod payload;

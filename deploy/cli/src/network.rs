@@ -1,7 +1,5 @@
 //! The `network` command.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -442,22 +440,14 @@ impl ListArgs {
             .filters(&Filters::parse(&self.filter)?)
             .json()
             .await?;
-        let mut sorted: BTreeMap<(String, String), &Value> = BTreeMap::new();
-        for network in networks.items("") {
-            sorted.insert(
-                (
-                    network.text("Name").to_owned(),
-                    network.text("Id").to_owned(),
-                ),
-                network,
-            );
-        }
+        let mut sorted = Vec::from_iter(networks.items(""));
+        sorted.sort_by_cached_key(|one| (crate::order::natural(one.text("Name")), one.text("Id")));
 
         LISTING.print(
             self.format.as_deref(),
             self.quiet,
             sorted
-                .into_values()
+                .into_iter()
                 .map(|network| network_row(network, self.no_trunc))
                 .collect(),
         )

@@ -9,9 +9,10 @@ use super::exit::{Failures, fail};
 use super::human::binary_size;
 use super::listing::{Listing, Row, row};
 use super::look::{Look as _, object_at, set, set_some};
+use super::order::natural;
 use super::output;
 use super::parse::pair;
-use super::tasks::{self, TaskListFlags, capitalized, natural};
+use super::tasks::{self, TaskListFlags, capitalized};
 
 const LISTING: Listing = Listing {
     headers: &[

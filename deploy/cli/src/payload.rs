@@ -290,7 +290,7 @@ impl ListArgs {
             .json()
             .await?;
         let mut objects: Vec<&Value> = objects.items("").iter().collect();
-        objects.sort_by_cached_key(|object| super::tasks::natural(object.text("Spec.Name")));
+        objects.sort_by_cached_key(|object| super::order::natural(object.text("Spec.Name")));
         let listing = if kind == Kind::Secret {
             SECRETS
         } else {

@@ -11,6 +11,7 @@ use super::context::Context;
 use super::human;
 use super::listing::{Listing, Row, row};
 use super::look::Look as _;
+use super::order::natural;
 
 pub(crate) const LISTING: Listing = Listing {
     headers: &[
@@ -132,26 +133,6 @@ pub(crate) fn rows(tasks: &[Value], names: &Names, no_trunc: bool, now: Timestam
     });
     let row = |(name, task)| task_row(name, task, names, no_trunc, now);
     named.into_iter().map(row).collect()
-}
-
-/// Returns a sort key that compares digits as numbers, so that `web.10` comes after `web.9`.
-pub(crate) fn natural(text: &str) -> Vec<(String, u64)> {
-    let mut parts = Vec::new();
-    let mut rest = text;
-    while !rest.is_empty() {
-        let (word, tail) = rest.split_at(
-            rest.find(|character: char| character.is_ascii_digit())
-                .unwrap_or(rest.len()),
-        );
-        let (digits, tail) = tail.split_at(
-            tail.find(|character: char| !character.is_ascii_digit())
-                .unwrap_or(tail.len()),
-        );
-        parts.push((word.to_owned(), digits.parse().unwrap_or(u64::MAX)));
-        rest = tail;
-    }
-
-    parts
 }
 
 fn task_row(name: String, task: &Value, names: &Names, no_trunc: bool, now: Timestamp) -> Row {

@@ -194,7 +194,7 @@ impl ListArgs {
             .json()
             .await?;
         let mut volumes: Vec<&Value> = answer.items("Volumes").iter().collect();
-        volumes.sort_by_key(|volume| volume.text("Name"));
+        volumes.sort_by_cached_key(|volume| crate::order::natural(volume.text("Name")));
         LISTING.print(
             self.format.as_deref(),
             self.quiet,

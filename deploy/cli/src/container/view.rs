@@ -169,20 +169,23 @@ impl PortArgs {
                 format!("{port}/tcp")
             }
         });
-        let mut any = false;
+        let mut lines = Vec::new();
         for (port, bindings) in container.entries("NetworkSettings.Ports") {
             for binding in bindings.items("") {
                 match &wanted {
-                    None => output::line(format!("{port} -> {}", address(binding)))?,
-                    Some(wanted) if wanted == port => output::line(address(binding))?,
-                    Some(_) => continue,
+                    None => lines.push(format!("{port} -> {}", address(binding))),
+                    Some(wanted) if wanted == port => lines.push(address(binding)),
+                    Some(_) => {}
                 }
-                any = true;
             }
+        }
+        lines.sort_by_cached_key(|line| crate::order::natural(line));
+        for line in &lines {
+            output::line(line)?;
         }
 
         match self.port {
-            Some(port) if !any => Err(fail(
+            Some(port) if lines.is_empty() => Err(fail(
                 1,
                 format!("no public port '{port}' published for {}", self.container),
             )),

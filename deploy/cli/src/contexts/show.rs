@@ -52,7 +52,11 @@ impl LsArgs {
             let is_current = is_named(row, &current);
             row.insert("Current".to_owned(), is_current.into());
         }
-        rows.sort_by_key(|row| row.get("Name").and_then(Value::as_str).map(str::to_owned));
+        rows.sort_by_cached_key(|row| {
+            row.get("Name")
+                .and_then(Value::as_str)
+                .map(crate::order::natural)
+        });
 
         LISTING.print(self.format.as_deref(), self.quiet, rows)?;
         warn_of_variable("a context");

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::human::short_id;
 use crate::listing::{Listing, Row, row, with_labels};
 use crate::look::Look as _;
-use crate::tasks::natural;
+use crate::order::natural;
 
 const LISTING: Listing = Listing {
     headers: &[

@@ -233,3 +233,34 @@ fn archives_of_sdks_build_as_with_the_classic_builder() -> anyhow::Result<()> {
     ensure!(refused.contains("not found"), "{refused}");
     daemon.stop()
 }
+
+#[test]
+fn lists_have_the_order_of_docker() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("order")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("run -d --init --name web -p 443:443 -p 80:80 IMAGE sleep 1000")?;
+    let shoal = |line: &str| {
+        run(
+            &host,
+            &binary(),
+            &format!("-H {} {line}", daemon.socket),
+            "",
+        )?
+        .ok()
+    };
+    let ports = shoal("port web")?;
+    ensure!(ports.starts_with("80/tcp -> 0.0.0.0:80"), "{ports}");
+
+    for kind in ["network", "volume"] {
+        for name in ["db10", "db", "db9"] {
+            daemon.ok(&[kind, "create", name])?;
+        }
+        let list = format!("{kind} ls -f name=db --format {{{{.Name}}}}");
+        assert_eq!(shoal(&list)?, "db\ndb9\ndb10");
+    }
+    Ok(())
+}
