@@ -5,6 +5,7 @@
 //! I/O.
 
 pub mod assignment;
+pub mod boolean;
 pub mod codec;
 pub mod control;
 pub mod error;

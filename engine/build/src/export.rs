@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Map, Value};
 use shoal_image::platform::Platform;
+use shoal_proto::boolean;
 
 use crate::attest::{AttestedFiles, Statement};
 use crate::{BuildError, Job, Services, Tree};
@@ -129,10 +130,11 @@ fn dated(request: &ExportRequest, result: &BuildResult) -> Result<BuildResult, B
 fn flag(request: &ExportRequest, name: &str, default: bool) -> Result<bool, BuildError> {
     match request.attributes.get(name).map(String::as_str) {
         None => Ok(default),
-        Some("" | "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-        Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
-        Some(other) => Err(BuildError::invalid(format!(
-            "invalid value {other:?} of the output's option {name}: it must be true or false"
-        ))),
+        Some("") => Ok(true),
+        Some(other) => boolean::parse(other).ok_or_else(|| {
+            BuildError::invalid(format!(
+                "invalid value {other:?} of the output's option {name}: it must be true or false"
+            ))
+        }),
     }
 }

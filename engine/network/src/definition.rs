@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::time::Timestamp;
 
@@ -383,10 +384,9 @@ fn read_ipam(request: &NetworkCreate, requested: &mut RequestedBridge) -> Result
 }
 
 fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Result<(), Failure> {
-    let boolean = || match value {
-        "1" | "true" | "True" | "TRUE" | "t" | "T" => Ok(true),
-        "0" | "false" | "False" | "FALSE" | "f" | "F" => Ok(false),
-        _ => Err(invalid(format!("invalid value {value:?} of option {name}"))),
+    let boolean = || {
+        boolean::parse(value)
+            .ok_or_else(|| invalid(format!("invalid value {value:?} of option {name}")))
     };
 
     match name {

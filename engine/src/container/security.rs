@@ -8,6 +8,7 @@ use std::sync::Arc;
 use shoal_model::HostConfig;
 use shoal_model::go_json;
 use shoal_model::options::{ContainerDefaults, SeccompDefault};
+use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_runtime::spec::SeccompChoice;
 
@@ -53,7 +54,7 @@ impl Security {
         let invalid =
             |number: u8| Failure::invalid(format!("invalid --security-opt {number}: {option:?}"));
         let (name, value) = option.split_once(['=', ':']).ok_or_else(|| invalid(1))?;
-        let flag = || boolean(value).ok_or_else(|| invalid(2));
+        let flag = || boolean::parse(value).ok_or_else(|| invalid(2));
         match (name, value) {
             // Older versions stored containers with this value. `check` refuses it for new ones.
             ("no-new-privileges", "") => self.no_new_privileges = true,
@@ -78,15 +79,6 @@ impl Security {
             _ => return Err(invalid(2)),
         }
         Ok(())
-    }
-}
-
-/// Reads a boolean in the forms that Go accepts.
-fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 

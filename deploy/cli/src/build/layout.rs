@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use shoal_build_client::request::Export;
 use shoal_build_client::session::content::Store;
 use shoal_build_client::session::outputs::Target;
+use shoal_proto::boolean;
 
 use crate::exit::fail;
 use crate::image::name::Name;
@@ -61,5 +62,5 @@ impl Layout {
 fn is_layout(export: &Export) -> bool {
     let tar = export.attributes.get("tar").map(|tar| tar.to_lowercase());
     ["oci", "docker"].contains(&export.kind.as_str())
-        && matches!(tar.as_deref(), Some("false" | "f" | "0"))
+        && tar.as_deref().and_then(boolean::parse) == Some(false)
 }

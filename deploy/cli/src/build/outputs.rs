@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_build_client::request::Export;
 use shoal_build_client::session::outputs::Target;
+use shoal_proto::boolean;
 
 use crate::credentials::Registry;
 use crate::exit::fail;
@@ -158,6 +159,12 @@ fn export(text: &str) -> anyhow::Result<Export> {
         let value = value.ok_or_else(|| invalid(&format!("'{name}' must be name=value")))?;
         attributes.insert(name, value);
     }
+    // With some daemons, the client pushes, so the daemon never checks this value.
+    if let Some(push) = attributes.get_mut("push") {
+        let is_wanted = push.is_empty()
+            || boolean::parse(push).ok_or_else(|| invalid("push must be true or false"))?;
+        *push = is_wanted.to_string();
+    }
     let kind = attributes.remove("type");
     let kind = kind.ok_or_else(|| invalid("the type is missing, such as type=local"))?;
     let place = attributes.remove("dest");
@@ -293,6 +300,10 @@ mod tests {
                 &["moby daemon name=a push=true"],
             ),
             ("-o type=registry -t a .", &["moby daemon name=a push=true"]),
+            (
+                "-o type=image,push=1 -t a .",
+                &["moby daemon name=a push=true"],
+            ),
             ("-o type=cacheonly .", &[]),
             (
                 "--annotation a=b --annotation index:c=d .",
@@ -325,6 +336,7 @@ mod tests {
     fn wrong_outputs_name_the_reason() {
         for (text, reason) in [
             ("-o type=local .", "dest=FOLDER"),
+            ("-o type=image,push=yes -t a .", "true or false"),
             ("-o type=floppy,dest=x .", "expected the type"),
             ("-o dest=x .", "the type is missing"),
             ("-o type=image,dest=x .", "no dest"),

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use shoal_build_client::session::outputs::Place;
+use shoal_proto::boolean;
 
 use crate::exit::{fail, silent};
 use crate::look::Look as _;
@@ -58,8 +59,8 @@ impl Question {
                 }
                 ("format", Some("json")) => question.is_json = true,
                 ("format", Some("text")) => question.is_json = false,
-                ("ignorestatus", Some(value @ ("true" | "false"))) => {
-                    question.ignores_status = value == "true";
+                ("ignorestatus", Some(value)) => {
+                    question.ignores_status = boolean::parse(value).ok_or_else(invalid)?;
                 }
                 _ => return Err(invalid()),
             }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::boolean;
+
 use crate::exit::fail;
 use crate::look::Look as _;
 use crate::parse::{csv, limit, pair};
@@ -118,20 +120,18 @@ fn attestations(flags: &BuildArgs) -> anyhow::Result<Options> {
         wanted.insert(kind, rest.join(","));
     }
     for (kind, value) in [("sbom", &flags.sbom), ("provenance", &flags.provenance)] {
-        match value.as_deref() {
-            None => {}
-            Some("true" | "1") => drop(wanted.insert(kind.to_owned(), String::new())),
-            Some("false" | "0") => drop(wanted.remove(kind)),
-            Some(options) if options.contains('=') => {
-                wanted.insert(kind.to_owned(), options.to_owned());
-            }
-            Some(other) => {
-                let text = format!("invalid --{kind} '{other}': expected true, false or options");
+        let Some(value) = value else { continue };
+        match boolean::parse(value) {
+            Some(true) => drop(wanted.insert(kind.to_owned(), String::new())),
+            Some(false) => drop(wanted.remove(kind)),
+            None if value.contains('=') => drop(wanted.insert(kind.to_owned(), value.clone())),
+            None => {
+                let text = format!("invalid --{kind} '{value}': expected true, false or options");
                 return Err(fail(1, text));
             }
         }
     }
-    wanted.retain(|_, options| !options.split(',').any(|option| option == "disabled=true"));
+    wanted.retain(|_, options| !boolean::is_true_in(options, "disabled"));
     Ok(wanted)
 }
 

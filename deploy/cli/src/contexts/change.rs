@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use shoal_proto::boolean;
 
 use super::Contexts;
 use super::store::{DEFAULT, DOCKER, Entry, TlsFile};
@@ -125,7 +126,7 @@ pub(super) fn set_docker(
                 "cert" => settings.certificate = Some(value.into()),
                 "key" => settings.key = Some(value.into()),
                 "skip-tls-verify" => {
-                    skip_verify = truth(&value)
+                    skip_verify = boolean::parse(&value)
                         .with_context(|| format!("skip-tls-verify is not a boolean: {value}"))?;
                 }
                 "from" => source = Some(value),
@@ -172,13 +173,4 @@ fn tls_file(name: &str, path: &Path) -> anyhow::Result<TlsFile> {
         name: name.to_owned(),
         content: std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?,
     })
-}
-
-/// Parses a boolean as Go does.
-fn truth(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }

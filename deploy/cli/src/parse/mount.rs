@@ -1,6 +1,7 @@
 //! Parses `--mount type=volume,source=data,target=/data,readonly` into the API's `Mount` object.
 
 use serde_json::{Map, Value, json};
+use shoal_proto::boolean;
 
 use super::super::look::set;
 use super::{csv, size};
@@ -55,11 +56,8 @@ fn set_true(mount: &mut Value, path: &str, on: bool) {
 }
 
 fn truth(key: &str, value: Option<&str>) -> Result<bool, String> {
-    match value {
-        None | Some("true" | "True" | "TRUE" | "1") => Ok(true),
-        Some("false" | "False" | "FALSE" | "0") => Ok(false),
-        Some(other) => Err(format!("invalid value for {key}: {other} (true or false)")),
-    }
+    let value = value.unwrap_or("true");
+    boolean::parse(value).ok_or_else(|| format!("invalid value for {key}: {value} (true or false)"))
 }
 
 fn field(mount: &mut Value, key: &str, value: &str) -> Result<(), String> {

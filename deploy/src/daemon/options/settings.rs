@@ -19,6 +19,7 @@ use shoal_engine::options::{
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
+use shoal_proto::boolean;
 
 use super::backups::BackupOptions;
 use super::host::{self, Guard, Listen};
@@ -427,7 +428,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
     let ipv6 = driver_options
         .values()
         .find_map(|options| options.get("com.docker.network.enable_ipv6"));
-    if ipv6.is_some_and(|value| value.starts_with(['t', 'T', '1'])) {
+    if ipv6.is_some_and(boolean::is_true) {
         reader.warn("ignoring enable_ipv6 in default-network-opts: networks have only IPv4");
     }
     Ok(LocalNetworkOptions {

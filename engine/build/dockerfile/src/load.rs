@@ -2,9 +2,10 @@
 
 use futures::future::join;
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 
 use crate::convert::context::{CONTEXT, session};
-use crate::convert::options::{CLASSIC, boolean};
+use crate::convert::options::CLASSIC;
 use crate::convert::remote;
 use crate::ignore::Ignore;
 use crate::llb::{Graph, file, source};
@@ -50,7 +51,7 @@ pub async fn load(mut request: Request, host: &dyn Host) -> Result<Request, Erro
 
     let key = option("contextkey").unwrap_or_else(|| CONTEXT.to_owned());
     let keeps_git =
-        option("build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR").and_then(|text| boolean(&text));
+        option("build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR").and_then(|text| boolean::parse(&text));
     if let Some(url) = option(&key)
         && let Some(context) = open_remote(&url, keeps_git, is_classic, host).await?
     {

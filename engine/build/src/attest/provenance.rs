@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
 use shoal_image::{Digest, StepLayers};
+use shoal_proto::boolean;
 use shoal_proto::time::Timestamp;
 
 use super::Statement;
@@ -73,7 +74,7 @@ impl Options {
                     "invalid value {value:?} of the option {name} of --provenance"
                 ))
             };
-            let flag = || value.to_lowercase().parse().map_err(|_| invalid());
+            let flag = || boolean::parse(&value.to_lowercase()).ok_or_else(invalid);
             match name {
                 "mode" => {
                     parsed.is_complete = match value {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use shoal_buildkit::gateway::{self, AttestationKind};
 use shoal_dockerfile::{Sbom, ScannedFiles};
 use shoal_engine_sys::fs::{Directory, FileKind};
+use shoal_proto::boolean;
 use shoal_sbom::{DocumentInfo, Inventory, format_of};
 
 use super::{AttestedFiles, SPDX, Statement, bundle};
@@ -67,7 +68,9 @@ pub(super) fn add_missing(
     };
     let has = |beginning: &str| option.split(',').any(|field| field.starts_with(beginning));
     let mut attested = target.attested.iter();
-    if has("disabled=true") || attested.any(|files| files.message.in_toto_predicate_type == SPDX) {
+    if boolean::is_true_in(option, "disabled")
+        || attested.any(|files| files.message.in_toto_predicate_type == SPDX)
+    {
         return Ok(());
     }
     if has("generator=") {

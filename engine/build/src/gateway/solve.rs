@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::json;
 use shoal_buildkit::gateway::result::Result as Outcome;
 use shoal_buildkit::{control, gateway, pb};
+use shoal_proto::boolean;
 
 use super::{Bridge, Reference};
 use crate::BuildError;
@@ -52,7 +53,7 @@ impl Bridge {
                 .ask_frontend(&request.frontend, options, &request.frontend_inputs)
                 .await?;
             let is_multi_platform = answer.targets.len() > 1
-                || options.get(MULTI_PLATFORM).is_some_and(|on| on == "true");
+                || options.get(MULTI_PLATFORM).is_some_and(boolean::is_true);
             self.keep_answer(answer, is_multi_platform)?
         };
         if request.evaluate {

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use shoal_buildkit::control::{CacheOptions, CacheOptionsEntry};
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, LayerForm};
+use shoal_proto::boolean;
 
 use crate::BuildError;
 use crate::export::compression;
@@ -91,11 +92,9 @@ impl Attributes<'_> {
     fn flag(&self, name: &str, default: bool) -> Result<bool, BuildError> {
         match self.entry.attrs.get(name).map(String::as_str) {
             None => Ok(default),
-            Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-            Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
-            Some(other) => {
-                Err(self.invalid(&format!("{name}={other}: the value must be true or false")))
-            }
+            Some(other) => boolean::parse(other).ok_or_else(|| {
+                self.invalid(&format!("{name}={other}: the value must be true or false"))
+            }),
         }
     }
 
@@ -292,11 +291,11 @@ pub fn exports(
         let r#type = "registry".to_owned();
         exports.push(target(&CacheOptionsEntry { r#type, attrs })?);
     }
-    let wants_inline = frontend.get(INLINE_ARGUMENT).map(String::as_str);
+    let wants_inline = frontend.get(INLINE_ARGUMENT).is_some_and(boolean::is_true);
     let has_inline = exports
         .iter()
         .any(|export| export.target == CacheTarget::Inline);
-    if matches!(wants_inline, Some("1" | "true")) && !has_inline {
+    if wants_inline && !has_inline {
         exports.push(target(&CacheOptionsEntry {
             r#type: "inline".to_owned(),
             attrs: BTreeMap::new(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use shoal_proto::boolean;
 use shoal_proto::error::Failure;
 
 use shoal_model::LogConfig;
@@ -279,8 +280,7 @@ fn files(
 fn switch(given: &Given, name: &str) -> Result<Option<bool>, Failure> {
     match given.get(name).map(String::as_str) {
         None | Some("") => Ok(None),
-        Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Some(true)),
-        Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(Some(false)),
+        Some(text) if let Some(on) = boolean::parse(text) => Ok(Some(on)),
         Some(text) => invalid(format!(
             "invalid value for log opt '{name}': \"{text}\": use true or false"
         )),

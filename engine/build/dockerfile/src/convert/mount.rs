@@ -1,8 +1,8 @@
 //! `RUN --mount=…`: reads the options of a mount.
 
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 
-use super::options::boolean;
 use super::{SCRATCH, path};
 use crate::Error;
 use crate::ast::{self, Pair};
@@ -88,7 +88,9 @@ impl Mount {
     fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), String> {
         let flag = || match value {
             None => Ok(true),
-            Some(value) => boolean(value).ok_or_else(|| "it must be true or false".to_owned()),
+            Some(value) => {
+                boolean::parse(value).ok_or_else(|| "it must be true or false".to_owned())
+            }
         };
         match name {
             "readonly" | "ro" => return flag().map(|is_set| self.is_read_only = Some(is_set)),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 use shoal_proto::time::Timestamp;
 
 use super::platform;
@@ -235,20 +236,11 @@ pub(super) fn epoch(text: &str) -> Result<Option<Timestamp>, Error> {
     Ok(Some(Timestamp::from_seconds(seconds)))
 }
 
-/// Parses the text of a boolean as Go does.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
-}
-
 fn multi_platform(options: [&str; 2], platforms: usize) -> Result<bool, Error> {
     let Some(option) = options.into_iter().find(|option| !option.is_empty()) else {
         return Ok(platforms > 1);
     };
-    let is_wanted = boolean(option).ok_or_else(|| {
+    let is_wanted = boolean::parse(option).ok_or_else(|| {
         Error::new(format!(
             "invalid boolean value for multi-platform: {option:?}"
         ))

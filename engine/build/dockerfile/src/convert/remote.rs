@@ -1,8 +1,8 @@
 //! Files from outside: repositories and downloads.
 
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 
-use super::options::boolean;
 use crate::Error;
 use crate::llb::{Files, NONE, Step, file, source};
 
@@ -57,7 +57,7 @@ impl Repository {
             }
             let flag = || match value {
                 "" => Ok(Some(true)),
-                value => boolean(value)
+                value => boolean::parse(value)
                     .map(Some)
                     .ok_or_else(|| format!("{name:?} must be true or false")),
             };

@@ -1,6 +1,7 @@
 //! `RUN`: commands, their mounts, and what they may use.
 
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 
 use super::environment::Environment;
 use super::mount::{Mount, MountKind};
@@ -444,7 +445,7 @@ fn device(text: &str) -> Result<pb::CdiDevice, Error> {
         match field.split_once('=') {
             None if field == "required" => device.optional = false,
             Some(("required", value)) => {
-                let is_required = super::options::boolean(value);
+                let is_required = boolean::parse(value);
                 device.optional =
                     !is_required.ok_or_else(|| invalid("required must be true or false"))?;
             }

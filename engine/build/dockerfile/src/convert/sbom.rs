@@ -5,6 +5,7 @@
 
 use shoal_buildkit::pb;
 use shoal_image::reference::Reference;
+use shoal_proto::boolean;
 
 use super::stage::StageId;
 use super::{Converter, context, platform};
@@ -47,7 +48,7 @@ impl Converter<'_> {
         for (name, value) in fields {
             match name {
                 "generator" => generator = value,
-                "disabled" if value == "true" => return Ok(None),
+                "disabled" if boolean::is_true(value) => return Ok(None),
                 _ => env.push(format!("BUILDKIT_SCAN_{name}={value}")),
             }
         }
@@ -129,7 +130,7 @@ impl Converter<'_> {
         let own = own.find(|known| known.name == argument);
         let value = own.and_then(|known| known.value.as_deref());
         match value.or_else(|| self.globals.get(argument)) {
-            Some("1" | "t" | "T" | "true" | "TRUE" | "True") => true,
+            Some(word) if boolean::is_true(word) => true,
             Some(names) => {
                 !stage.name.is_empty() && names.split(',').any(|name| name.trim() == stage.name)
             }

@@ -1,5 +1,7 @@
 //! Which checks run: `# check=skip=…;error=true`, or the build argument `BUILDKIT_DOCKERFILE_CHECK`.
 
+use shoal_proto::boolean;
+
 use super::rules::Rule;
 use crate::Error;
 
@@ -40,7 +42,7 @@ impl Settings {
                 "skip" => settings.skipped = Rules::new(value),
                 "experimental" => settings.experimental = Rules::new(value),
                 "error" => {
-                    settings.is_error = boolean(value.trim())
+                    settings.is_error = boolean::parse(value.trim())
                         .ok_or_else(|| failure(format!("error={value:?} must be true or false")))?;
                 }
                 name => {
@@ -70,14 +72,5 @@ impl Rules {
 
     fn has(&self, name: &str) -> bool {
         self.is_all || self.names.iter().any(|found| found == name)
-    }
-}
-
-/// The words that dockerd takes for a boolean value.
-fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }

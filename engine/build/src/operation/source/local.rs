@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
+use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio::time::Instant;
 
@@ -98,13 +99,11 @@ impl LocalSource {
 }
 
 fn flag(name: &str, value: &str) -> Result<bool, BuildError> {
-    match value {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(BuildError::invalid(format!(
+    boolean::parse(value).ok_or_else(|| {
+        BuildError::invalid(format!(
             "invalid attribute {name}: {value:?} is neither true nor false"
-        ))),
-    }
+        ))
+    })
 }
 
 fn list(name: &str, value: &str) -> Result<Vec<String>, BuildError> {
