@@ -10,14 +10,15 @@ use std::fmt;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use shoal_proto::boolean;
 use shoal_proto::error::Failure;
 
-use pattern::matches_value;
+use pattern::Patterns;
 
 /// Filters of a list request, a prune request or an event subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(transparent)]
-pub struct Filters(BTreeMap<String, BTreeSet<String>>);
+pub struct Filters(BTreeMap<String, Patterns>);
 
 impl<'de> Deserialize<'de> for Filters {
     /// Reads `{"name":["value"]}` and the older form `{"name":{"value":true}}`, in which values
@@ -30,7 +31,7 @@ impl<'de> Deserialize<'de> for Filters {
             let values = values.0.into_iter();
             let on = values.filter(|(_, on)| *on || name.starts_with("label"));
             let on = on.map(|(value, _)| value).collect();
-            (name, on)
+            (name, Patterns::new(on))
         });
         Ok(Self(filters.collect()))
     }
@@ -104,7 +105,11 @@ impl Filters {
 
     /// Returns the allowed values of the filter `name`.
     pub fn get(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.0.get(name).into_iter().flatten().map(String::as_str)
+        self.values(name).into_iter().flatten().map(String::as_str)
+    }
+
+    fn values(&self, name: &str) -> Option<&BTreeSet<String>> {
+        self.0.get(name).map(Patterns::values)
     }
 
     /// Checks that every filter has one of the `allowed` names.
@@ -121,15 +126,14 @@ impl Filters {
     /// Returns whether `text` equals a value of the filter `name`. Returns true if the filter is
     /// not set.
     pub fn matches_exactly(&self, name: &str, text: &str) -> bool {
-        self.0
-            .get(name)
+        self.values(name)
             .is_none_or(|values| values.is_empty() || values.contains(text))
     }
 
     /// Returns whether `text` begins with a value of the filter `name`. Returns true if the filter
     /// is not set.
     pub fn matches_prefix(&self, name: &str, text: &str) -> bool {
-        self.0.get(name).is_none_or(|values| {
+        self.values(name).is_none_or(|values| {
             values.is_empty() || values.iter().any(|value| text.starts_with(value))
         })
     }
@@ -138,9 +142,9 @@ impl Filters {
     /// expression. Returns true if the filter is not set. As in dockerd, a value that is not a
     /// valid regular expression matches only the identical text.
     pub fn matches(&self, name: &str, text: &str) -> bool {
-        self.0.get(name).is_none_or(|values| {
-            values.is_empty() || values.iter().any(|value| matches_value(text, value))
-        })
+        self.0
+            .get(name)
+            .is_none_or(|patterns| patterns.values().is_empty() || patterns.matches(text))
     }
 
     /// Returns whether `labels` has every label that the filter `name` lists as `label` or
@@ -163,17 +167,17 @@ impl Filters {
     /// # Errors
     /// Fails if a value is not a boolean, or if both true and false are given.
     pub fn boolean(&self, name: &str) -> Result<Option<bool>, Failure> {
-        let Some(values) = self.0.get(name) else {
+        let Some(values) = self.values(name) else {
             return Ok(None);
         };
 
         let mut yes = false;
         let mut no = false;
         for value in values {
-            match value.as_str() {
-                "1" | "true" | "True" | "TRUE" | "t" | "T" => yes = true,
-                "0" | "false" | "False" | "FALSE" | "f" | "F" => no = true,
-                _ => {
+            match boolean::parse(value) {
+                Some(true) => yes = true,
+                Some(false) => no = true,
+                None => {
                     return Err(Failure::invalid(format!(
                         "invalid filter '{name}=[{value}]'"
                     )));

@@ -1,26 +1,65 @@
 //! Matches texts with the values of filters, which may be regular expressions.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use regex::bytes::{Regex, RegexBuilder};
+use serde::Serialize;
 
 use crate::go_regex;
 
-const MOST_COMPILED: usize = 16;
-
-thread_local! {
-    /// Recent expressions, because a list asks once for each object. `None` stands for an invalid
-    /// one.
-    static COMPILED: RefCell<BTreeMap<String, Option<Regex>>> = RefCell::default();
+/// The values of one filter.
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(transparent)]
+pub(super) struct Patterns {
+    values: BTreeSet<String>,
+    /// The values that need a regular expression. A list asks once for each object.
+    #[serde(skip)]
+    compiled: OnceLock<Vec<Regex>>,
 }
 
-/// Returns whether `text` equals `value` or matches `value` as a regular expression.
-pub(super) fn matches_value(text: &str, value: &str) -> bool {
-    if text == value {
-        return true;
+impl PartialEq for Patterns {
+    fn eq(&self, other: &Self) -> bool {
+        self.values == other.values
+    }
+}
+
+impl Eq for Patterns {}
+
+impl Patterns {
+    pub(super) fn new(values: BTreeSet<String>) -> Self {
+        Self {
+            values,
+            compiled: OnceLock::new(),
+        }
     }
 
+    pub(super) fn insert(&mut self, value: String) {
+        self.values.insert(value);
+        self.compiled.take();
+    }
+
+    pub(super) fn values(&self) -> &BTreeSet<String> {
+        &self.values
+    }
+
+    /// Returns whether `text` equals a value or matches one as a regular expression.
+    pub(super) fn matches(&self, text: &str) -> bool {
+        let fits = |value: &String| value == text || matches_literal(text, value) == Some(true);
+        let fits_expression = |expression: &Regex| expression.is_match(text.as_bytes());
+        self.values.iter().any(fits) || self.compiled().iter().any(fits_expression)
+    }
+
+    fn compiled(&self) -> &[Regex] {
+        let values = self.values.iter();
+        let needed = values.filter(|value| matches_literal("", value).is_none());
+        self.compiled
+            .get_or_init(|| needed.filter_map(|value| compile(value)).collect())
+    }
+}
+
+/// Returns whether `text` matches `value`, or `None` if this takes a regular expression.
+fn matches_literal(text: &str, value: &str) -> Option<bool> {
     let without_start = value.strip_prefix('^');
     let anchored_start = without_start.is_some();
     let pattern = without_start.unwrap_or(value);
@@ -29,18 +68,14 @@ pub(super) fn matches_value(text: &str, value: &str) -> bool {
     let anchored_end = without_end.is_some();
     let pattern = without_end.unwrap_or(pattern);
 
-    if !is_literal(pattern) {
-        return matches_expression(text, value);
-    }
-
     // Literal text with optional anchors is the usual filter. Comparing strings is faster than
     // compiling a regular expression.
-    match (anchored_start, anchored_end) {
+    is_literal(pattern).then(|| match (anchored_start, anchored_end) {
         (true, true) => text == pattern,
         (true, false) => text.starts_with(pattern),
         (false, true) => text.ends_with(pattern),
         (false, false) => text.contains(pattern),
-    }
+    })
 }
 
 /// Returns whether `pattern` contains only characters without a special meaning in regular
@@ -49,20 +84,6 @@ fn is_literal(pattern: &str) -> bool {
     pattern
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"_-/:@%= ".contains(&byte))
-}
-
-fn matches_expression(text: &str, value: &str) -> bool {
-    COMPILED.with_borrow_mut(|compiled| {
-        if compiled.len() >= MOST_COMPILED && !compiled.contains_key(value) {
-            compiled.clear();
-        }
-        let expression = compiled
-            .entry(value.to_owned())
-            .or_insert_with(|| compile(value));
-        expression
-            .as_ref()
-            .is_some_and(|expression| expression.is_match(text.as_bytes()))
-    })
 }
 
 fn compile(value: &str) -> Option<Regex> {
@@ -78,16 +99,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_some_expressions_stay_compiled() {
-        COMPILED.take();
-        for slot in 0..3 * MOST_COMPILED {
-            let value = format!("^web.{slot}$");
-            assert!(matches_value(&format!("web.{slot}"), &value));
-            assert!(!matches_value(&format!("web.{slot}0"), &value));
-            assert_eq!(
-                COMPILED.with_borrow(BTreeMap::len),
-                slot % MOST_COMPILED + 1
-            );
-        }
+    fn a_value_counts_if_it_is_added_after_a_match() {
+        let mut patterns = Patterns::new(["^web.1$".to_owned(), "db".to_owned()].into());
+        assert!(!patterns.matches("web-2"));
+        assert_eq!(patterns.compiled().len(), 1);
+
+        patterns.insert("^web.2$".to_owned());
+        assert!(patterns.matches("web-1") && patterns.matches("web-2"));
     }
 }
