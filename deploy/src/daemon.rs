@@ -37,6 +37,7 @@ use std::time::Duration;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
+use nix::unistd::{Gid, Uid, setgid};
 use shoal_api::Dump;
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
@@ -222,6 +223,11 @@ async fn open_node(
 }
 
 async fn open_engine(settings: &Settings) -> anyhow::Result<Engine> {
+    // After `Group=docker` in a unit, or `newgrp`, new files in images and containers would belong
+    // to that group. The sockets exist by now, and keep it.
+    if Uid::effective().is_root() && Gid::effective().as_raw() != 0 {
+        setgid(Gid::from_raw(0)).context("cannot change to the group root")?;
+    }
     let engine = Engine::open(settings.engine.clone())
         .await
         .context("cannot open the engine")?;

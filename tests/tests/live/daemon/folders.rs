@@ -1,5 +1,6 @@
 //! Tests which folders the daemon accepts as its data root.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::ensure;
@@ -136,7 +137,7 @@ fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -
 }
 
 #[test]
-fn an_acl_of_the_data_root_stays_out_of_images() -> anyhow::Result<()> {
+fn acls_and_groups_of_the_host_stay_out_of_images() -> anyhow::Result<()> {
     if !live() {
         return Ok(());
     }
@@ -153,6 +154,14 @@ fn an_acl_of_the_data_root_stays_out_of_images() -> anyhow::Result<()> {
         "system.posix_acl_default".as_ref(),
         &acl
     )?);
+    let script = format!(
+        "#!/bin/sh\nexec setpriv --regid 44 --clear-groups {} daemon \"$@\"",
+        binary()
+    );
+    std::fs::set_permissions(
+        host.write("dockerd", &script)?,
+        PermissionsExt::from_mode(0o755),
+    )?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
 
@@ -171,6 +180,8 @@ fn an_acl_of_the_data_root_stays_out_of_images() -> anyhow::Result<()> {
     let modes =
         daemon.line("run --name used -w /a/b built busybox stat -c %a /a /made /bin/made")?;
     ensure!(modes == "755\n755\n644", "{modes}");
+    let groups = daemon.line("run --rm built busybox stat -c %g / /dev/null /copied/Dockerfile")?;
+    ensure!(groups == "0\n0\n0", "{groups}");
 
     daemon.line("commit used committed")?;
     daemon.ok(&["save", "-o", &host.path("saved"), "committed"])?;
