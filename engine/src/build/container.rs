@@ -397,11 +397,8 @@ fn set_process(record: &mut Record, process: &ProcessRequest) {
     record.path = words.next().unwrap_or_default();
     record.args = words.collect();
     record.config.user.clone_from(&meta.user);
-    record.config.working_dir = if meta.cwd.is_empty() {
-        "/".to_owned()
-    } else {
-        meta.cwd.clone()
-    };
+    // A base image may have a relative working directory.
+    record.config.working_dir = format!("/{}", meta.cwd.trim_start_matches('/'));
     record.config.tty = process.has_terminal;
 
     // Steps have no variable with the host name, which other containers have.
@@ -441,5 +438,32 @@ impl WorkerContainer for StepContainer {
             Ok(())
         }
         .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_buildkit::pb;
+
+    use super::*;
+
+    #[test]
+    fn steps_run_in_an_absolute_directory() {
+        let mut record = crate::container::record::tests::record("id", "step");
+        for (given, expected) in [("", "/"), ("www", "/www"), ("/www", "/www")] {
+            let process = ProcessRequest {
+                meta: pb::Meta {
+                    cwd: given.to_owned(),
+                    ..pb::Meta::default()
+                },
+                secret_env: Vec::new(),
+                has_terminal: false,
+                stdin: None,
+                stdout: Box::new(tokio::io::sink()),
+                stderr: Box::new(tokio::io::sink()),
+            };
+            set_process(&mut record, &process);
+            assert_eq!(record.config.working_dir, expected);
+        }
     }
 }
