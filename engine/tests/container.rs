@@ -31,6 +31,7 @@ mod container {
     pub(crate) mod graphs;
     pub(crate) mod habits;
     pub(crate) mod harness;
+    pub(crate) mod hooks;
     pub(crate) mod life;
     pub(crate) mod limits;
     pub(crate) mod logging;

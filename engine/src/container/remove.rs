@@ -28,8 +28,11 @@ pub(crate) async fn remove(
     // Prevent the automatic removal of a container with `--rm` at its exit, because this function
     // removes the container itself.
     let _kept = container.keep();
-    // With `force`, cancel a start in progress. The start holds the operation lock, and could wait
-    // forever for a hook.
+    // With `force`, cancel a late start. The start holds the operation lock, and could wait forever
+    // for a hook.
+    if options.force {
+        super::stop::wait_for_start(container, 0).await;
+    }
     let _no_start = options.force.then(|| container.refuse_start());
     loop {
         let operation = container.operation.lock().await;

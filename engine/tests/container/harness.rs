@@ -20,7 +20,7 @@ use shoal_engine::{Engine, EngineOptions};
 
 use super::{
     attack, bench, builds, chaos, cluster, combinations, companion, connections, dockerfiles,
-    fields, files, graphs, habits, life, limits, logging, mounts, neighbour, options, remap,
+    fields, files, graphs, habits, hooks, life, limits, logging, mounts, neighbour, options, remap,
     restore, sessions,
 };
 
@@ -64,7 +64,8 @@ const TESTS: &[(&str, Test)] = tests![
     mounts::images_are_mounted,
     connections::links_lead_to_other_containers,
     limits::devices_of_vendors_are_given,
-    limits::a_hook_that_never_ends_holds_up_nobody,
+    hooks::a_hook_that_never_ends_holds_up_nobody,
+    hooks::an_ordinary_start_finishes_before_a_kill,
     life::parallel_starts,
     connections::networks_connect,
     life::users_are_resolved,
