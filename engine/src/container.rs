@@ -102,6 +102,13 @@ impl Containers {
         Self { inner }
     }
 
+    /// Finds a container for a request whose answer depends on a start in progress.
+    async fn find_started(&self, id: &str) -> Result<Arc<instance::Container>, Failure> {
+        let container = self.inner.containers.find(id)?;
+        wait::for_start(&container).await;
+        Ok(container)
+    }
+
     /// Creates a container. If `name` is `None`, the engine generates a name.
     ///
     /// # Errors
@@ -327,7 +334,7 @@ impl Containers {
     /// Returns the container's full description. `size` adds the disk usage of its file system,
     /// which takes longer.
     pub async fn inspect(&self, id: &str, size: bool) -> Result<ContainerInspect, Failure> {
-        let container = self.inner.containers.find(id)?;
+        let container = self.find_started(id).await?;
         restart::await_restart(&container).await;
         let mut inspected = inspect::inspect(&self.inner, &container);
         if size {
@@ -386,7 +393,7 @@ impl Containers {
     /// # Errors
     /// The container's log driver does not support reading.
     pub async fn logs(&self, id: &str, options: LogOptions) -> Result<LogStream, Failure> {
-        log_stream::open(&self.inner, &self.inner.containers.find(id)?, options).await
+        log_stream::open(&self.inner, &self.find_started(id).await?, options).await
     }
 
     /// Attaches to the container's standard streams. A client may attach before the container
@@ -406,7 +413,7 @@ impl Containers {
     /// # Errors
     /// The container is not running.
     pub async fn resize(&self, id: &str, height: u16, width: u16) -> Result<(), Failure> {
-        let container = self.inner.containers.find(id)?;
+        let container = self.find_started(id).await?;
         let shim = container.running_shim()?;
         if !container.record().config.tty {
             // dockerd also ignores a resize of a container without a terminal.
@@ -422,7 +429,7 @@ impl Containers {
     /// # Errors
     /// The container is not running or does not know the user, or the command is empty.
     pub async fn exec_create(&self, id: &str, exec: ExecCreate) -> Result<String, Failure> {
-        exec::create(&self.inner, &self.inner.containers.find(id)?, exec).await
+        exec::create(&self.inner, &self.find_started(id).await?, exec).await
     }
 
     /// Runs the command of an exec. Returns its streams, or `None` for a detached exec.
@@ -453,7 +460,7 @@ impl Containers {
     /// once and the fields for the previous sample stay empty. Otherwise the call takes two samples
     /// one second apart.
     pub async fn stats(&self, id: &str, one_shot: bool) -> Result<Stats, Failure> {
-        stats::once(&self.inner, &self.inner.containers.find(id)?, one_shot).await
+        stats::once(&self.inner, &self.find_started(id).await?, one_shot).await
     }
 
     /// Returns a stream of one resource usage sample per second, which ends when the container is
@@ -468,7 +475,7 @@ impl Containers {
     /// # Errors
     /// The container is not running, or `ps_args` name an unsupported column.
     pub async fn top(&self, id: &str, ps_args: &str) -> Result<Top, Failure> {
-        let container = self.inner.containers.find(id)?;
+        let container = self.find_started(id).await?;
         container.running_shim()?;
         let cgroup = launch::cgroup(&self.inner, &container);
         let listing = top::Listing::parse(ps_args)?;

@@ -31,7 +31,7 @@ pub(crate) async fn remove(
     // With `force`, cancel a late start. The start holds the operation lock, and could wait forever
     // for a hook.
     if options.force {
-        super::stop::wait_for_start(container, 0).await;
+        super::wait::for_start(container).await;
     }
     let _no_start = options.force.then(|| container.refuse_start());
     loop {

@@ -5,12 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure};
-use tokio_util::sync::CancellationToken;
 
 use super::api::StopOptions;
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
-use super::{network, signal, transition};
+use super::{network, signal, transition, wait};
 use crate::engine::Inner;
 use shoal_runtime::shim::client::Shim;
 
@@ -20,9 +19,6 @@ const GRACE_S: i64 = 10;
 const AFTER_KILL: Duration = Duration::from_secs(10);
 /// Time in which the daemon learns of an exit that has made a signal fail.
 const EXIT_NOTICE: Duration = Duration::from_secs(2);
-/// Time that a start in progress gets at least. Its client then sees an exit, as with dockerd, and
-/// not a failed start.
-const START_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Stops a container: sends its stop signal, and SIGKILL after the grace period. Fails with
 /// `NotModified` if the container does not run.
@@ -76,23 +72,18 @@ async fn within(limit: Option<Duration>, event: impl Future<Output = ()>) -> boo
     }
 }
 
-/// Waits until a start in progress has finished, for the grace period but at least for
-/// [`START_PATIENCE`]. If the start takes longer, returns a token that is cancelled when it ends.
-pub(super) async fn wait_for_start(
-    container: &Container,
-    grace_s: i64,
-) -> Option<CancellationToken> {
-    let over = container.start_over()?;
-    let limit = grace(grace_s).map(|limit| limit.max(START_PATIENCE));
-    (!within(limit, over.cancelled()).await).then_some(over)
-}
-
-/// Cancels a start that outlasts [`wait_for_start`]. Returns whether the start was cancelled and
-/// the container does not run.
+/// Waits until a start in progress has finished. Cancels the start if it takes longer than the
+/// grace period and [`wait::START_PATIENCE`]. Returns whether the start was cancelled and the
+/// container does not run.
 async fn cancel_late_start(container: &Arc<Container>, grace_s: i64) -> bool {
-    let Some(over) = wait_for_start(container, grace_s).await else {
+    let Some(over) = container.start_over() else {
         return false;
     };
+    let limit = grace(grace_s).map(|limit| limit.max(wait::START_PATIENCE));
+    if within(limit, over.cancelled()).await {
+        return false;
+    }
+
     let _no_start = container.refuse_start();
     over.cancelled().await;
     !container.phase().is_running()
@@ -233,7 +224,7 @@ pub(crate) async fn kill(
     let configured_stop_signal = container.record().config.stop_signal.clone();
     let stop_signal = stop_signal(&configured_stop_signal);
     if number != signal::KILL {
-        wait_for_start(container, GRACE_S).await;
+        wait::for_start(container).await;
     } else if cancel_late_start(container, 0).await {
         return Ok(());
     }

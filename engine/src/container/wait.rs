@@ -1,7 +1,8 @@
-//! Waiting for a container's exit, and for changes of its phase and health.
+//! Waiting for a container's start and exit, and for changes of its phase and health.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -10,6 +11,17 @@ use super::instance::{Container, Progress};
 use super::lifecycle::Phase;
 use crate::health::HealthStatus;
 use shoal_model::{WaitError, WaitResponse};
+
+/// Time for which other requests wait for a start in progress. A hook can delay a start forever.
+pub(super) const START_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Waits for a start in progress. dockerd locks a container meanwhile, so some clients send their
+/// next request before the start is answered.
+pub(super) async fn for_start(container: &Container) {
+    if let Some(over) = container.start_over() {
+        drop(tokio::time::timeout(START_PATIENCE, over.cancelled()).await);
+    }
+}
 
 /// Begins to wait for `condition`. The returned future also notices a change that happens before
 /// its first poll.
@@ -40,7 +52,12 @@ fn follow(container: &Arc<Container>, condition: WaitCondition) -> Waiting {
     // The container owns the sending half of the channel. Keep the container in memory until the
     // future has finished, so that the channel stays open.
     let container = Arc::clone(container);
+    let start = container.start_over();
     Box::pin(async move {
+        // A container that is starting still has the exit code of its last run, or 0.
+        if let Some(over) = start {
+            over.cancelled().await;
+        }
         let reached = progress.wait_for(|progress| match condition {
             // As in dockerd, an exit ends the wait even if the restart policy starts the container
             // again at once.

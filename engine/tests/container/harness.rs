@@ -65,6 +65,7 @@ const TESTS: &[(&str, Test)] = tests![
     connections::links_lead_to_other_containers,
     limits::devices_of_vendors_are_given,
     hooks::a_hook_that_never_ends_holds_up_nobody,
+    hooks::requests_during_a_start_see_its_result,
     hooks::an_ordinary_start_finishes_before_a_kill,
     life::parallel_starts,
     connections::networks_connect,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use shoal_engine::container::{RemoveOptions, StopOptions};
+use shoal_engine::container::{RemoveOptions, StopOptions, WaitCondition};
 use shoal_engine::model::{DeviceRequest, HostConfig};
 
 use super::harness::{Host, host_config};
@@ -67,6 +67,26 @@ pub(crate) async fn an_ordinary_start_finishes_before_a_kill(host: Host) -> Host
         assert_eq!(results, (Ok(()), Ok(())), "{verb}");
         std::fs::remove_file(&begun).unwrap();
     }
+    host
+}
+
+pub(crate) async fn requests_during_a_start_see_its_result(host: Host) -> Host {
+    let (host, begun) = add_hooks(host, "0.2").await;
+    let containers = host.engine.containers();
+    let id = host.create("", &["sleep", "100"], with("poststart")).await;
+    let early = async {
+        host.until("the hook runs", async || begun.exists()).await;
+        let look = async {
+            let (status, top) = tokio::join!(host.status(&id), containers.top(&id, ""));
+            assert_eq!(status, "running");
+            top.unwrap();
+            containers.kill(&id, None).await.unwrap();
+        };
+        tokio::join!(containers.wait(&id, WaitCondition::NotRunning), look).0
+    };
+    let (started, ended) = tokio::join!(containers.start(&id), early);
+    started.unwrap();
+    assert_eq!(ended.unwrap().status_code, 137);
     host
 }
 
