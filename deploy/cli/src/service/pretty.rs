@@ -168,12 +168,15 @@ fn container(text: &mut String, container: &Value) {
     }
 
     privileges(text, container);
+    if !container.items("Mounts").is_empty() {
+        text.push_str("Mounts:\n");
+    }
     for mount in container.items("Mounts") {
         let kind = mount.text("Type");
         let source = mount.text("Source");
         let target = mount.text("Target");
         text.push_str(&format!(
-            "Mounts:\n Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{}\n  Type:\t\t\
+            " Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{}\n  Type:\t\t\
              {kind}\n",
             mount.truth("ReadOnly")
         ));
@@ -233,11 +236,15 @@ fn privileges(text: &mut String, container: &Value) {
 }
 
 fn log_driver(text: &mut String, driver: &Value) {
-    if driver.text("Name").is_empty() {
+    let name = driver.text("Name");
+    if name.is_empty() && driver.entries("Options").is_empty() {
         return;
     }
 
-    text.push_str(&format!("Log Driver:\n Name:\t\t{}\n", driver.text("Name")));
+    text.push_str("Log Driver:\n");
+    if !name.is_empty() {
+        text.push_str(&format!(" Name:\t\t{name}\n"));
+    }
     if !driver.entries("Options").is_empty() {
         text.push_str(" LogOpts:\n");
     }
