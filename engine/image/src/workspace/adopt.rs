@@ -247,9 +247,9 @@ impl Adopter {
             })?;
         }
         let has_removed = self.contents(directory, path, depth + 1)?;
-        let whole = whole_seconds(&metadata);
-        if has_removed || whole != metadata.modified {
-            fs::set_times(directory, whole).map_err(failed(path))?;
+        let kept = kept_time(&metadata);
+        if has_removed || kept != metadata.modified {
+            fs::set_times(directory, kept).map_err(failed(path))?;
         }
         Ok(())
     }
@@ -293,9 +293,9 @@ impl Adopter {
         } else {
             entry.device = metadata.special;
         }
-        let whole = whole_seconds(&metadata);
-        if whole != metadata.modified {
-            parent.set_times(name, whole)?;
+        let kept = kept_time(&metadata);
+        if kept != metadata.modified {
+            parent.set_times(name, kept)?;
         }
         self.entry(&entry)
     }
@@ -328,9 +328,9 @@ impl Adopter {
         if metadata.size >= LARGE {
             fs::begin_sync(file, 0, 0);
         }
-        let whole = whole_seconds(&metadata);
-        if whole != metadata.modified {
-            fs::set_times(file, whole)?;
+        let kept = kept_time(&metadata);
+        if kept != metadata.modified {
+            fs::set_times(file, kept)?;
         }
         Ok(())
     }
@@ -354,7 +354,7 @@ impl Adopter {
             mode: metadata.mode,
             uid,
             gid,
-            modified: whole_seconds(metadata),
+            modified: (kept_time(metadata).0, 0),
             ..blank(kind, "", 0)
         }
     }
@@ -371,10 +371,10 @@ impl Adopter {
     }
 }
 
-/// Returns the time that an archive has for a file. The store gives the file the same time, so that a layer is
-/// equal on all nodes.
-fn whole_seconds(metadata: &Metadata) -> (i64, u32) {
-    (metadata.modified.0.max(0), 0)
+/// Returns the time that a file keeps in the store. The archive has whole seconds, but several
+/// steps run within one second, and programs such as `make` compare the times of their files.
+fn kept_time(metadata: &Metadata) -> (i64, u32) {
+    metadata.modified.max((0, 0))
 }
 
 /// Changes the owner of a file, and restores what this removes: setuid bits and file capabilities.

@@ -243,7 +243,8 @@ fn equal_changes_are_one_layer_on_any_base() {
         ],
     ];
     let mut made = Vec::new();
-    for base in &bases {
+    // Parts of a second stay on the disk, but are not in the archive.
+    for (base, fraction) in bases.iter().zip(7..) {
         let layers: Vec<_> = base.iter().map(|pin| pin.record().digest).collect();
         let mut workspace = Workspace::new(&fixture.store, &layers).unwrap();
         let root = path_of(workspace.root().unwrap());
@@ -251,7 +252,7 @@ fn equal_changes_are_one_layer_on_any_base() {
         std::fs::write(root.join("app/inner/file"), "content").unwrap();
         for path in ["app/inner/file", "app/inner", "app"] {
             let open = std::fs::File::open(root.join(path)).unwrap();
-            fs::set_times(&open, (1_600_000_000, 7)).unwrap();
+            fs::set_times(&open, (1_600_000_000, fraction)).unwrap();
         }
         made.push(workspace.adopt().unwrap().unwrap());
     }
@@ -259,7 +260,7 @@ fn equal_changes_are_one_layer_on_any_base() {
     assert_eq!(made[0].record(), made[2].record());
     let files = fixture.store.layers().files_path(&made[0].record().digest);
     let times = std::fs::metadata(files.join("app/inner/file")).unwrap();
-    assert_eq!((times.mtime(), times.mtime_nsec()), (1_600_000_000, 0));
+    assert_eq!((times.mtime(), times.mtime_nsec()), (1_600_000_000, 7));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 //! ## Design notes
 //! - A copied folder is merged with a folder of the same name, also if that one is behind a link. A file
 //!   replaces a file or a link, and never a folder.
-//! - The copies get times in whole seconds, as archives have them, so that the new layer needs no corrections.
 
 use std::ffi::OsStr;
 use std::io;
@@ -47,7 +46,8 @@ impl Settings {
     }
 
     pub(super) fn time_of(&self, metadata: &Metadata) -> (i64, u32) {
-        (self.time.unwrap_or(metadata.modified.0).max(0), 0)
+        let time = self.time.map_or(metadata.modified, |seconds| (seconds, 0));
+        time.max((0, 0))
     }
 }
 

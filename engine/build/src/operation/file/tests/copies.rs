@@ -311,9 +311,9 @@ fn patterns_select_files() {
 #[test]
 fn times_are_those_of_the_source_or_of_the_step() {
     let fixture = fixture();
-    for (timestamp, expected) in [
-        (-1, 1_000_000_000),
-        (1_600_000_000_000_000_001, 1_600_000_000),
+    for (timestamp, seconds, fraction) in [
+        (-1, 1_000_000_000, 5),
+        (1_600_000_000_000_000_001, 1_600_000_000, 0),
     ] {
         let mut workspace = Workspace::new(&fixture.images, &[]).unwrap();
         let root = workspace.root().unwrap();
@@ -333,9 +333,13 @@ fn times_are_those_of_the_source_or_of_the_step() {
             .unwrap();
         let view = result[0].open(&fixture.images).unwrap();
         let root = handle_path(view.directory().as_fd());
-        for path in ["new", "new/f"] {
+        for (path, fraction) in [("new", 0), ("new/f", fraction)] {
             let found = std::fs::metadata(root.join(path)).unwrap();
-            assert_eq!((found.mtime(), found.mtime_nsec()), (expected, 0), "{path}");
+            assert_eq!(
+                (found.mtime(), found.mtime_nsec()),
+                (seconds, fraction),
+                "{path}"
+            );
         }
     }
 }
