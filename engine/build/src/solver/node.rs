@@ -76,6 +76,18 @@ impl Node {
         source.starts_with("local://")
     }
 
+    /// Returns the IDs of the step's cache mounts.
+    pub(super) fn cache_mounts(&self) -> Vec<&str> {
+        let Some(pb::op::Op::Exec(exec)) = &self.vertex.op.op else {
+            return Vec::new();
+        };
+        let caches = exec
+            .mounts
+            .iter()
+            .filter_map(|mount| mount.cache_opt.as_ref());
+        caches.map(|cache| cache.id.as_str()).collect()
+    }
+
     pub(crate) fn ignores_cache(&self) -> bool {
         self.vertex.metadata.ignore_cache
     }

@@ -8,7 +8,7 @@
 //! - A step knows the contents of those inputs that are in the cache. If a result in the middle of a graph was
 //!   deleted, the later results are still found by their definitions.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,6 +16,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use shoal_buildkit::pb;
 use shoal_image::Digest;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 use super::graph::{Output, Vertex};
@@ -100,8 +101,9 @@ struct Shared {
     services: Arc<Services>,
     job: Arc<Job>,
     nodes: Mutex<HashMap<Digest, Arc<Node>>>,
-    /// IDs of the cache mounts that this build has emptied.
-    emptied: tokio::sync::Mutex<HashSet<String>>,
+    /// IDs of the cache mounts of steps that ignore the cache. A cell is set once this build has
+    /// emptied the mount.
+    to_empty: Mutex<HashMap<String, Arc<OnceCell<()>>>>,
 }
 
 impl Steps {
@@ -111,7 +113,7 @@ impl Steps {
                 services,
                 job,
                 nodes: Mutex::default(),
-                emptied: tokio::sync::Mutex::default(),
+                to_empty: Mutex::default(),
             }),
             tasks: Mutex::default(),
         }
@@ -141,6 +143,11 @@ impl Steps {
         };
         let mut node = Node::new(vertex, step, progress);
         node.link = link;
+        if node.ignores_cache() && node.link.is_none() {
+            for id in node.cache_mounts() {
+                self.shared.to_empty().entry(id.to_owned()).or_default();
+            }
+        }
         nodes.insert(node.vertex.digest, Arc::new(node));
         Ok(())
     }
@@ -218,6 +225,10 @@ impl Steps {
 impl Shared {
     fn nodes(&self) -> MutexGuard<'_, HashMap<Digest, Arc<Node>>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn to_empty(&self) -> MutexGuard<'_, HashMap<String, Arc<OnceCell<()>>>> {
+        self.to_empty.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn select<'a>(
@@ -370,9 +381,7 @@ impl Shared {
             return Ok(None);
         }
         node.report.start();
-        if node.ignores_cache() {
-            self.empty_cache_mounts(node).await?;
-        }
+        self.empty_cache_mounts(node).await?;
         let runs = &self.services.solver.runs;
         let context = self.context(node);
         let running = runs.run(work.run_key(), &context, &node.report, |context| {
@@ -394,26 +403,27 @@ impl Shared {
         Ok(Some(found))
     }
 
-    /// Deletes the cache mounts of a step, once in a build, as BuildKit does for `--no-cache`. Mounts that
-    /// another step is using stay.
+    /// Empties the cache mounts of a step that any step without the cache has, as BuildKit does.
+    /// This happens before their first use in the build, so that one step can pass files to
+    /// another.
     async fn empty_cache_mounts(&self, node: &Node) -> Result<(), BuildError> {
-        let Some(pb::op::Op::Exec(exec)) = &node.vertex.op.op else {
-            return Ok(());
-        };
-        let mut emptied = self.emptied.lock().await;
-        for cache in exec
-            .mounts
-            .iter()
-            .filter_map(|mount| mount.cache_opt.as_ref())
-        {
-            if !emptied.insert(cache.id.clone()) {
-                continue;
+        for id in node.cache_mounts() {
+            let emptied = self.to_empty().get(id).cloned();
+            if let Some(emptied) = emptied {
+                emptied
+                    .get_or_try_init(|| self.empty_cache_mount(id))
+                    .await?;
             }
-            let known = self.services.cache_mounts.list().into_iter();
-            for old in known.filter(|known| known.record.id == cache.id) {
-                let mounts = self.services.cache_mounts.clone();
-                blocking(move || Ok(mounts.remove(&old.name)?)).await?;
-            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the folders of a cache mount, except those that a step is using.
+    async fn empty_cache_mount(&self, id: &str) -> Result<(), BuildError> {
+        let known = self.services.cache_mounts.list().into_iter();
+        for old in known.filter(|known| known.record.id == id) {
+            let mounts = self.services.cache_mounts.clone();
+            blocking(move || Ok(mounts.remove(&old.name)?)).await?;
         }
         Ok(())
     }
