@@ -442,7 +442,11 @@ fn drop_later(outputs: Vec<Outputs>) {
 fn pin(layers: &Arc<LayerStore>, record: &Record) -> Option<Outputs> {
     let outputs = record.outputs.as_ref()?.iter();
     let mut times = record.times.iter().copied();
-    let mut dated = |layer| Some(Arc::new(layers.pin(layer)?.dated(times.next().flatten())));
+    let mut dated = |layer| {
+        let pin = layers.pin(layer)?;
+        let time = times.next().unwrap_or(pin.record().created);
+        Some(Arc::new(pin.dated(time)))
+    };
     outputs
         .map(|output| output.iter().map(&mut dated).collect::<Option<Tree>>())
         .collect()

@@ -11,8 +11,9 @@
 //!   spares no step here, and the other way round.
 //! - What BuildKit has no fields for lies in the field `shoal` of a record: further keys of the result, and empty
 //!   layers, which images leave out.
-//! - A result is known by the digests of its layers. Steps behind it are therefore found without its files, which
-//!   are only loaded if a step runs that reads them, or if they belong to the result of the build.
+//! - A result is known by the digests and times of its layers. Steps behind it are therefore found
+//!   without its files, which are only loaded if a step runs that reads them, or if they belong to
+//!   the result of the build.
 //! - A list contains digests only: no commands, arguments or secrets.
 
 mod assemble;

@@ -164,10 +164,11 @@ impl LayerPin {
         &self.record
     }
 
-    /// Gives this pin alone the time of a build step, if there is one. Steps at other times can make the same layer.
+    /// Gives this pin alone the time of a build step, or none for a layer of a base image. Steps at
+    /// other times can make the same layer.
     #[must_use]
     pub fn dated(mut self, created: Option<Timestamp>) -> Self {
-        if created.is_some() && created != self.record.created {
+        if created != self.record.created {
             Arc::make_mut(&mut self.record).created = created;
         }
         self

@@ -68,6 +68,16 @@ fn file(name: &str, text: &str) -> pb::Definition {
 
 /// Builds a file, and returns the contents of some paths.
 async fn build(engine: &Engine, text: &str, paths: &[&str]) -> Result<Vec<String>, BuildError> {
+    build_with(engine, text, ("build-arg:WHO", "me"), paths).await
+}
+
+/// Does the same as [`build`] with an option of the frontend.
+async fn build_with(
+    engine: &Engine,
+    text: &str,
+    (option, value): (&str, &str),
+    paths: &[&str],
+) -> Result<Vec<String>, BuildError> {
     let services = engine.builder().services();
     let job = Arc::new(Job {
         id: "dockerfile".to_owned(),
@@ -84,7 +94,7 @@ async fn build(engine: &Engine, text: &str, paths: &[&str]) -> Result<Vec<String
         ("dockerfile".to_owned(), file("Dockerfile", text)),
         ("context".to_owned(), file("greeting", "hello")),
     ]);
-    let options = BTreeMap::from([("build-arg:WHO".to_owned(), "me".to_owned())]);
+    let options = BTreeMap::from([(option.to_owned(), value.to_owned())]);
     let answer = frontend::solve(services, &job, "dockerfile.v0", &options, &inputs).await?;
     let definition = answer.targets[0].definition.clone();
     let solution = services.solver.load(services, &job, definition)?;
@@ -128,5 +138,49 @@ pub(crate) async fn a_dockerfile_becomes_files(host: Host) -> Host {
     let error = build(&host.engine, "FROM bb\nCOPY --chmod=x greeting /\n", &[]).await;
     let error = error.unwrap_err();
     assert_eq!(error.locations[0].ranges[0].start.unwrap().line, 2);
+    host
+}
+
+pub(crate) async fn a_step_without_new_files_still_renews_the_later_ones(host: Host) -> Host {
+    for between in ["", "COPY greeting /", "COPY --link greeting /"] {
+        let mut runs = Vec::new();
+        for program in ["api", "worker", "api"] {
+            let text = format!(
+                "FROM bb\n\
+                 RUN --mount=type=cache,target=/out echo -n {program} > /out/app # {between}\n\
+                 {between}\n\
+                 RUN --mount=type=cache,target=/out cat /out/app > /app\n\
+                 RUN cat /proc/sys/kernel/random/uuid > /mark"
+            );
+            let texts = build(&host.engine, &text, &["app", "mark"]).await.unwrap();
+            assert_eq!(texts[0], program, "{between}");
+            runs.push(texts);
+        }
+        assert_eq!(runs[0], runs[2], "the first build is still in the cache");
+    }
+    host
+}
+
+pub(crate) async fn a_cache_mount_is_emptied_before_its_first_use(host: Host) -> Host {
+    let run = "RUN --mount=type=cache,target=/m";
+    let old = format!("FROM bb\n{run} echo > /m/old");
+    build(&host.engine, &old, &[]).await.unwrap();
+
+    let text = format!("FROM bb AS a\n{run} echo > /m/new\nFROM a AS b\n{run} ls /m > /list");
+    let texts = build_with(&host.engine, &text, ("no-cache", "b"), &["list"]).await;
+    assert_eq!(texts.unwrap(), ["new\n"]);
+    host
+}
+
+pub(crate) async fn later_steps_see_the_exact_times_of_files(host: Host) -> Host {
+    let text = "FROM bb AS a\n\
+        RUN echo > /f; busybox stat -c %y /f /f > /before\n\
+        FROM a\n\
+        COPY --from=a /f /copy\n\
+        RUN busybox stat -c %y /f /copy > /after";
+    let texts = build(&host.engine, text, &["before", "after"])
+        .await
+        .unwrap();
+    assert_eq!(texts[0], texts[1]);
     host
 }

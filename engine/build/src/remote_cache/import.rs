@@ -10,6 +10,7 @@ use shoal_image::oci::Descriptor;
 use shoal_image::tar::write::END;
 use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::time::Timestamp;
 use shoal_registry::remote::LayerProgress;
 use tokio::sync::OnceCell;
 
@@ -168,9 +169,12 @@ impl Hit {
         (self.step.definition == *definition).then(|| self.step.keys.clone())
     }
 
-    /// Returns the digests of the result's layers.
-    pub(crate) fn layers(&self) -> impl Iterator<Item = Digest> {
-        self.step.layers.iter().map(|layer| layer.digest)
+    /// Returns the digests of the result's layers, with the times of their steps.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = (Digest, Option<Timestamp>)> {
+        self.step
+            .layers
+            .iter()
+            .map(|layer| (layer.digest, layer.created))
     }
 
     /// Returns the result if this node has all of its layers.

@@ -1,11 +1,16 @@
 //! Keys, under which the cache finds the results of steps.
 //!
 //! The *definition* of a step says how its files come about: what the step does, and the definitions of its
-//! inputs. Its *content* is what the files are. A step has the same result for inputs with other
-//! definitions but equal contents.
+//! inputs. Its *content* is what the files are, and when steps have made them. A step has the same
+//! result for inputs with other definitions but equal contents.
+//!
+//! ## Design notes
+//! - The time tells two runs apart that leave equal layers. Later steps must not be shared between
+//!   them: a run may have filled a cache mount, or exist only to make the next steps run again.
 
 use shoal_image::Digest;
 use shoal_image::digest::Hasher;
+use shoal_proto::time::Timestamp;
 
 use crate::Tree;
 
@@ -34,7 +39,8 @@ pub(crate) fn of_definition(operation: &[u8], inputs: &[(Digest, usize)]) -> Dig
         .map(|(input, index)| format!("{input} {index}"))
         .collect();
     let inputs = inputs.iter().map(String::as_bytes);
-    digest_of("definition", [operation].into_iter().chain(inputs))
+    // Under the first version of this key, caches may have results of other runs.
+    digest_of("definition 2", [operation].into_iter().chain(inputs))
 }
 
 /// Returns the key of an operation on inputs with these contents.
@@ -44,16 +50,22 @@ pub(crate) fn of_contents(operation: &[u8], inputs: &[Digest]) -> Digest {
     digest_of("contents", [operation].into_iter().chain(inputs))
 }
 
-/// Returns the digest of all files in some layers.
-pub(crate) fn of_layers(layers: impl Iterator<Item = Digest>) -> Digest {
-    let layers: Vec<_> = layers.map(|layer| layer.to_string()).collect();
+/// Returns the content of some layers, each with the time of its step.
+pub(crate) fn of_layers(layers: impl Iterator<Item = (Digest, Option<Timestamp>)>) -> Digest {
+    let layers = layers.map(|(layer, time)| format!("{layer} {}", time.map_or(0, |time| time.0)));
+    let layers: Vec<_> = layers.collect();
     digest_of("layers", layers.iter().map(String::as_bytes))
 }
 
-/// Returns the digest of all files of a step's result.
+/// Returns the content of a step's result.
 pub(crate) fn of_tree(tree: &Tree) -> Digest {
     match tree {
-        Tree::Layers(layers) => of_layers(layers.iter().map(|layer| layer.record().digest)),
+        Tree::Layers(layers) => of_layers(
+            layers
+                .iter()
+                .map(|layer| layer.record().digest)
+                .zip(tree.times()),
+        ),
         Tree::Folder(folder) => digest_of("folder", [folder.digest.to_string().as_bytes()]),
     }
 }

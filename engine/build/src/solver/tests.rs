@@ -84,9 +84,14 @@ async fn steps_that_ignore_the_cache_run_again() {
 
     let mut graph = example();
     graph.ignore_cache(2);
+    world.clock.advance(Duration::from_secs(1));
     world.build(&graph).await.unwrap();
-    // The step behind gets equal files, so its result still counts.
-    assert_eq!(world.take_runs(), ["one"]);
+    // The step behind gets equal files, but from another run.
+    assert_eq!(world.take_runs(), ["one", "two"]);
+
+    let world = world.restart();
+    world.build(&example()).await.unwrap();
+    assert!(world.take_runs().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

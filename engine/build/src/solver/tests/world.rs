@@ -183,12 +183,7 @@ impl Fakes {
             shoal_engine_sys::fs::set_times(&file, (1, 0)).unwrap();
         }
         shoal_engine_sys::fs::set_times(root, (1, 0)).unwrap();
-        let tree: Tree = workspace
-            .adopt()
-            .unwrap()
-            .into_iter()
-            .map(Arc::new)
-            .collect();
+        let tree = Tree::empty().with(Some(workspace.finish().unwrap()));
         let digest = key::of_tree(&tree);
         self.results.lock().unwrap().insert(digest, files);
         tree
