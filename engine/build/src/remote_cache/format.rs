@@ -264,7 +264,6 @@ fn complete(steps: &mut [CachedStep]) {
         if let Some(rest) = left.checked_sub(names) {
             left = rest;
             layer.named.clone_from(&known.named);
-            layer.created = layer.created.or(known.created);
         }
     }
 }

@@ -391,11 +391,10 @@ impl Shared {
             running.await
         } else {
             // The key for the next build is found out while the step runs.
-            let (found, key) = tokio::join!(running, work.read_key());
-            if let (Ok(found), Ok(Some(key))) = (&found, key) {
-                cache.add_key(key, found);
+            match tokio::join!(running, work.read_key()) {
+                (Ok(found), Ok(Some(key))) => Ok(work.first_result(key, found)),
+                (found, _) => found,
             }
-            found
         };
         let found = found.map_err(|error| node.blame(error))?;
         node.publish_found(work.probe(Some(&found)), &found);

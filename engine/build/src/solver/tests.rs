@@ -198,6 +198,31 @@ async fn a_step_that_two_builds_need_runs_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_builds_with_equal_files_in_two_contexts_share_their_later_steps() {
+    let world = example_world();
+    world.set("other", &[("a", "1"), ("b", "other")]);
+    let (gate, _) = start_two(&world).await;
+    let graphs = ["context", "other"].map(|name| {
+        let mut graph = TestGraph::default();
+        let context = graph.source(name);
+        let one = graph.step("one", &[(context, "a")]);
+        graph.step("two", &[(one, "*")]);
+        graph
+    });
+    let one_by_one = async {
+        for started in [4, 5] {
+            until(|| world.fakes.runs.lock().unwrap().len() == started).await;
+            world.clock.advance(Duration::from_secs(1));
+            gate.add_permits(1);
+        }
+    };
+    let (first, second, ()) =
+        tokio::join!(world.build(&graphs[0]), world.build(&graphs[1]), one_by_one);
+    assert_eq!(first.unwrap(), second.unwrap());
+    assert_eq!(world.take_runs(), ["context", "one", "one", "other", "two"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_step_goes_on_for_the_other_build_if_its_client_leaves() {
     let world = example_world();
     let (gate, jobs) = start_two(&world).await;

@@ -214,6 +214,16 @@ impl Work {
         Ok(read.map(|read| key::of_contents(&self.operation_key, &read)))
     }
 
+    /// Stores a new result under its [`Self::read_key`]. If another build has finished the same
+    /// step meanwhile, returns that result instead, so that both builds share their later steps.
+    pub(crate) fn first_result(&self, read_key: Digest, new: Found) -> Found {
+        let first = self.look_up(&read_key).unwrap_or(new);
+        for key in [&read_key, &self.definition].into_iter().chain(&self.keys) {
+            self.services.cache.add_key(*key, &first);
+        }
+        first
+    }
+
     fn look_up(&self, key: &Digest) -> Option<Found> {
         if self.node.ignores_cache() {
             return None;
