@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use shoal_engine_sys::fs::Directory;
-use shoal_image::layer::LayerStore;
+use shoal_image::layer::{LayerPin, LayerStore};
 use shoal_image::{Digest, ImageStore};
 use shoal_kit::clock::Clock;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -106,6 +106,17 @@ struct Inner {
     /// Tells the collector that there is something new.
     changed: Arc<Notify>,
     collector: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl Drop for Inner {
+    /// Leaves the layers to the next daemon. The store would delete them with their last pins.
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let layers = state.records.values().flat_map(Record::layers);
+        layers
+            .filter_map(|layer| self.layers.pin(layer))
+            .for_each(LayerPin::keep);
+    }
 }
 
 /// Returns the layers that the cache needs. `root` is the folder of the builder.

@@ -128,3 +128,21 @@ async fn unrelated_changes_do_not_let_the_cache_grow() {
     world.build(&example()).await.unwrap();
     assert!(world.take_runs().is_empty());
 }
+
+#[test]
+fn an_orderly_stop_deletes_no_result() {
+    // The end of a runtime also ends the tasks that share the cache.
+    let runtime = || tokio::runtime::Runtime::new().unwrap();
+    let world = runtime().block_on(async {
+        let world = example_world();
+        world.build(&example()).await.unwrap();
+        world
+    });
+    world.take_runs();
+
+    runtime().block_on(async {
+        let world = world.reopen();
+        world.build(&example()).await.unwrap();
+        assert_eq!(world.take_runs(), [""; 0]);
+    });
+}

@@ -66,8 +66,13 @@ impl World {
 
     /// Ends the builder as a killed daemon does, and opens it again.
     pub(crate) fn restart(self) -> Self {
-        // The results would otherwise be released in an orderly way.
         std::mem::forget(Arc::clone(&self.services));
+        self.reopen()
+    }
+
+    /// Ends the builder as a stopping daemon does, and opens it again.
+    pub(crate) fn reopen(self) -> Self {
+        drop(self.services);
         Self {
             services: open(&self.folder, &self.clock),
             ..self
