@@ -236,6 +236,15 @@ impl ExecOperation {
         for mount in &self.outputs {
             outputs.push(self.changed(&*container, &mounts, *mount).await?);
         }
+        // The next step would get another folder for a private cache mount that is still in use.
+        if self
+            .exec
+            .mounts
+            .iter()
+            .any(|mount| mount.cache_opt.is_some())
+        {
+            container.remove().await?;
+        }
         Ok(outputs)
     }
 
