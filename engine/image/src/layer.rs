@@ -626,7 +626,7 @@ impl LayerStore {
         })
     }
 
-    /// Completes the record of a layer that another node has built, with what its archive does not tell. Returns
+    /// Completes the record of a layer with what its archive does not tell. Returns
     /// the layer with the new record.
     ///
     /// # Errors

@@ -287,11 +287,18 @@ impl Workspace {
                 });
                 let lower = lower.collect::<Result<_, _>>()?;
                 let (named, created) = (self.named, self.inner.options.clock.now());
-                adopt::adopt(self.staged, lower, self.id_map, |record| LayerRecord {
-                    named,
+                let layer = adopt::adopt(self.staged, lower, self.id_map, |record| LayerRecord {
+                    named: named.clone(),
                     created: Some(created),
                     ..record
-                })
+                })?;
+                match layer {
+                    // The store had the layer already, from a pull or from another kind of step.
+                    Some(layer) if named.is_some() && layer.record().named.is_none() => {
+                        Ok(Some(self.inner.layers.describe(layer, None, named)?))
+                    }
+                    layer => Ok(layer),
+                }
             }
         }
     }

@@ -184,3 +184,32 @@ pub(crate) async fn later_steps_see_the_exact_times_of_files(host: Host) -> Host
     assert_eq!(texts[0], texts[1]);
     host
 }
+
+pub(crate) async fn the_next_step_gets_the_same_private_cache_mount(host: Host) -> Host {
+    let step =
+        "RUN --mount=type=cache,target=/m,sharing=private echo -n x >> /m/f; cat /m/f > /f\n";
+    let text = format!("FROM bb\n{}", step.repeat(6));
+    assert_eq!(
+        build(&host.engine, &text, &["f"]).await.unwrap(),
+        ["xxxxxx"]
+    );
+    host
+}
+
+pub(crate) async fn linked_files_leave_existing_folders_alone(host: Host) -> Host {
+    let source = "FROM bb AS a\nRUN mkdir /o; echo new > /o/f\nFROM bb\n";
+    for copy in [
+        "COPY --link --from=a /o/f /o",
+        "COPY --link --from=a /o/f /o/",
+    ] {
+        // A plain copy makes the same layer first.
+        let plain = format!("{source}{}", copy.replace("--link ", ""));
+        build(&host.engine, &plain, &[]).await.unwrap();
+
+        let text =
+            format!("{source}RUN mkdir -m 770 /o\n{copy}\nRUN busybox stat -c %a /o > /mode");
+        let texts = build(&host.engine, &text, &["o/f", "mode"]).await;
+        assert_eq!(texts.unwrap(), ["new\n", "770\n"], "{copy}");
+    }
+    host
+}

@@ -212,6 +212,8 @@ const TESTS: &[(&str, Test)] = tests![
     builds::steps_have_mapped_users,
     builds::a_killed_daemon_leaves_no_step,
     dockerfiles::a_dockerfile_becomes_files,
+    dockerfiles::the_next_step_gets_the_same_private_cache_mount,
+    dockerfiles::linked_files_leave_existing_folders_alone,
     dockerfiles::a_step_without_new_files_still_renews_the_later_ones,
     dockerfiles::a_cache_mount_is_emptied_before_its_first_use,
     dockerfiles::later_steps_see_the_exact_times_of_files,

@@ -16,7 +16,7 @@ RUN cat /proc/sys/kernel/random/uuid >/compiled
 FROM page:1
 RUN true
 RUN --mount=type=secret,id=token cat /proc/sys/kernel/random/uuid >/one
-COPY --from=compile --link /compiled /compiled
+COPY --from=compile --link /compiled /
 COPY late /late
 RUN cat /proc/sys/kernel/random/uuid >/last
 ";

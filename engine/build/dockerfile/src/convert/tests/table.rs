@@ -87,7 +87,7 @@ const TABLE: [(&str, &[&str]); 57] = [
         "ADD --keep-git-dir=true https://a.example/b.git /x",
         &["git.keepgitdir=true"],
     ),
-    ("ADD --link a /x", &["merge #0"]),
+    ("ADD --link a /x", &["copy /a /x"]),
     (
         "ADD --unpack=true https://a.example/b.tgz /x/",
         &["copy /b.tgz /x/ unpack"],
@@ -102,7 +102,7 @@ const TABLE: [(&str, &[&str]); 57] = [
         "COPY --from=full /a /x",
         &["docker.io/library/full", "copy /a /x"],
     ),
-    ("COPY --link a /x", &["merge #0"]),
+    ("COPY --link a /x/", &["merge #0"]),
     ("COPY --parents a/./*/c /x/", &["include=*/c"]),
     (r#"ENTRYPOINT ["a"]"#, &[r#"Entrypoint: ["a"]"#]),
     ("ENV A=b", &[r#""A=b"]"#]),
