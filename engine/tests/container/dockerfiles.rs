@@ -201,6 +201,7 @@ pub(crate) async fn linked_files_leave_existing_folders_alone(host: Host) -> Hos
     for copy in [
         "COPY --link --from=a /o/f /o",
         "COPY --link --from=a /o/f /o/",
+        "COPY --link --parents --from=a /o/f /",
     ] {
         // A plain copy makes the same layer first.
         let plain = format!("{source}{}", copy.replace("--link ", ""));

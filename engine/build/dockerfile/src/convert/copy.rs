@@ -41,8 +41,9 @@ impl Converter<'_> {
         // A separate layer cannot look up names in the /etc/passwd of the files below.
         let has_names = request.action.owner.as_ref().is_some_and(file::has_names);
         // The files below also tell whether a target without a slash is a folder, and have the
-        // owners of folders that an archive leaves out.
-        let needs_below = has_names || is_add || !request.action.dest.ends_with('/');
+        // owners of folders that an archive leaves out or that `--parents` passes.
+        let needs_below =
+            has_names || is_add || request.copy.parents || !request.action.dest.ends_with('/');
         let is_linked = request.copy.link && stage.files.is_some() && !needs_below;
         let base = if is_linked { None } else { stage.files };
         self.context.use_path(base, "/");
