@@ -128,6 +128,7 @@ impl CacheMounts {
             std::fs::create_dir_all(&path)?;
             let root = Directory::open(&path)?;
             fs::set_mode(&root, 0o700)?;
+            fs::remove_default_acl(&root)?;
             let mut mounts = BTreeMap::new();
             for entry in root.entries()? {
                 let name = entry.name.to_string_lossy().into_owned();
