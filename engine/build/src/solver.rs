@@ -64,8 +64,8 @@ impl Solver {
         job: &Arc<Job>,
         definition: pb::Definition,
     ) -> Result<Solution, BuildError> {
-        self.load_with(services, job, definition, |vertex| {
-            dispatch::step(&vertex.op, services, job)
+        self.load_with(services, job, definition, |vertex, inputs| {
+            dispatch::step(&vertex.op, inputs, services, job)
         })
     }
 
@@ -82,8 +82,8 @@ impl Solver {
         if let Some(owner) = graph.output.and_then(|last| self.owner_of(&last.vertex)) {
             for vertex in graph.steps {
                 let link = owner.link(&vertex.digest);
-                steps.add(vertex, link, |vertex| {
-                    dispatch::step(&vertex.op, services, job)
+                steps.add(vertex, link, |vertex, inputs| {
+                    dispatch::step(&vertex.op, inputs, services, job)
                 })?;
             }
         }
@@ -107,7 +107,7 @@ impl Solver {
         services: &Arc<Services>,
         job: &Arc<Job>,
         definition: pb::Definition,
-        step: impl Fn(&Vertex) -> Result<crate::operation::Step, BuildError>,
+        step: impl Fn(&Vertex, &[&pb::Op]) -> Result<crate::operation::Step, BuildError>,
     ) -> Result<Solution, BuildError> {
         let graph = Graph::read(&definition)?;
         let steps = self.steps(services, job);

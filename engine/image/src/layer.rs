@@ -100,11 +100,6 @@ pub struct LayerRecord {
     /// supports the extended attribute that marks such directories.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub opaque: Vec<PathBuf>,
-    /// For a copy that a build has made in an empty root directory: the paths that the copy names as targets,
-    /// and the directories above them. On top of other layers, such directories have the properties and links
-    /// that they have there. `None` for all other layers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub named: Option<Vec<PathBuf>>,
     /// When a build has made the layer; `None` for layers from elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<Timestamp>,
@@ -562,7 +557,6 @@ impl LayerStore {
             entries: applied.entries,
             short: String::new(),
             opaque: applied.opaque,
-            named: None,
             created: None,
         };
 
@@ -635,7 +629,6 @@ impl LayerStore {
         self: &Arc<Self>,
         layer: LayerPin,
         created: Option<Timestamp>,
-        named: Option<Vec<PathBuf>>,
     ) -> Result<LayerPin, LayerError> {
         // The stages of a build describe their common layers at the same time.
         let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -643,7 +636,6 @@ impl LayerStore {
         let old = &layer.record;
         let record = LayerRecord {
             created: old.created.or(created),
-            named: old.named.clone().or(named),
             ..LayerRecord::clone(old)
         };
         if record == **old {

@@ -10,7 +10,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory};
@@ -51,7 +51,6 @@ pub struct Workspace {
     /// Whether a container has used the files, which also needs those of the `init` layer.
     is_for_container: bool,
     id_map: Option<IdMap>,
-    named: Option<Vec<PathBuf>>,
     /// Path of the folder below the changes, for [`Self::over`].
     folder: Option<String>,
 }
@@ -109,7 +108,6 @@ impl Workspace {
             view: None,
             is_for_container: false,
             id_map: None,
-            named: None,
             folder: None,
         })
     }
@@ -260,11 +258,6 @@ impl Workspace {
         Ok(whole)
     }
 
-    /// Notes the paths that a copy into an empty root directory names, for [`LayerRecord::named`].
-    pub fn note_named(&mut self, named: Vec<PathBuf>) {
-        self.named = Some(named);
-    }
-
     /// Turns the changes into a layer. Returns `None` if there are none. All processes that use the
     /// files must have ended.
     ///
@@ -286,19 +279,9 @@ impl Workspace {
                     Ok::<_, LayerError>(files)
                 });
                 let lower = lower.collect::<Result<_, _>>()?;
-                let (named, created) = (self.named, self.inner.options.clock.now());
-                let layer = adopt::adopt(self.staged, lower, self.id_map, |record| LayerRecord {
-                    named: named.clone(),
-                    created: Some(created),
-                    ..record
-                })?;
-                match layer {
-                    // The store had the layer already, from a pull or from another kind of step.
-                    Some(layer) if named.is_some() && layer.record().named.is_none() => {
-                        Ok(Some(self.inner.layers.describe(layer, None, named)?))
-                    }
-                    layer => Ok(layer),
-                }
+                let created = Some(self.inner.options.clock.now());
+                let dated = |record| LayerRecord { created, ..record };
+                Ok(adopt::adopt(self.staged, lower, self.id_map, dated)?)
             }
         }
     }

@@ -212,5 +212,10 @@ pub(crate) async fn linked_files_leave_existing_folders_alone(host: Host) -> Hos
         let texts = build(&host.engine, &text, &["o/f", "mode"]).await;
         assert_eq!(texts.unwrap(), ["new\n", "770\n"], "{copy}");
     }
+
+    let text = "FROM bb\nRUN mkdir /team; busybox chgrp 50 /team; busybox chmod 2775 /team\n\
+        COPY --link greeting /team/new/\nRUN busybox stat -c %a:%g /team/new > /mode";
+    let texts = build(&host.engine, text, &["mode"]).await;
+    assert_eq!(texts.unwrap(), ["2755:50\n"]);
     host
 }

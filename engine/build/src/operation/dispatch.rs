@@ -17,12 +17,13 @@ use super::source::layout::LayoutSource;
 use super::source::local::LocalSource;
 use crate::{BuildError, Job, Services};
 
-/// Reads and checks a step.
+/// Reads and checks a step. `inputs` are the steps that make its inputs.
 ///
 /// # Errors
 /// Fails if the step is damaged, or needs something that this builder does not offer.
 pub(crate) fn step(
     op: &pb::Op,
+    inputs: &[&pb::Op],
     services: &Arc<Services>,
     job: &Arc<Job>,
 ) -> Result<Step, BuildError> {
@@ -42,7 +43,7 @@ pub(crate) fn step(
             Ok(Step::Operation(Arc::new(operation)))
         }
         Some(pb::op::Op::Merge(merge)) => {
-            let operation = MergeOperation::new(merge.clone(), op.inputs.len())?;
+            let operation = MergeOperation::new(merge.clone(), inputs)?;
             Ok(Step::Operation(Arc::new(operation)))
         }
         Some(pb::op::Op::Diff(diff)) => {

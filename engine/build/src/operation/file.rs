@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 use prost::Message;
@@ -22,13 +22,13 @@ use self::action::Editor;
 use self::copy::{Copier, Settings};
 use self::single::{FileCopier, Written};
 use self::target::{Made, Parents};
-use super::merge::deepest;
 use super::{Operation, Reads, Selector, StepContext};
 use crate::tree::{View, blocking};
 use crate::{BuildError, Tree};
 
 mod action;
 mod copy;
+mod linked;
 mod mode;
 mod owner;
 pub(crate) mod pattern;
@@ -38,6 +38,7 @@ mod target;
 mod unpack;
 
 pub(crate) use copy::copy_properties;
+pub(super) use linked::LinkedCopy;
 pub(crate) use single::is_equal;
 
 /// A step that changes files.
@@ -176,37 +177,6 @@ pub(crate) fn store(folder: &Directory, images: &ImageStore) -> Result<Tree, Bui
     Ok(Tree::empty().with(workspace.adopt()?))
 }
 
-/// Copies what an earlier copy has made in an empty root directory into the files of `below`. `named` are the
-/// paths from the record of its layer.
-pub(crate) fn repeat(
-    images: &ImageStore,
-    below: Tree,
-    copied: &Tree,
-    named: &[PathBuf],
-    cancel: &CancellationToken,
-) -> Result<Tree, BuildError> {
-    let mut workspace = Workspace::new(images, &below.layers().unwrap_or_default())?;
-    let mut parents = Parents::default();
-    let source = copied.open(images)?;
-    let mut editor = Editor {
-        root: workspace.root()?,
-        parents: &mut parents,
-        cancel,
-        limits: images.layers().limits(),
-    };
-    let whole = [PathBuf::new()];
-    let named = if named.is_empty() { &whole } else { named };
-    for path in deepest(named) {
-        // All folders that the copy has made for its target have the same owner.
-        let top = path.iter().next().unwrap_or_default();
-        let top = select::find(source.directory(), Path::new(top), false)?;
-        let owner = (top.metadata.uid, top.metadata.gid);
-        editor.repeat(path, owner, source.directory())?;
-    }
-    parents.finish(workspace.root()?)?;
-    Ok(below.with(workspace.adopt()?))
-}
-
 /// Copies a file that is no folder, under the same name.
 pub(crate) fn copy_one(
     (from, name, metadata): (&Directory, &OsStr, &Metadata),
@@ -234,7 +204,15 @@ fn owner_of(action: &pb::FileAction) -> Option<&pb::ChownOpt> {
 
 impl Operation for FileOperation {
     fn key(&self) -> Vec<u8> {
-        [b"file ".as_slice(), &self.operation.encode_to_vec()].concat()
+        // Earlier builders expect the targets of a linked copy in its cache record. They must not
+        // find a record without them.
+        let has_base = self
+            .operation
+            .actions
+            .iter()
+            .all(|action| action.input >= 0);
+        let kind = if has_base { "file " } else { "new file " };
+        [kind.as_bytes(), &self.operation.encode_to_vec()].concat()
     }
 
     fn reads(&self, input: usize) -> Reads {
@@ -315,10 +293,6 @@ struct Changed {
 impl Changed {
     fn finish(mut self) -> Result<Tree, BuildError> {
         self.parents.finish(self.workspace.root()?)?;
-        let is_from_scratch = self.below.layers().is_some_and(|layers| layers.is_empty());
-        if is_from_scratch {
-            self.workspace.note_named(self.parents.named);
-        }
         let layer = self.workspace.finish()?;
         Ok(self.below.with(Some(layer)))
     }

@@ -2,21 +2,17 @@
 //!
 //! ## Design notes
 //! - The result is a stack of all layers, so nothing is copied. A file of an upper tree hides that of a lower one.
-//! - A copy that was made in an empty root directory contains the folders above its target, with the properties
-//!   of new folders. On top of other files, it must give the same result as a copy into them: such folders keep
-//!   their properties, and links still lead elsewhere. If the stack would be different, the files are copied.
-
-use std::path::{Path, PathBuf};
+//! - A [`LinkedCopy`] is the exception.
 
 use futures::future::BoxFuture;
 use prost::Message;
 use shoal_buildkit::pb;
-use shoal_engine_sys::fs::{Directory, FileKind, Metadata};
 use shoal_image::ImageStore;
-use shoal_image::layer::LayerRecord;
 use tokio_util::sync::CancellationToken;
 
-use super::{Operation, Reads, StepContext, file};
+use super::file::LinkedCopy;
+use super::{Operation, Reads, StepContext};
+use crate::solver::key;
 use crate::tree::blocking;
 use crate::{BuildError, Tree};
 
@@ -25,19 +21,22 @@ pub(crate) struct MergeOperation {
     operation: pb::MergeOp,
     /// Positions of the trees in the list of inputs, starting with the lowest. `None` is an empty root directory.
     order: Vec<Option<usize>>,
+    /// For each input, the linked copy that makes it.
+    copies: Vec<Option<LinkedCopy>>,
 }
 
 impl MergeOperation {
     /// # Errors
     /// Fails if the step refers to an input that does not exist.
-    pub(crate) fn new(operation: pb::MergeOp, inputs: usize) -> Result<Self, BuildError> {
+    pub(crate) fn new(operation: pb::MergeOp, inputs: &[&pb::Op]) -> Result<Self, BuildError> {
         let order = operation
             .inputs
             .iter()
-            .map(|input| position(input.input, inputs));
+            .map(|input| position(input.input, inputs.len()));
         Ok(Self {
             order: order.collect::<Result<_, _>>()?,
             operation,
+            copies: inputs.iter().copied().map(LinkedCopy::of).collect(),
         })
     }
 }
@@ -54,7 +53,11 @@ pub(super) fn position(input: i64, inputs: usize) -> Result<Option<usize>, Build
 
 impl Operation for MergeOperation {
     fn key(&self) -> Vec<u8> {
-        [b"merge ".as_slice(), &self.operation.encode_to_vec()].concat()
+        let copies = self.copies.iter();
+        let copies = copies.map(|copy| copy.as_ref().map(LinkedCopy::key).unwrap_or_default());
+        let parts: Vec<_> = copies.chain([self.operation.encode_to_vec()]).collect();
+        let digest = key::digest_of("merge", parts.iter().map(Vec::as_slice));
+        format!("merge {digest}").into_bytes()
     }
 
     fn reads(&self, _input: usize) -> Reads {
@@ -68,97 +71,36 @@ impl Operation for MergeOperation {
     ) -> BoxFuture<'a, Result<Vec<Tree>, BuildError>> {
         let order = self.order.iter().flatten();
         let trees: Vec<_> = order
-            .filter_map(|input| inputs.get(*input).cloned())
+            .filter_map(|input| Some((inputs.get(*input)?.clone(), self.copies[*input].clone())))
             .collect();
         let images = context.services.images.clone();
         let cancel = context.cancel.clone();
         Box::pin(blocking(move || {
             let mut merged = Tree::empty();
-            for tree in trees {
-                merged = stack(&images, merged, tree.into_layers(&images)?, &cancel)?;
+            for (tree, copy) in trees {
+                let tree = tree.into_layers(&images)?;
+                merged = stack(&images, &merged, &tree, copy.as_ref(), &cancel)?;
             }
             Ok(vec![merged])
         }))
     }
 }
 
-/// Puts layers on top of others.
+/// Puts layers on top of others. `copy` is the step that has made them.
 pub(super) fn stack(
     images: &ImageStore,
-    below: Tree,
-    above: Tree,
+    below: &Tree,
+    above: &Tree,
+    copy: Option<&LinkedCopy>,
     cancel: &CancellationToken,
 ) -> Result<Tree, BuildError> {
-    let (Tree::Layers(lower), Tree::Layers(upper)) = (&below, &above) else {
+    let (Tree::Layers(lower), Tree::Layers(upper)) = (below, above) else {
         return Err(BuildError::invalid("only layers can be merged"));
     };
-    if !lower.is_empty()
-        && let [layer] = &**upper
-        && let Some(named) = &layer.record().named
-        && !can_stack(images, &below, layer.record(), named)?
+    if let Some(copy) = copy
+        && let Some(copied) = copy.repeat_if_needed(images, below, above, cancel)?
     {
-        return file::repeat(images, below, &above, named, cancel);
+        return Ok(copied);
     }
     Ok(lower.iter().chain(upper.iter()).cloned().collect())
-}
-
-/// Returns whether a copy on top of other files gives the same result as copying into them.
-fn can_stack(
-    images: &ImageStore,
-    below: &Tree,
-    layer: &LayerRecord,
-    named: &[PathBuf],
-) -> Result<bool, BuildError> {
-    let below = below.open(images)?;
-    let files = images
-        .layers()
-        .open_files(&layer.digest)
-        .map_err(shoal_proto::error::Failure::from)?;
-    is_compatible(below.directory(), &files, &mut PathBuf::new(), named)
-}
-
-fn is_compatible(
-    below: &Directory,
-    above: &Directory,
-    path: &mut PathBuf,
-    named: &[PathBuf],
-) -> Result<bool, BuildError> {
-    for entry in above.entries()? {
-        let name = &*entry.name;
-        let (Some(old), Some(new)) = (below.stat(name)?, above.stat(name)?) else {
-            continue;
-        };
-        path.push(name);
-        let is_named = named.iter().any(|named| named == path);
-        let fits = match (old.kind, new.kind) {
-            (FileKind::Directory, FileKind::Directory) => {
-                (!is_named || has_equal_properties(&old, &new))
-                    && is_compatible(&below.enter(name)?, &above.enter(name)?, path, named)?
-            }
-            (FileKind::Directory, _) | (_, FileKind::Directory) => false,
-            (FileKind::Link, _) => !is_named,
-            _ => true,
-        };
-        path.pop();
-        if !fits {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn has_equal_properties(one: &Metadata, other: &Metadata) -> bool {
-    (one.mode, one.uid, one.gid) == (other.mode, other.uid, other.gid)
-}
-
-/// Returns the paths that are not above others.
-pub(super) fn deepest(named: &[PathBuf]) -> impl Iterator<Item = &Path> {
-    let is_above = |path: &Path| {
-        let mut others = named.iter();
-        others.any(|other| other != path && other.starts_with(path))
-    };
-    named
-        .iter()
-        .map(PathBuf::as_path)
-        .filter(move |path| !is_above(path))
 }

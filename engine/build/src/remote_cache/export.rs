@@ -83,7 +83,6 @@ impl Kept {
             CachedLayer {
                 digest: record.digest,
                 created: record.created,
-                named: record.named.clone(),
             }
         });
         self.step.layers = layers.collect();

@@ -1,7 +1,6 @@
 //! BuildKit's format for lists of results, and the fields that this builder adds.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -28,8 +27,6 @@ pub(crate) struct CachedLayer {
     /// Digest of the uncompressed archive.
     pub(crate) digest: Digest,
     pub(crate) created: Option<Timestamp>,
-    /// Paths that a copy into an empty directory names as targets.
-    pub(crate) named: Option<Vec<PathBuf>>,
 }
 
 /// The result of a step, and how steps find it.
@@ -116,9 +113,6 @@ struct Addition {
     /// Positions of empty layers among all layers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     empty: Vec<usize>,
-    /// [`CachedLayer::named`] of the highest layer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    named: Option<Vec<PathBuf>>,
     /// Times of the layers above the base. Steps at different times can make the same layer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     times: Vec<Option<Timestamp>>,
@@ -181,7 +175,6 @@ fn record_of(
         times: times.skip_while(Option::is_none).collect(),
         keys: step.keys.clone(),
         empty: empty.map(|(position, _)| position).collect(),
-        named: last.and_then(|last| last.named.clone()),
     };
     Record {
         digest: step.definition.to_string(),
@@ -201,8 +194,8 @@ pub(super) fn followed(records: &[Record]) -> HashSet<Digest> {
 /// Maximum number of layers of a result. Images cannot have more than half of it.
 pub(super) const MOST_LAYERS: usize = 500;
 
-/// Maximum number of layers, and of file names, that all steps of a list have together.
-const MOST_NAMES: usize = 1 << 20;
+/// Maximum number of layers that all steps of a list have together.
+const MOST_LAYERS_OF_LIST: usize = 1 << 20;
 
 /// Returns the steps of records that this builder has written. `chain` returns the digests of a layer and of
 /// those below it, starting with the lowest; `None` if they are unknown.
@@ -211,7 +204,7 @@ pub(super) fn steps(
     chain: impl Fn(usize) -> Option<Vec<Digest>>,
 ) -> Vec<CachedStep> {
     // A damaged list could name more layers than fit into memory.
-    let mut left = MOST_NAMES;
+    let mut left = MOST_LAYERS_OF_LIST;
     let step = |record: &Record| {
         let addition = record.shoal.as_ref()?;
         let result = record.results.first()?;
@@ -225,7 +218,6 @@ pub(super) fn steps(
         let plain = |digest| CachedLayer {
             digest,
             created: None,
-            named: None,
         };
         let mut layers: Vec<_> = layers.into_iter().map(plain).collect();
         for (layer, time) in layers.iter_mut().rev().zip(addition.times.iter().rev()) {
@@ -234,7 +226,6 @@ pub(super) fn steps(
         if let Some(last) = layers.last_mut() {
             let created = result.created.as_deref();
             last.created = created.and_then(|created| Timestamp::parse(created).ok());
-            last.named.clone_from(&addition.named);
         }
         let links = record.inputs.iter().flatten();
         let inputs = links.map(|link| records.get(link.link)?.digest.parse().ok());
@@ -245,27 +236,7 @@ pub(super) fn steps(
             layers,
         })
     };
-    let mut steps: Vec<_> = records.iter().filter_map(step).collect();
-    complete(&mut steps);
-    steps
-}
-
-/// Completes the layers below the highest ones with what other steps tell of them.
-fn complete(steps: &mut [CachedStep]) {
-    let last = steps.iter().filter_map(|step| step.layers.last());
-    let last = last.filter(|layer| layer.digest != *EMPTY_LAYER);
-    let known: HashMap<_, _> = last.map(|layer| (layer.digest, layer.clone())).collect();
-    let mut left = MOST_NAMES;
-    for layer in steps.iter_mut().flat_map(|step| &mut step.layers) {
-        let Some(known) = known.get(&layer.digest) else {
-            continue;
-        };
-        let names = known.named.as_ref().map_or(0, Vec::len);
-        if let Some(rest) = left.checked_sub(names) {
-            left = rest;
-            layer.named.clone_from(&known.named);
-        }
-    }
+    records.iter().filter_map(step).collect()
 }
 
 /// Gives each stack of packed layers a position in a list.
@@ -316,7 +287,6 @@ mod tests {
         CachedLayer {
             digest: Digest::of(text.as_bytes()),
             created: (seconds > 0).then(|| Timestamp::from_seconds(seconds)),
-            named: None,
         }
     }
 
@@ -335,8 +305,7 @@ mod tests {
             digest: *EMPTY_LAYER,
             ..layer("", 2)
         };
-        let mut copy = layer("three", 3);
-        copy.named = Some(vec!["a/b".into()]);
+        let copy = layer("three", 3);
         let layers = [layer("base", 0), layer("one", 1), empty, copy];
         vec![
             step("1", "source", &layers[..2]),

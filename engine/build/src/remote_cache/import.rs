@@ -238,11 +238,11 @@ impl List {
             let place = &self.place;
             place.layer(images, packed, &layer.digest, report).await?
         };
-        if layer.digest == *EMPTY_LAYER || layer.created.is_none() && layer.named.is_none() {
+        if layer.digest == *EMPTY_LAYER || layer.created.is_none() {
             return Ok(pin.dated(layer.created));
         }
-        let (created, named) = (layer.created, layer.named.clone());
-        let describe = move || Ok(store.describe(pin, created, named).map_err(Failure::from)?);
+        let created = layer.created;
+        let describe = move || Ok(store.describe(pin, created).map_err(Failure::from)?);
         Ok(blocking(describe).await?.dated(created))
     }
 }

@@ -124,13 +124,18 @@ impl Steps {
         &self,
         vertex: Vertex,
         link: Option<Link>,
-        step: impl FnOnce(&Vertex) -> Result<Step, BuildError>,
+        step: impl FnOnce(&Vertex, &[&pb::Op]) -> Result<Step, BuildError>,
     ) -> Result<(), BuildError> {
         let mut nodes = self.shared.nodes();
         if nodes.contains_key(&vertex.digest) {
             return Ok(());
         }
-        let step = step(&vertex).map_err(|mut error| {
+        let inputs = vertex.inputs.iter().map(|input| {
+            let node = nodes.get(&input.vertex).ok_or_else(|| input.missing())?;
+            Ok(&node.vertex.op)
+        });
+        let inputs = inputs.collect::<Result<Vec<_>, BuildError>>()?;
+        let step = step(&vertex, &inputs).map_err(|mut error| {
             error.locations = vertex.locations();
             error.at(vertex.digest)
         })?;

@@ -34,7 +34,6 @@ pub(super) fn lost(digest: Digest) -> Known {
             entries: 0,
             short: digest.hex(),
             opaque: Vec::new(),
-            named: None,
             created: None,
         })
     }

@@ -114,7 +114,6 @@ fn write_recipe(
         entries: adopter.entries,
         short: String::new(),
         opaque: adopter.opaque,
-        named: None,
         created: None,
     }))
 }

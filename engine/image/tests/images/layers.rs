@@ -289,7 +289,7 @@ fn several_steps_describe_a_layer_at_the_same_time() {
         for pin in pins {
             let layers = &store.layers;
             scope.spawn(move || {
-                let described = layers.describe(pin, created, None).unwrap();
+                let described = layers.describe(pin, created).unwrap();
                 assert_eq!(described.record().created, created);
             });
         }

@@ -10,6 +10,7 @@ use shoal_image::layer::stream::Limits;
 use tokio_util::sync::CancellationToken;
 
 use super::copy::{Copier, Settings};
+use super::linked::LinkedCopy;
 use super::mode::Mode;
 use super::pattern::{Selection, clean, has_wildcard};
 use super::select::{self, Found};
@@ -43,12 +44,12 @@ fn seconds(timestamp: i64) -> Option<i64> {
     (timestamp >= 0).then_some(timestamp / 1_000_000_000)
 }
 
-fn relative(path: &str) -> PathBuf {
+pub(super) fn relative(path: &str) -> PathBuf {
     PathBuf::from(clean(&format!("/{path}")).trim_start_matches('/'))
 }
 
 /// Returns whether a path can only mean a folder.
-fn means_folder(path: &str) -> bool {
+pub(super) fn means_folder(path: &str) -> bool {
     path.is_empty() || path.ends_with('/') || path == "." || path.ends_with("/.")
 }
 
@@ -113,13 +114,13 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Copies what an earlier copy has put at `path` in another tree. New folders above belong to `owner`.
+    /// Copies what an earlier copy has put at its target in another tree.
     pub(super) fn repeat(
         &mut self,
-        path: &Path,
-        owner: (u32, u32),
+        earlier: &LinkedCopy,
         source: &Directory,
     ) -> Result<(), BuildError> {
+        let (path, owner) = (earlier.target.as_path(), earlier.owner);
         let settings = Settings {
             is_layer: true,
             ..Settings::default()
@@ -137,15 +138,20 @@ impl Editor<'_> {
             settings: &settings,
             target: path,
             parents: ParentSettings {
-                owner: Some(owner).filter(|owner| *owner != (0, 0)),
+                owner,
                 time: Some(found.metadata.modified.0),
             },
         };
-        if found.metadata.is_dir() {
-            self.copy_folder(&job, &found, name, &mut written)
-        } else {
-            self.copy_file(&job, &found, name, &mut written)
+        if !found.metadata.is_dir() {
+            return self.copy_file(&job, &found, name, &mut written);
         }
+        if earlier.makes_target {
+            let (made, _) = self.parents.make(self.root, path, job.parents)?;
+            if made.is_new {
+                made.set_mode(found.metadata.mode)?;
+            }
+        }
+        self.copy_folder(&job, &found, name, &mut written)
     }
 
     fn copier<'b>(&'b self, settings: &'b Settings, written: &'b mut Written) -> FileCopier<'b> {
@@ -244,7 +250,6 @@ impl Editor<'_> {
         };
         let folder = settled.parent().unwrap_or(Path::new(""));
         let (made, _) = self.parents.make(self.root, folder, parents)?;
-        self.parents.named.push(settled.clone());
         Ok((made, settled))
     }
 

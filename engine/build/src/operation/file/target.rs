@@ -9,7 +9,7 @@ use super::select::is_missing;
 use crate::BuildError;
 
 /// Bit of a folder's mode that passes its group on to new files, and itself to new folders.
-const SET_GROUP: u32 = 0o2000;
+pub(super) const SET_GROUP: u32 = 0o2000;
 
 /// A folder of the target.
 #[derive(Debug)]
@@ -50,8 +50,6 @@ pub(super) struct ParentSettings {
 pub(super) struct Parents {
     /// New folders with their times, which are set at the end.
     times: Vec<(PathBuf, i64)>,
-    /// All paths that the step names for its files, with the folders above. They lead through links.
-    pub(super) named: Vec<PathBuf>,
 }
 
 impl Parents {
@@ -70,7 +68,6 @@ impl Parents {
         let mut here = PathBuf::new();
         for part in &settled {
             here.push(part);
-            self.named.push(here.clone());
             let next = match made.directory.make_dir(part, 0o755) {
                 Ok(()) => {
                     let directory = made.directory.enter(part)?;

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::Path;
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::handle_path;

@@ -117,7 +117,7 @@ impl World {
         let fakes = Arc::clone(&self.fakes);
         let definition = graph.definition();
         let solver = &self.services.solver;
-        let loaded = solver.load_with(&self.services, job, definition, |vertex| {
+        let loaded = solver.load_with(&self.services, job, definition, |vertex, _| {
             Ok(fakes.step(&vertex.op))
         });
         loaded.unwrap()

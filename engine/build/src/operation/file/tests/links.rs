@@ -1,18 +1,23 @@
 //! `COPY --link` gives the same files as a plain `COPY`.
 
 use super::*;
+use crate::operation::merge::MergeOperation;
+
+fn step(base: i64, copies: impl IntoIterator<Item = pb::FileActionCopy>) -> pb::Op {
+    let actions = copies.into_iter().map(Action::Copy).collect();
+    pb::Op {
+        inputs: vec![pb::Input::default(); 2],
+        op: Some(pb::op::Op::File(chain(base, actions))),
+        ..pb::Op::default()
+    }
+}
 
 fn linked(fixture: &Fixture, copy: &pb::FileActionCopy) -> (Tree, bool) {
     let alone = fixture.run(chain(-1, vec![Action::Copy(copy.clone())]));
     let alone = alone.unwrap().remove(0);
-    let cancel = CancellationToken::new();
-    let merged = stack(
-        &fixture.images,
-        fixture.stage.clone(),
-        alone.clone(),
-        &cancel,
-    )
-    .unwrap();
+    let copy = LinkedCopy::of(&step(-1, [copy.clone()]));
+    let (images, cancel) = (&fixture.images, CancellationToken::new());
+    let merged = stack(images, &fixture.stage, &alone, copy.as_ref(), &cancel).unwrap();
     let is_stack = merged.layers().unwrap().ends_with(&alone.layers().unwrap());
     (merged, is_stack)
 }
@@ -26,12 +31,15 @@ fn linked_copies_are_equal_to_plain_ones() {
         ("flink", "-> /file"),
         ("etc/old", "old"),
         ("closed/", ""),
+        ("team/", ""),
     ];
     let mut fixture = Fixture::new(&context, &stage);
     let mut workspace = Workspace::new(&fixture.images, &fixture.stage.layers().unwrap()).unwrap();
     let root = handle_path(workspace.root().unwrap().as_fd());
     std::fs::set_permissions(root.join("closed"), std::fs::Permissions::from_mode(0o700)).unwrap();
     chown(root.join("closed"), Some(3), Some(4)).unwrap();
+    chown(root.join("team"), None, Some(50)).unwrap();
+    std::fs::set_permissions(root.join("team"), std::fs::Permissions::from_mode(0o2775)).unwrap();
     fixture.stage = fixture.stage.clone().with(workspace.adopt().unwrap());
 
     for (source, target, can_stack) in [
@@ -42,10 +50,12 @@ fn linked_copies_are_equal_to_plain_ones() {
         ("/x", "/flink", false),
         ("/x", "/closed/x", false),
         ("/dir/etc", "/closed", false),
+        ("/x", "/team/new/", false),
+        ("/dir", "/team/new/deep/", false),
         ("/dir", "/", false),
         ("/dir/etc", "/etc", true),
     ] {
-        for owner in [None, by_id(8)] {
+        for owner in [None, by_id(0), by_id(8)] {
             let copy = pb::FileActionCopy {
                 owner: owner.clone(),
                 ..copy(source, target)
@@ -63,5 +73,36 @@ fn linked_copies_are_equal_to_plain_ones() {
                 assert_eq!(is_stack, can_stack, "{source} {target}");
             }
         }
+    }
+}
+
+#[test]
+fn copies_with_equal_layers_keep_their_own_targets() {
+    let fixture = Fixture::new(&[("dir/to", "x")], &[("to", "-> /file")]);
+    // The first copy replaces the link, and the second one follows it.
+    let (first, _) = linked(&fixture, &copy("/dir", "/"));
+    let (second, _) = linked(&fixture, &copy("/dir/to", "/to"));
+    assert!(!list(&fixture.images, &first).contains_key("file"));
+    assert!(list(&fixture.images, &second).contains_key("file"));
+}
+
+#[test]
+fn the_key_of_a_merge_covers_the_target() {
+    let [first, second] = [copy("/dir", "/"), copy("/dir/to", "/to")].map(|copy| {
+        let merge = MergeOperation::new(pb::MergeOp::default(), &[&step(-1, [copy])]);
+        merge.unwrap().key()
+    });
+    assert_ne!(first, second);
+}
+
+#[test]
+fn a_linked_copy_has_one_target_and_no_base() {
+    for (base, second, is_linked) in [(-1, "/a/", true), (-1, "/b/", false), (0, "/a/", false)] {
+        let step = step(base, [copy("/x", "/a/"), copy("/y", second)]);
+        assert_eq!(
+            LinkedCopy::of(&step).is_some(),
+            is_linked,
+            "{base} {second}"
+        );
     }
 }
