@@ -8,6 +8,11 @@ use serde::Serialize;
 
 use crate::go_regex;
 
+/// Bytes that one compiled expression may take, and that all those of a filter share. A larger
+/// expression matches nothing, like an invalid one.
+const SIZE_OF_ONE: usize = 1 << 20;
+const SIZE_OF_ALL: usize = 16 << 20;
+
 /// The values of one filter.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(transparent)]
@@ -53,8 +58,10 @@ impl Patterns {
     fn compiled(&self) -> &[Regex] {
         let values = self.values.iter();
         let needed = values.filter(|value| matches_literal("", value).is_none());
-        self.compiled
-            .get_or_init(|| needed.filter_map(|value| compile(value)).collect())
+        self.compiled.get_or_init(|| {
+            let size = SIZE_OF_ONE.min(SIZE_OF_ALL / needed.clone().count().max(1));
+            needed.filter_map(|value| compile(value, size)).collect()
+        })
     }
 }
 
@@ -86,10 +93,11 @@ fn is_literal(pattern: &str) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || b"_-/:@%= ".contains(&byte))
 }
 
-fn compile(value: &str) -> Option<Regex> {
+fn compile(value: &str, size: usize) -> Option<Regex> {
     RegexBuilder::new(&go_regex::translate(value))
         .unicode(false)
-        .size_limit(1 << 20)
+        .size_limit(size)
+        .dfa_size_limit(size)
         .build()
         .ok()
 }
@@ -97,6 +105,17 @@ fn compile(value: &str) -> Option<Regex> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_expressions_share_their_memory() {
+        let text = "a".repeat(5000);
+        let mut patterns = Patterns::new(["(a{1000}){5}".to_owned()].into());
+        assert!(patterns.matches(&text));
+
+        (0..1000).for_each(|number| patterns.insert(format!("^web.{number}$")));
+        assert!(patterns.matches("web-999"));
+        assert!(!patterns.matches(&text));
+    }
 
     #[test]
     fn a_value_counts_if_it_is_added_after_a_match() {
