@@ -55,8 +55,8 @@ impl Route {
         }
         let unknown = || Refusal::missing("UNSUPPORTED", "the registry has no such page");
         let rest = path.strip_prefix("/v2").ok_or_else(unknown)?;
-        let rest = match rest {
-            "" | "/" => return Ok(Self::Version),
+        let rest = match rest.strip_suffix('/').unwrap_or(rest) {
+            "" => return Ok(Self::Version),
             "/_catalog" => return Ok(Self::Catalog),
             rest => rest.strip_prefix('/').ok_or_else(unknown)?,
         };
@@ -169,6 +169,8 @@ mod tests {
         for (path, expected) in [
             ("/v2/".to_owned(), Route::Version),
             ("/v2/_catalog".to_owned(), Route::Catalog),
+            ("/v2/_catalog/".to_owned(), Route::Catalog),
+            ("/v2/team/app/tags/list/".to_owned(), in_app(Target::Tags)),
             ("/v2/team/app/tags/list".to_owned(), in_app(Target::Tags)),
             (
                 "/v2/team/app/manifests/1.0".to_owned(),
