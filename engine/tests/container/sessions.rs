@@ -138,6 +138,19 @@ fn exec(command: &[&str]) -> ExecCreate {
     }
 }
 
+pub(crate) async fn an_exec_shows_the_user_of_its_container(host: Host) -> Host {
+    let containers = host.engine.containers();
+    let mut request = request(&["sleep", "100"], HostConfig::default());
+    "ann".clone_into(&mut request.config.user);
+    let id = containers.create(None, request).await.unwrap().id;
+    containers.start(&id).await.unwrap();
+
+    let exec_id = containers.exec_create(&id, exec(&["true"])).await.unwrap();
+    let shown = containers.exec_inspect(&exec_id).await.unwrap();
+    assert_eq!(shown.process_config.user, "ann");
+    host
+}
+
 pub(crate) async fn exec_attached_and_detached(host: Host) -> Host {
     let containers = host.engine.containers();
     let id = host.start("target", &["sleep", "100"]).await;

@@ -331,6 +331,21 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn mounts_share_a_heading_and_log_options_need_no_driver() {
+        let service = json!({"Spec": {"TaskTemplate": {
+            "ContainerSpec": {"Mounts": [{"Target": "/a"}, {"Target": "/b"}]},
+            "LogDriver": {"Options": {"max-size": "1m"}},
+        }}});
+        let text = show(&service, &[]);
+        assert_eq!(text.matches("Mounts:").count(), 1, "{text}");
+        assert_eq!(text.matches(" Target:").count(), 2, "{text}");
+        assert!(
+            text.contains("Log Driver:\n LogOpts:\n  max-size:"),
+            "{text}"
+        );
+    }
+
     /// The expected text is the output of docker 28, including parts that few services have.
     #[test]
     fn every_part_is_shown() {

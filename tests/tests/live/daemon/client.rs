@@ -130,7 +130,11 @@ fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
 }
 
 /// Each line prints what it prints with docker. `$s` is the program, `$i` the image, and the folder is empty.
-const HABITS: [(&str, &str); 11] = [
+const HABITS: [(&str, &str); 12] = [
+    (
+        "$s buildx version 2>&1 | grep -o 'docker buildx'",
+        "docker buildx",
+    ),
     ("echo hi | timeout 60 $s run --rm -i -a stdout $i cat", "hi"),
     (
         "$s -D -l error run --rm -v $PWD:/x -v $PWD:/x $i echo once",
