@@ -25,6 +25,10 @@ pub(crate) fn expand(
     let mut found = vec![PathBuf::new()];
     let mut had_wildcard = false;
     for part in path {
+        if had_wildcard {
+            // As in Docker, only the part before the first wildcard may lead through links.
+            found.retain(|path| find(root, path, false).is_ok_and(|found| found.metadata.is_dir()));
+        }
         let text = part.to_string_lossy();
         if has_wildcard(&text) {
             let glob = Glob::parse(&text)?;

@@ -153,6 +153,28 @@ fn nothing_is_replaced_by_something_else() {
 }
 
 #[test]
+fn wildcards_do_not_lead_through_links() {
+    let context = [
+        ("p/a/one", "1"),
+        ("p/link", "-> ../other"),
+        ("other/two", "2"),
+    ];
+    let fixture = Fixture::new(&context, &[]);
+    for (source, expected) in [
+        ("/p/*/*", &["one"][..]),
+        ("/p/*/two", &[]),
+        ("/p/link/*", &["two"]),
+    ] {
+        let changes = fixture.changes(vec![Action::Copy(copy(source, "/"))]);
+        assert_eq!(
+            Vec::from_iter(changes.unwrap().into_keys()),
+            expected,
+            "{source}"
+        );
+    }
+}
+
+#[test]
 fn a_later_source_replaces_a_file_in_a_folder_with_a_warning() {
     let fixture = fixture();
     let both = |first: &str, second: &str| {
