@@ -50,9 +50,17 @@ pub struct Workspace {
     view: Option<MountedRoot>,
     /// Whether a container has used the files, which also needs those of the `init` layer.
     is_for_container: bool,
+    /// What has been copied, if there is no overlayfs.
+    copied: Option<Copied>,
     id_map: Option<IdMap>,
     /// Path of the folder below the changes, for [`Self::over`].
     folder: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copied {
+    Layers,
+    LayersAndInit,
 }
 
 impl std::fmt::Debug for Workspace {
@@ -107,6 +115,7 @@ impl Workspace {
             staged,
             view: None,
             is_for_container: false,
+            copied: None,
             id_map: None,
             folder: None,
         })
@@ -133,7 +142,7 @@ impl Workspace {
             return MountedRoot::new(tree.map_err(cannot)?, &mount.target).map_err(cannot);
         }
         if self.inner.snapshots.driver() == SnapshotDriver::Copy {
-            self.fill()?;
+            self.fill(Copied::Layers)?;
             return MountedRoot::new(None, &self.staged.path().join(ROOT)).map_err(cannot);
         }
         // Nothing lies below the changes, so they are the whole view. Files are created faster without
@@ -156,6 +165,14 @@ impl Workspace {
     /// # Errors
     /// Fails if a layer is missing or the disk cannot be written.
     pub fn rootfs(&mut self, id_map: Option<&IdMap>) -> Result<RootfsMount, Failure> {
+        self.for_container(id_map, Copied::LayersAndInit)
+    }
+
+    fn for_container(
+        &mut self,
+        id_map: Option<&IdMap>,
+        to_copy: Copied,
+    ) -> Result<RootfsMount, Failure> {
         // Two mounts must not write to the same files.
         self.view = None;
         if !self.is_for_container {
@@ -166,7 +183,7 @@ impl Workspace {
                     .map_err(|error| failed("cannot prepare a build step", &error))?;
             }
             if self.inner.snapshots.driver() == SnapshotDriver::Copy {
-                self.fill()?;
+                self.fill(to_copy)?;
             }
         }
         self.describe()
@@ -177,7 +194,7 @@ impl Workspace {
     /// # Errors
     /// Fails if a layer is missing or the disk cannot be written.
     pub fn folder(&mut self, id_map: Option<&IdMap>) -> Result<RootfsMount, Failure> {
-        let mut mount = self.rootfs(id_map)?;
+        let mut mount = self.for_container(id_map, Copied::Layers)?;
         if let RootfsKind::Overlay { lower, .. } = &mut mount.kind {
             *lower = self.lower()?;
             lower.push(EMPTY_LAYER.to_owned());
@@ -233,16 +250,21 @@ impl Workspace {
         adopt::change_owners(&files, map)
     }
 
-    /// Copies all files of the layers, if this has not been done yet.
-    fn fill(&self) -> Result<(), Failure> {
+    /// Copies what has not been copied yet.
+    fn fill(&mut self, to_copy: Copied) -> Result<(), Failure> {
+        let layers = match (self.copied, to_copy) {
+            (None, _) => &self.layers[..],
+            (Some(Copied::Layers), Copied::LayersAndInit) => &[],
+            (Some(_), _) => return Ok(()),
+        };
         let cannot = |error| failed("cannot copy the layers of a build step", &error);
         let root = self.staged.directory().enter(OsStr::new(ROOT));
         let root = root.map_err(cannot)?;
-        if !root.is_empty().map_err(cannot)? {
-            return Ok(());
-        }
+        let with_init = to_copy == Copied::LayersAndInit;
         let snapshots = &self.inner.snapshots;
-        snapshots.copy_layers(&self.layers, true, &root, self.id_map.as_ref())
+        snapshots.copy_layers(layers, with_init, &root, self.id_map.as_ref())?;
+        self.copied = Some(to_copy);
+        Ok(())
     }
 
     /// Returns a workspace whose changes are all files, because no layer has those of the folder.
@@ -303,6 +325,10 @@ impl Workspace {
 
     /// Finds the changes in the copy of all files, and stores them as a layer.
     fn pack(&self) -> Result<Option<LayerPin>, Failure> {
+        let Some(copied) = self.copied else {
+            return Ok(None);
+        };
+        let with_init = copied == Copied::LayersAndInit;
         let (reader, mut writer) = io::pipe().map_err(|error| Failure::internal(&error))?;
         let path = self.staged.path().join(ROOT);
         let root = Directory::open(&path).map_err(|error| Failure::internal(&error))?;
@@ -310,7 +336,8 @@ impl Workspace {
             let packing = scope.spawn(move || {
                 let snapshots = &self.inner.snapshots;
                 let map = self.id_map.as_ref();
-                let packed = snapshots.write_changes(&root, &self.layers, map, &mut writer);
+                let packed =
+                    snapshots.write_changes(&root, &self.layers, with_init, map, &mut writer);
                 writer.flush().map_err(|error| Failure::internal(&error))?;
                 packed
             });

@@ -77,11 +77,21 @@ impl Copier<'_> {
 
     fn stack(&mut self, from: &Stack, to: &Directory, path: &Path, depth: usize) -> io::Result<()> {
         check_depth(depth)?;
+        let has_files = !to.is_empty()?;
         for name in from.names()? {
             let Some((metadata, directory)) = from.look_up(&name)? else {
                 continue;
             };
-            if metadata.is_dir() {
+            if has_files && let Some(existing) = to.stat(&name)? {
+                if existing.is_dir() {
+                    self.stack(
+                        &from.enter(&name)?,
+                        &to.enter(&name)?,
+                        &path.join(&name),
+                        depth + 1,
+                    )?;
+                }
+            } else if metadata.is_dir() {
                 to.make_dir(&name, 0o700)?;
                 let made = to.enter(&name)?;
                 self.stack(&from.enter(&name)?, &made, &path.join(&name), depth + 1)?;

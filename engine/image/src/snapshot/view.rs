@@ -35,8 +35,9 @@ impl Snapshots {
         mounted.map_err(cannot)
     }
 
-    /// Copies the files of some layers, and with `with_init` also those that every container needs, to an
-    /// empty directory. The copies belong to the users that `map` has for their owners.
+    /// Copies the files of some layers, and with `with_init` also those that every container needs,
+    /// to a directory, whose own files stay. The copies belong to the users that `map` has for
+    /// their owners.
     pub(crate) fn copy_layers(
         &self,
         layers: &[Digest],
@@ -44,26 +45,31 @@ impl Snapshots {
         to: &Directory,
         map: Option<&IdMap>,
     ) -> Result<(), Failure> {
-        let store = &self.inner.layers;
-        let stack = if with_init {
-            Stack::open(store, layers)?
-        } else {
-            Stack::open_layers(store, layers)?
-        };
+        let stack = self.stack(layers, with_init)?;
         copy_stack(&stack, to, map).map_err(|error| failed("cannot copy the layers", &error))
     }
 
-    /// Compares a changed copy with the layers and the `init` layer that it was made from, and writes the tar
+    fn stack(&self, layers: &[Digest], with_init: bool) -> Result<Stack, Failure> {
+        let open = if with_init {
+            Stack::open
+        } else {
+            Stack::open_layers
+        };
+        Ok(open(&self.inner.layers, layers)?)
+    }
+
+    /// Compares a changed copy with what [`Self::copy_layers`] made it from, and writes the tar
     /// archive of a layer with the differences. Writes nothing and returns false if there are none.
     pub(crate) fn write_changes(
         &self,
         copy: &Directory,
         layers: &[Digest],
+        with_init: bool,
         map: Option<&IdMap>,
         output: &mut impl Write,
     ) -> Result<bool, Failure> {
         let cannot = |error| failed("cannot pack the changes of a build step", &error);
-        let stack = Stack::open(&self.inner.layers, layers)?;
+        let stack = self.stack(layers, with_init)?;
         let changes = diff::compare(copy, stack, false, map).map_err(cannot)?.0;
         if changes.is_empty() {
             return Ok(false);

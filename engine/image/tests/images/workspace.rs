@@ -206,6 +206,23 @@ fn a_step_without_changes_has_no_layer() {
 }
 
 #[test]
+fn only_root_file_systems_get_the_files_of_a_container() {
+    for driver in [SnapshotDriver::Overlay, SnapshotDriver::Copy] {
+        let fixture = Fixture::new(driver);
+        let mut workspace = Workspace::new(&fixture.store, &[]).unwrap();
+        std::fs::write(path_of(workspace.root().unwrap()).join("dev"), "script").unwrap();
+        let layer = workspace.adopt().unwrap().unwrap();
+
+        let mut workspace = Workspace::new(&fixture.store, &[layer.record().digest]).unwrap();
+        let mount = workspace.folder(None).unwrap();
+        if driver == SnapshotDriver::Copy {
+            assert_eq!(std::fs::read_dir(mount.target).unwrap().count(), 1);
+        }
+        assert!(workspace.adopt().unwrap().is_none(), "{driver:?}");
+    }
+}
+
+#[test]
 fn a_folder_is_changed_without_a_copy() {
     let fixture = Fixture::new(SnapshotDriver::Overlay);
     let folder = fixture.host.path().join("context");
