@@ -100,9 +100,19 @@ pub struct LayerRecord {
     /// supports the extended attribute that marks such directories.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub opaque: Vec<PathBuf>,
+    /// Whether deletions are marked with [`fs::SUBSTITUTE_WHITEOUT`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_substitutes: bool,
     /// When a build has made the layer; `None` for layers from elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<Timestamp>,
+}
+
+impl LayerRecord {
+    /// Returns whether overlayfs would show files that the layer deletes.
+    pub(crate) fn needs_copies(&self) -> bool {
+        self.has_substitutes || !self.opaque.is_empty()
+    }
 }
 
 #[derive(Debug)]
@@ -557,6 +567,7 @@ impl LayerStore {
             entries: applied.entries,
             short: String::new(),
             opaque: applied.opaque,
+            has_substitutes: applied.has_substitutes,
             created: None,
         };
 

@@ -275,7 +275,7 @@ impl Snapshots {
 
         let driver = match driver {
             Some(driver) => driver,
-            None => probe(&path, &root).map_err(&opened)?,
+            None => probe(&path, &root, &layers).map_err(&opened)?,
         };
 
         Ok(Self {

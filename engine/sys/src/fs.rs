@@ -34,6 +34,10 @@ pub use file::{
 };
 pub use remove::remove_tree;
 
+/// Device numbers that mark a deletion where the file system refuses whiteouts, as overlayfs itself
+/// does. No device has these numbers.
+pub const SUBSTITUTE_WHITEOUT: (u32, u32) = (0, 255);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FileKind {
     File,
@@ -132,9 +136,11 @@ impl Metadata {
         }
     }
 
-    /// Returns whether the file is an overlayfs whiteout, which marks a name as deleted.
+    /// Returns whether the file marks a name as deleted: an overlayfs whiteout, or a
+    /// [`SUBSTITUTE_WHITEOUT`].
     pub fn is_whiteout(&self) -> bool {
-        self.kind == FileKind::CharacterDevice && self.special == (0, 0)
+        self.kind == FileKind::CharacterDevice
+            && matches!(self.special, (0, 0) | SUBSTITUTE_WHITEOUT)
     }
 
     pub fn is_dir(&self) -> bool {

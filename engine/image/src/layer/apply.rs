@@ -128,6 +128,8 @@ pub struct Applied {
     /// Opaque directories. The list is empty if the file system supports the extended attribute
     /// that marks such directories.
     pub opaque: Vec<PathBuf>,
+    /// Whether deletions are marked with [`fs::SUBSTITUTE_WHITEOUT`].
+    pub has_substitutes: bool,
 }
 
 /// Unpacks an archive and reads the source to its end.
@@ -298,7 +300,18 @@ impl Applier<'_> {
             // directory hides the files of lower layers only if it is opaque.
             Some(existing) if existing.is_dir() => self.mark_opaque(&parent.enter(name)?),
             Some(_) => Ok(()),
-            None => parent.make_special(name, FileKind::CharacterDevice, 0, (0, 0)),
+            None => self.mark_deleted(&parent, name),
+        }
+    }
+
+    fn mark_deleted(&mut self, parent: &Directory, name: &OsStr) -> io::Result<()> {
+        let mark = |numbers| parent.make_special(name, FileKind::CharacterDevice, 0, numbers);
+        match mark((0, 0)) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                self.applied.has_substitutes = true;
+                mark(fs::SUBSTITUTE_WHITEOUT)
+            }
+            marked => marked,
         }
     }
 

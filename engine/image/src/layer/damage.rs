@@ -34,6 +34,7 @@ pub(super) fn lost(digest: Digest) -> Known {
             entries: 0,
             short: digest.hex(),
             opaque: Vec::new(),
+            has_substitutes: false,
             created: None,
         })
     }

@@ -11,6 +11,7 @@ use shoal_engine_sys::user_namespace::UserNamespace;
 
 use super::SnapshotDriver;
 use crate::folders::remove_leftover;
+use crate::layer::LayerStore;
 
 /// The root directory of a stopped container, or of some layers. The file system is unmounted when this
 /// value is dropped.
@@ -100,7 +101,20 @@ pub(super) fn try_overlay(
 }
 
 /// Selects overlayfs if it works on this file system, and full copies otherwise.
-pub(super) fn probe(path: &Path, root: &Directory) -> io::Result<SnapshotDriver> {
+pub(super) fn probe(
+    path: &Path,
+    root: &Directory,
+    layers: &LayerStore,
+) -> io::Result<SnapshotDriver> {
+    // The data root may have been moved here from a file system without overlayfs.
+    if layers.all().iter().any(|layer| layer.needs_copies()) {
+        tracing::warn!(
+            path = %path.display(),
+            "images were unpacked where overlayfs does not work, so each container gets a copy of its \
+             image: after a move of the data root, remove the images and restart the daemon"
+        );
+        return Ok(SnapshotDriver::Copy);
+    }
     Ok(match try_overlay(path, root, None)? {
         Ok(()) => SnapshotDriver::Overlay,
         // A full disk says nothing about its file system, and copies would fill it even more.

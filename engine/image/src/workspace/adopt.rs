@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_model::remap::IdMap;
@@ -94,7 +94,6 @@ fn write_recipe(
         lower,
         map,
         links: HashMap::new(),
-        opaque: Vec::new(),
         buffer: vec![0; 256 << 10],
     };
     // As for other layers, the attributes of the root directory do not count.
@@ -113,7 +112,8 @@ fn write_recipe(
         bytes: adopter.bytes,
         entries: adopter.entries,
         short: String::new(),
-        opaque: adopter.opaque,
+        opaque: Vec::new(),
+        has_substitutes: false,
         created: None,
     }))
 }
@@ -128,7 +128,6 @@ struct Adopter {
     map: Option<IdMap>,
     /// Path of the first entry for each file with several hard links, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
-    opaque: Vec<PathBuf>,
     buffer: Vec<u8>,
 }
 

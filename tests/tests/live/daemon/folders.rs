@@ -189,3 +189,46 @@ fn acls_and_groups_of_the_host_stay_out_of_images() -> anyhow::Result<()> {
     ensure!(!String::from_utf8_lossy(&saved).contains("system.posix_acl"));
     Ok(())
 }
+
+/// A daemon in a container has its data root on overlayfs, unless it gets a volume.
+#[test]
+fn images_delete_files_on_overlayfs_and_after_a_move_from_there() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("nested")?;
+    let shell = |script: &str| {
+        let script = format!("cd {}; {script}", host.path(""));
+        host.run(&["sh", "-ec", &script])?.ok()
+    };
+    let list = "run --rm second busybox ls /d";
+    let on_overlay = || {
+        let daemon = host.start("a", &[])?;
+        daemon.load_image()?;
+        daemon.script("--name first", "mkdir /d; echo > /d/gone; echo > /d/kept")?;
+        daemon.line("commit first first")?;
+        daemon.line("run --name second first busybox rm /d/gone")?;
+        daemon.line("commit second second")?;
+        daemon.line("rm first second")?;
+        ensure!(daemon.line(list)? == "kept");
+        daemon.stop()?;
+        shell("cp -a a/data moved")
+    };
+    shell(
+        "mkdir -p lower upper work a/data; \
+         mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work nested a/data",
+    )?;
+    let result = on_overlay();
+    shell("umount --lazy a/data")?;
+    result?;
+
+    shell("mv -T moved a/data")?;
+    let daemon = host.start("a", &[])?;
+    ensure!(daemon.line(list)? == "kept");
+    daemon.line("rmi second")?;
+    daemon.stop()?;
+
+    let daemon = host.start("a", &[])?;
+    ensure!(daemon.line("info -f {{.Driver}}")? == "overlay2");
+    daemon.stop()
+}
