@@ -126,8 +126,8 @@ struct Adopter {
     entries: u64,
     lower: Vec<Directory>,
     map: Option<IdMap>,
-    /// Path of the first entry for each file with several hard links, by device and inode.
-    links: HashMap<(u64, u64), Vec<u8>>,
+    /// The first entry of each file with several hard links, by device and inode.
+    links: HashMap<(u64, u64), TarEntry>,
     buffer: Vec<u8>,
 }
 
@@ -271,11 +271,13 @@ impl Adopter {
         if metadata.links > 1 {
             let key = (metadata.device, metadata.inode);
             if let Some(first) = self.links.get(&key) {
-                entry.link.clone_from(first);
+                // The file has the owner of the image by now, which must not be mapped again.
+                (entry.uid, entry.gid) = (first.uid, first.gid);
+                entry.link.clone_from(&first.path);
                 entry.kind = EntryKind::HardLink;
                 return self.entry(&entry);
             }
-            self.links.insert(key, path.to_vec());
+            self.links.insert(key, entry.clone());
         }
 
         if kind == EntryKind::File {

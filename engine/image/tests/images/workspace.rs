@@ -206,7 +206,7 @@ fn a_step_without_changes_has_no_layer() {
 }
 
 #[test]
-fn only_root_file_systems_get_the_files_of_a_container() {
+fn copies_and_mounts_lack_the_files_of_a_container() {
     for driver in [SnapshotDriver::Overlay, SnapshotDriver::Copy] {
         let fixture = Fixture::new(driver);
         let mut workspace = Workspace::new(&fixture.store, &[]).unwrap();
@@ -324,6 +324,7 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
         chown(root.join("program"), Some(300_007), Some(400_008)).unwrap();
         let mode = std::fs::Permissions::from_mode(0o4755);
         std::fs::set_permissions(root.join("program"), mode).unwrap();
+        std::fs::hard_link(root.join("program"), root.join("same")).unwrap();
         symlink("x", root.join("link")).unwrap();
         std::os::unix::fs::lchown(root.join("link"), Some(300_001), Some(400_000)).unwrap();
         drop(tree);
@@ -336,6 +337,7 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
             ("etc/changed", "644 0:0 after"),
             ("link", "777 1:0 -> x"),
             ("program", "4755 7:8 elf"),
+            ("same", "4755 7:8 elf"),
         ];
         let expected = expected.map(|(path, text)| (path.to_owned(), text.to_owned()));
         assert_eq!(files, BTreeMap::from(expected), "{driver:?}");
@@ -344,6 +346,21 @@ fn files_of_remapped_containers_have_the_ids_of_the_image() {
             let found = list_of(&path_of(view.directory()).join(name));
             assert_eq!(found, access_list(ids), "{driver:?} {name}");
         }
+
+        // Docker gives a file the owner of its last entry, even if that is a hard link.
+        let mut archive = Vec::new();
+        let layers = fixture.store.layers();
+        layers
+            .write_tar(&layer.record().digest, &mut archive)
+            .unwrap();
+        let header = archive
+            .chunks(512)
+            .find(|block| block.starts_with(b"same\0"));
+        assert_eq!(
+            header.unwrap()[108..124],
+            *b"0000007\x000000010\0",
+            "{driver:?}"
+        );
         fixture.assert_true_archive(&layer);
     }
 }
