@@ -121,8 +121,9 @@ impl LinkedCopy {
             let fits = match below.stat(name)? {
                 None => !is_named || !new.is_dir() || fs::metadata(below)?.mode & SET_GROUP == 0,
                 Some(old) if old.is_dir() && new.is_dir() => {
-                    (!is_named || has_equal_properties(&old, &new))
-                        && self.fits(&below.enter(name)?, &above.enter(name)?, path)?
+                    let inner = below.enter(name)?;
+                    (!is_named || has_equal_properties(&old, &new) && !has_attributes(&inner)?)
+                        && self.fits(&inner, &above.enter(name)?, path)?
                 }
                 Some(old) if old.is_dir() || new.is_dir() => false,
                 Some(old) => !is_named || old.kind != FileKind::Link,
@@ -138,4 +139,12 @@ impl LinkedCopy {
 
 fn has_equal_properties(one: &Metadata, other: &Metadata) -> bool {
     (one.mode, one.uid, one.gid) == (other.mode, other.uid, other.gid)
+}
+
+/// Returns whether a folder has ACLs or attributes of users, which a new folder would hide.
+fn has_attributes(folder: &Directory) -> Result<bool, BuildError> {
+    let is_own = |name: &[u8]| name.starts_with(b"user.") || name.starts_with(b"system.posix_acl");
+    Ok(fs::attributes(folder)?
+        .iter()
+        .any(|name| is_own(name.as_encoded_bytes())))
 }

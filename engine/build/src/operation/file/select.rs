@@ -27,7 +27,7 @@ pub(crate) fn expand(
     for part in path {
         if had_wildcard {
             // As in Docker, only the part before the first wildcard may lead through links.
-            found.retain(|path| find(root, path, false).is_ok_and(|found| found.metadata.is_dir()));
+            found = folders(root, found)?;
         }
         let text = part.to_string_lossy();
         if has_wildcard(&text) {
@@ -46,6 +46,17 @@ pub(crate) fn expand(
         }
     }
     Ok(found)
+}
+
+/// Returns the paths that are folders themselves.
+fn folders(root: &Directory, paths: Vec<PathBuf>) -> Result<Vec<PathBuf>, BuildError> {
+    let mut folders = Vec::new();
+    for path in paths {
+        if fs::metadata(root.open_any(&path, false)?)?.is_dir() {
+            folders.push(path);
+        }
+    }
+    Ok(folders)
 }
 
 fn matching(root: &Directory, folder: &Path, glob: &Glob) -> io::Result<Vec<PathBuf>> {

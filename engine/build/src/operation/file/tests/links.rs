@@ -32,6 +32,7 @@ fn linked_copies_are_equal_to_plain_ones() {
         ("etc/old", "old"),
         ("closed/", ""),
         ("team/", ""),
+        ("noted/", ""),
     ];
     let mut fixture = Fixture::new(&context, &stage);
     let mut workspace = Workspace::new(&fixture.images, &fixture.stage.layers().unwrap()).unwrap();
@@ -40,6 +41,8 @@ fn linked_copies_are_equal_to_plain_ones() {
     chown(root.join("closed"), Some(3), Some(4)).unwrap();
     chown(root.join("team"), None, Some(50)).unwrap();
     std::fs::set_permissions(root.join("team"), std::fs::Permissions::from_mode(0o2775)).unwrap();
+    let noted = Directory::open(&root.join("noted")).unwrap();
+    let is_noted = shoal_engine_sys::fs::set_attribute(noted, "user.note".as_ref(), b"x").unwrap();
     fixture.stage = fixture.stage.clone().with(workspace.adopt().unwrap());
 
     for (source, target, can_stack) in [
@@ -52,6 +55,7 @@ fn linked_copies_are_equal_to_plain_ones() {
         ("/dir/etc", "/closed", false),
         ("/x", "/team/new/", false),
         ("/dir", "/team/new/deep/", false),
+        ("/x", "/noted/", !is_noted),
         ("/dir", "/", false),
         ("/dir/etc", "/etc", true),
     ] {
