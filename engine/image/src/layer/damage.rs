@@ -314,7 +314,7 @@ fn is_same(from: &Directory, to: &Directory, name: &OsStr) -> io::Result<bool> {
     };
     // A whiteout has the time at which it was unpacked.
     if new.is_whiteout() {
-        return Ok(old.is_whiteout());
+        return Ok(old.is_whiteout() && old.special == new.special);
     }
     let comparable = fs::Metadata {
         changed: new.changed,

@@ -111,7 +111,7 @@ pub(super) fn probe(
         tracing::warn!(
             path = %path.display(),
             "images were unpacked where overlayfs does not work, so each container gets a copy of its \
-             image: after a move of the data root, remove the images and restart the daemon"
+             image: after a move of the data root, run 'shoal image verify' and restart the daemon"
         );
         return Ok(SnapshotDriver::Copy);
     }

@@ -225,10 +225,11 @@ fn images_delete_files_on_overlayfs_and_after_a_move_from_there() -> anyhow::Res
     shell("mv -T moved a/data")?;
     let daemon = host.start("a", &[])?;
     ensure!(daemon.line(list)? == "kept");
-    daemon.line("rmi second")?;
+    run(&binary(), &["-H", &daemon.socket, "image", "verify"])?.ok()?;
     daemon.stop()?;
 
     let daemon = host.start("a", &[])?;
     ensure!(daemon.line("info -f {{.Driver}}")? == "overlay2");
+    ensure!(daemon.line(list)? == "kept");
     daemon.stop()
 }
