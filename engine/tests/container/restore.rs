@@ -481,9 +481,10 @@ pub(crate) async fn an_interrupted_removal_still_includes_the_volumes(mut host: 
     assert!(early.is_err());
     drop((copy, containers));
     host = host.reopen().await;
-    host.until("the volume is removed", async || {
-        host.engine.volumes().inspect(&volume).await.is_err()
+    host.until("the container is removed", async || {
+        host.engine.containers().inspect(&id, false).await.is_err()
     })
     .await;
+    assert!(host.engine.volumes().inspect(&volume).await.is_err());
     host
 }
