@@ -13,6 +13,7 @@ use shoal_buildkit::pb;
 use shoal_buildkit::pb::file_action::Action;
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_image::ImageStore;
+use shoal_image::layer::apply::is_allowed;
 use shoal_image::workspace::Workspace;
 use shoal_proto::error::Failure;
 use tokio_util::sync::CancellationToken;
@@ -141,10 +142,9 @@ fn has_equal_properties(one: &Metadata, other: &Metadata) -> bool {
     (one.mode, one.uid, one.gid) == (other.mode, other.uid, other.gid)
 }
 
-/// Returns whether a folder has ACLs or attributes of users, which a new folder would hide.
+/// Returns whether a folder has attributes of the image, such as ACLs, which a new folder would hide.
 fn has_attributes(folder: &Directory) -> Result<bool, BuildError> {
-    let is_own = |name: &[u8]| name.starts_with(b"user.") || name.starts_with(b"system.posix_acl");
     Ok(fs::attributes(folder)?
         .iter()
-        .any(|name| is_own(name.as_encoded_bytes())))
+        .any(|name| is_allowed(name.as_encoded_bytes())))
 }
