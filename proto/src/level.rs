@@ -4,7 +4,62 @@
 /// The level of release 485eb5d. Files and messages without a number have this level.
 pub const FIRST_LEVEL: u32 = 1;
 /// The level of this release.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
+
+/// Stored fields, messages or rules that older releases lack. Ask `Store::allows` before the managers use a
+/// feature, and `Node::supports` before an agent has to understand it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Descriptions of nodes name their level, and whether the node exchanges images.
+    NodeLevels,
+    /// The cluster stores its last recovery.
+    Recoveries,
+    /// Services store credentials for their registry.
+    RegistryAuth,
+    /// Services store the times of their images, the reason of a rollback, and `lone_amount`.
+    ServiceDetails,
+    /// Networks store whether their MTU is that of the path.
+    PathMtu,
+    /// Templates may use the whole language of Go's templates.
+    TemplateLanguage,
+    /// A stop-first update keeps the old task until the new one is prepared.
+    PreparedUpdates,
+    /// The status of a task stores a typed cause.
+    Causes,
+    /// A silent node is suspect before it is down, and the cluster stores the time in between.
+    SuspectNodes,
+    /// Slots return to the nodes that have their volumes.
+    VolumeAffinity,
+    /// The store has the tags of images that are in no registry, and nodes keep copies of these images.
+    ClusterImages,
+    /// Nodes report their own subnets, and problems of their data path and published ports.
+    HostNetworks,
+}
+
+impl Feature {
+    /// Returns the level that introduced the feature.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::NodeLevels
+            | Self::Recoveries
+            | Self::RegistryAuth
+            | Self::ServiceDetails
+            | Self::PathMtu
+            | Self::TemplateLanguage
+            | Self::PreparedUpdates => 2,
+            Self::Causes
+            | Self::SuspectNodes
+            | Self::VolumeAffinity
+            | Self::ClusterImages
+            | Self::HostNetworks => 3,
+        }
+    }
+
+    /// Returns whether a cluster or a node of this level has the feature.
+    pub const fn is_in(self, level: u32) -> bool {
+        self.level() <= level
+    }
+}
 
 /// A newer release has written a file or a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

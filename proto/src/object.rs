@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{
     AttachmentId, ClusterId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
 };
+use crate::level::Feature;
 use crate::spec::{
     AddressPools, ClusterSpec, ConfigSpec, EndpointMode, Labels, LogDriver, NetworkSpec, NodeRole,
     NodeSpec, Platform, PortConfig, ResourceAmount, SecretSpec, ServiceSpec, TaskSpec,
@@ -206,6 +207,14 @@ pub struct Node {
     pub manager: Option<ManagerMember>,
     /// Address of the node on the routing mesh; `None` until it is allocated.
     pub ingress_address: Option<Ipv4Addr>,
+}
+
+impl Node {
+    /// Returns whether the release on the node is known to have a feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        let description = self.description.as_ref();
+        description.is_some_and(|known| feature.is_in(known.level))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Task, TaskStatus};
 use shoal_proto::spec::{ServiceMode, UpdateOrder};
 use shoal_proto::task_state::TaskState;
@@ -85,8 +86,9 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
+    let has_templates = draft.store.has_newer_templates(&first.spec.container);
     let needs = Needs {
-        is_newer: draft.store.has_newer_templates(&first.spec.container),
+        feature: has_templates.then_some(Feature::TemplateLanguage),
         ..Needs::of(first)
     };
     cluster.enter_group(&draft.store, service, first.spec_version, draft.now);

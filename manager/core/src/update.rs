@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::TaskId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, UNHEALTHY, UpdateState, UpdateStatus};
 use shoal_proto::spec::{FailureAction, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig};
 use shoal_proto::task_state::TaskState;
@@ -434,8 +435,8 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
 
     let config = config(&service);
     // A leader of release 485eb5d would start a prepared task while the old one is still running.
-    let is_proven =
-        draft.store.level() < replace::LEVEL || replace::is_image_proven(&service, slots.tasks());
+    let is_proven = !draft.store.allows(Feature::PreparedUpdates)
+        || replace::is_image_proven(&service, slots.tasks());
     let (failed, _) = failures(draft, &service, slots);
     // This pass has stopped a task that counts as failed. The next pass decides what follows.
     let counted = service

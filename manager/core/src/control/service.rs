@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, ServiceId};
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceSpec};
 use shoal_proto::time::Timestamp;
@@ -23,7 +23,7 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
     warnings.extend(platform_warning(store, &spec));
-    if store.level() == FIRST_LEVEL && !spec.task.container.registry_auth.is_empty() {
+    if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
              --with-registry-auth then".to_owned());

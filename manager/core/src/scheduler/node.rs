@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Task};
 use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
@@ -35,8 +35,8 @@ pub(super) struct Needs {
     pub(super) max_replicas: u64,
     /// Name of the image, with the beginning of its digest.
     pub(super) image: String,
-    /// Whether nodes of the first level would refuse the task.
-    pub(super) is_newer: bool,
+    /// A feature without which a node would refuse the task.
+    pub(super) feature: Option<Feature>,
 }
 
 impl Needs {
@@ -52,7 +52,7 @@ impl Needs {
             host_ports: crate::store::host_ports(&task.ports).collect(),
             max_replicas: placement.max_replicas,
             image: with_short_digest(&task.spec.container.image).to_owned(),
-            is_newer: false,
+            feature: None,
         }
     }
 }
@@ -117,8 +117,9 @@ impl Candidate {
 
     /// Returns whether the node's release would refuse the task.
     pub(super) fn is_too_old(&self, needs: &Needs) -> bool {
-        let description = self.node.description.as_ref();
-        needs.is_newer && description.is_none_or(|known| known.level <= FIRST_LEVEL)
+        needs
+            .feature
+            .is_some_and(|feature| !self.node.supports(feature))
     }
 
     /// Returns whether the node is ready and satisfies the constraints and the platform. The result

@@ -83,14 +83,25 @@ fn difference(old: &Arc<TaskSpec>, new: &Arc<TaskSpec>) -> Difference {
         return Difference::None;
     }
 
-    let same = old.container.is_same_container(&new.container)
-        && old.resources == new.resources
-        && restarts_alike(old.restart.as_ref(), new.restart.as_ref())
-        && old.networks == new.networks
-        && old.log_driver == new.log_driver
-        && old.force_update == new.force_update
-        && old.runtime == new.runtime;
-    match (same, old.placement == new.placement) {
+    // Without `..`, a new field does not compile until it is compared here.
+    let TaskSpec {
+        container,
+        resources,
+        restart,
+        placement,
+        networks,
+        log_driver,
+        force_update,
+        runtime,
+    } = &**old;
+    let same = container.is_same_container(&new.container)
+        && *resources == new.resources
+        && restarts_alike(restart.as_ref(), new.restart.as_ref())
+        && *networks == new.networks
+        && *log_driver == new.log_driver
+        && *force_update == new.force_update
+        && *runtime == new.runtime;
+    match (same, *placement == new.placement) {
         (true, true) if old.container.registry_auth != new.container.registry_auth => {
             Difference::CredentialsOnly
         }

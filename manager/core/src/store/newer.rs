@@ -1,24 +1,25 @@
-//! The level of the cluster, and the fields that release 485eb5d does not know.
+//! The level of the cluster, and the fields that older releases do not know.
 //!
 //! ## Design notes
-//! Managers of that release would drop such a field, and their stores would differ from the others. So
-//! [`restrict`] removes these fields from every entry while the cluster has the first level.
+//! Older managers would drop such a field, and their stores would differ from the others. So [`restrict`]
+//! removes the fields of every [`Feature`] above the cluster's level from every entry.
 //!
 //! The list of removed nodes, with the validity of their certificates, is the one exception. Without it, a manager
 //! that is removed during an upgrade could announce a recovery later, and the other managers would stop.
 //!
-//! Builds between that release and the second level stored the fields in any case. Their logs have to
+//! Builds between release 485eb5d and the second level stored the fields of that level in any case. Their logs have to
 //! give the same store as before, so the fields decide neither whether a change is accepted nor which
 //! version an object gets. The entry that raises the level writes them again, so that all stores are equal.
 
-use std::sync::Arc;
+mod fields;
 
+use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
-use shoal_proto::object::{Cluster, Node, NodeDescription, Service, UpdateStatus};
+use shoal_proto::object::{Cluster, Node, Service};
 use shoal_proto::spec::ContainerSpec;
 use shoal_proto::template;
-use shoal_proto::time::Timestamp;
 
+pub use self::fields::Restrict;
 use super::Store;
 use crate::change::{Change, Expect, NodePatch, Object};
 
@@ -57,6 +58,11 @@ impl Store {
         level.max(FIRST_LEVEL)
     }
 
+    /// Returns whether all managers of the cluster support a feature.
+    pub fn allows(&self, feature: Feature) -> bool {
+        feature.is_in(self.level())
+    }
+
     /// Returns whether a container has a template that nodes of the first level refuse, in its settings or
     /// in one of its files.
     pub(crate) fn has_newer_templates(&self, container: &ContainerSpec) -> bool {
@@ -81,54 +87,16 @@ impl Store {
 /// Removes the fields that the level of the cluster does not have from the changes of an entry. The entry
 /// that raises the level keeps them.
 pub fn restrict(store: &Store, changes: &mut [Change]) {
-    let raises = |change: &Change| match change {
+    let named = changes.iter().filter_map(|change| match change {
         Change::Put {
             object: Object::Cluster(cluster),
             ..
-        } => cluster.level > FIRST_LEVEL,
-        _ => false,
-    };
-    if store.level() > FIRST_LEVEL || changes.iter().any(raises) {
-        return;
-    }
-
-    for change in changes {
-        match change {
-            Change::Put { object, .. } => restrict_object(object),
-            Change::Node { patch, .. } => restrict_description(patch.description.as_mut()),
-            Change::Service { patch, .. } => restrict_status(patch.update_status.as_mut()),
-            Change::Delete { .. } | Change::NewTask(_) | Change::Task { .. } => {}
-        }
-    }
-}
-
-/// Registry credentials are not removed here, because the user needs a warning (`control::service`).
-fn restrict_object(object: &mut Object) {
-    match object {
-        Object::Cluster(cluster) => Arc::make_mut(cluster).recovery = None,
-        Object::Node(node) => restrict_description(Arc::make_mut(node).description.as_mut()),
-        Object::Service(service) => {
-            let service = Arc::make_mut(service);
-            restrict_status(service.update_status.as_mut());
-            service.spec.lone_amount = false;
-            service.image_since = Timestamp::ZERO;
-            service.previous_image_since = Timestamp::ZERO;
-        }
-        Object::Network(network) => Arc::make_mut(network).spec.mtu_is_of_path = false,
-        Object::Task(_) | Object::Secret(_) | Object::Config(_) | Object::Attachment(_) => {}
-    }
-}
-
-fn restrict_description(description: Option<&mut NodeDescription>) {
-    if let Some(description) = description {
-        description.exchanges_images = false;
-        description.level = 0;
-    }
-}
-
-fn restrict_status(status: Option<&mut UpdateStatus>) {
-    if let Some(status) = status {
-        status.rollback_reason.clear();
+        } => Some(cluster.level),
+        _ => None,
+    });
+    let level = named.fold(store.level(), u32::max);
+    if level < LEVEL {
+        changes.iter_mut().for_each(|change| change.restrict(level));
     }
 }
 

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
@@ -19,9 +20,6 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
 use crate::store::host_ports;
-
-/// Level of the cluster from which an update may keep the old task until the new one is prepared.
-pub(super) const LEVEL: u32 = 2;
 
 /// Returns whether a node has been able to prepare a container with the service's image.
 pub(super) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
@@ -140,7 +138,8 @@ pub(super) fn replace(
     let serving = slot.iter().filter(|task| is_serving(task));
     // What other nodes have proven does not hold for a node of another platform.
     let fits = |task: &Arc<Task>| has_platform(draft, service, task.node_id);
-    let is_proven = is_proven && (draft.store.level() < LEVEL || serving.clone().all(fits));
+    let is_proven =
+        is_proven && (!draft.store.allows(Feature::PreparedUpdates) || serving.clone().all(fits));
     let kept = match order {
         UpdateOrder::StopFirst if is_proven => None,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => serving

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::level::FIRST_LEVEL;
+use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, Placement, Protocol, PublishMode, ResourceAmount, ServiceMode,
@@ -78,7 +78,7 @@ fn task(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
 
 /// Refuses what a manager of the cluster's level would not understand.
 fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
-    if store.level() == FIRST_LEVEL && store.has_newer_templates(&task.container) {
+    if !store.allows(Feature::TemplateLanguage) && store.has_newer_templates(&task.container) {
         return Err(Failure::invalid(
             "ContainerSpec: templates can have conditions, loops and functions only after all \
              managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
