@@ -4,7 +4,6 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client::CaError;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -18,6 +17,7 @@ use tonic::transport::Channel;
 use crate::attachments::CurrentManager;
 use crate::executor::Executor;
 use crate::reporter::Reporter;
+use crate::retry::Retry;
 use crate::session::{self, Context, SessionError};
 use crate::worker::Worker;
 
@@ -170,17 +170,10 @@ impl<E: Executor> Agent<E> {
         );
         // Managers that failed since the last session, in the order of their attempts.
         let mut failed: Vec<String> = Vec::new();
-        // The agent pauses only after a round through all managers, and the time of the round counts as pause.
-        // So it finds the only manager that is left of several before that one takes the node for down.
-        let mut round = Round::new();
+        let mut retry = Retry::new(self.options.entropy.clone());
         // The log says once that the node has lost the managers, and once that it has found one again.
         let mut is_told = false;
         let mut is_removed = false;
-        let mut backoff = Backoff::new(
-            Duration::from_millis(50),
-            Duration::from_secs(4),
-            self.options.entropy.clone(),
-        );
         while !shutdown.is_cancelled() {
             let until = self.session_token(&shutdown);
             let manager = self.choose_manager(&mut failed);
@@ -189,6 +182,7 @@ impl<E: Executor> Agent<E> {
                 level: self.options.level,
                 executor: &self.executor,
                 worker: &mut worker,
+                slack: &mut retry.slack,
                 reporter: &reporter,
                 info: &self.info,
                 current_manager: &self.current_manager,
@@ -202,6 +196,9 @@ impl<E: Executor> Agent<E> {
                     if ended.as_ref().is_err_and(SessionError::is_removal) {
                         worker.forget_all();
                         is_removed = true;
+                    }
+                    if ended.as_ref().is_err_and(SessionError::is_overload) {
+                        retry.slow_down();
                     }
 
                     ended.map_err(|error| session::describe(&error))
@@ -221,9 +218,8 @@ impl<E: Executor> Agent<E> {
                 info.is_removed = is_removed;
             });
             if had_session {
-                backoff.reset();
+                retry.reset();
                 failed.clear();
-                round = Round::new();
             }
             if !reason.is_empty() {
                 failed.push(manager.clone());
@@ -231,14 +227,12 @@ impl<E: Executor> Agent<E> {
                 if had_session || !was_told {
                     tracing::info!(manager, reason, "no session with a manager");
                 }
-                round.attempts += 1;
-                if had_session || round.attempts >= self.known_managers().len() {
-                    let end = round.began + backoff.next_delay();
-                    shutdown
-                        .run_until_cancelled(tokio::time::sleep_until(end))
-                        .await;
-                    round = Round::new();
-                }
+                let round = if had_session {
+                    1
+                } else {
+                    self.known_managers().len()
+                };
+                shutdown.run_until_cancelled(retry.pause(round)).await;
             }
         }
 
@@ -273,21 +267,6 @@ impl<E: Executor> Agent<E> {
         let own = (self.options.own_manager)();
         let own = own.filter(|own| known.contains(own) && !failed.contains(own));
         own.unwrap_or_else(|| choose(&known, failed, self.options.entropy.next_u64()))
-    }
-}
-
-/// The attempts to open a session since the last pause.
-struct Round {
-    began: tokio::time::Instant,
-    attempts: usize,
-}
-
-impl Round {
-    fn new() -> Self {
-        Self {
-            began: tokio::time::Instant::now(),
-            attempts: 0,
-        }
     }
 }
 

@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use crate::agent::AgentHandle;
 
+pub(crate) type Client = DispatcherClient<FormatChannel>;
 /// Client of the manager that holds the current session; `None` without a session.
-pub(crate) type CurrentManager = Option<DispatcherClient<FormatChannel>>;
+pub(crate) type CurrentManager = Option<Client>;
 
 /// Pause before a request is sent again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -84,6 +85,18 @@ impl AgentHandle {
     }
 }
 
+/// Waits for an answer until the session ends. The connection to a silent manager would fail only much later.
+pub(crate) async fn during_session<T>(
+    current_manager: &mut watch::Receiver<CurrentManager>,
+    call: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
+    tokio::select! {
+        biased;
+        answer = call => answer,
+        Ok(()) = current_manager.changed() => Err(tonic::Status::unavailable("the session with the manager has ended")),
+    }
+}
+
 async fn ask_once(
     current_manager: &mut watch::Receiver<CurrentManager>,
     request: &AttachmentRequest,
@@ -98,14 +111,10 @@ async fn ask_once(
             "the agent of this node has stopped",
         )));
     };
-    match tokio::time::timeout(
-        ANSWER,
-        client.attach(ControlMessage {
-            body: codec::encode(request).into(),
-        }),
-    )
-    .await
-    {
+    let call = client.attach(ControlMessage {
+        body: codec::encode(request).into(),
+    });
+    match tokio::time::timeout(ANSWER, during_session(current_manager, call)).await {
         Err(_) => Try::Again("the manager does not respond".to_owned()),
         Ok(Err(status)) if is_final(status.code()) => {
             Try::Done(Err(Failure::new(ErrorKind::Internal, status.message())))

@@ -21,6 +21,7 @@ pub(crate) async fn hello(executor: &impl Executor, level: u32) -> Result<Hello,
     Ok(Hello {
         description: codec::encode(&description).into(),
         reads_packed: true,
+        reads_parts: true,
         seen_version: 0,
     })
 }

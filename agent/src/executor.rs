@@ -173,6 +173,11 @@ pub trait Controller: Send + 'static {
 
     /// Returns the ports published in host mode, with the port numbers that the node selected.
     fn ports(&self) -> Vec<PortConfig>;
+
+    /// Returns whether the volumes that look local in the task's spec are all on shared storage.
+    fn has_shared_volumes(&self) -> bool {
+        false
+    }
 }
 
 /// Selects lines of a log.

@@ -6,8 +6,9 @@
 //! the next one is selected. `Fetch`, `Healthy`, `Wait` and `Idle` can be dropped at any time, which happens
 //! when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
 
-use shoal_proto::error::Failure;
-use shoal_proto::object::{ContainerStatus, UNHEALTHY};
+use shoal_proto::cause::{Cause, UNHEALTHY};
+use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::object::ContainerStatus;
 use shoal_proto::task_state::TaskState;
 
 use crate::executor::{Exit, Observed};
@@ -71,9 +72,7 @@ pub struct Life {
     /// Whether the container is created and not started yet. The task is `STARTING` while it waits for its
     /// predecessors, and an earlier agent may have reported this state just before a crash.
     unstarted: bool,
-    /// Whether the container is unhealthy. The task fails when the container has stopped, so that its successor
-    /// does not run beside it. Until then, its error keeps requests away.
-    pub is_unhealthy: bool,
+    pub cause: Option<Cause>,
 }
 
 impl Life {
@@ -98,8 +97,14 @@ impl Life {
             observed: state.is_terminal(),
             fetched: false,
             unstarted: false,
-            is_unhealthy: false,
+            cause: None,
         }
+    }
+
+    /// Returns whether the container is unhealthy. The task fails when the container has stopped, so that its
+    /// successor does not run beside it. Until then, the cause keeps requests away.
+    pub fn is_unhealthy(&self) -> bool {
+        self.cause == Some(Cause::Unhealthy)
     }
 
     pub fn next(&self) -> Operation {
@@ -109,7 +114,7 @@ impl Life {
         if !self.observed {
             return Operation::Observe;
         }
-        if self.desired > TaskState::Running || self.is_unhealthy {
+        if self.desired > TaskState::Running || self.is_unhealthy() {
             return Operation::Shutdown;
         }
 
@@ -172,7 +177,7 @@ impl Life {
                     self.container = Some(container);
                 }
 
-                if self.is_unhealthy {
+                if self.is_unhealthy() {
                     UNHEALTHY.clone_into(&mut self.error);
                     self.enter(TaskState::Failed, "failed")
                 } else {
@@ -180,7 +185,7 @@ impl Life {
                 }
             }
             Outcome::Unhealthy => {
-                self.is_unhealthy = true;
+                self.cause = Some(Cause::Unhealthy);
                 UNHEALTHY.clone_into(&mut self.error);
                 true
             }
@@ -214,7 +219,7 @@ impl Life {
                 self.shut_down(exit)
             }
             // A restored cluster has forgotten that it stopped the task, which has neither completed nor failed.
-            Observed::Stopped(exit) if !self.is_unhealthy => self.shut_down(exit),
+            Observed::Stopped(exit) if !self.is_unhealthy() => self.shut_down(exit),
             Observed::Exited(exit) | Observed::Stopped(exit) => self.exited(exit),
         }
     }
@@ -225,8 +230,8 @@ impl Life {
     }
 
     fn exited(&mut self, exit: Exit) -> bool {
-        let success = exit.is_success() && !self.is_unhealthy;
-        if !self.is_unhealthy {
+        let success = exit.is_success() && !self.is_unhealthy();
+        if !self.is_unhealthy() {
             self.error = exit.error();
         }
         self.container = Some(exit.container);
@@ -238,8 +243,11 @@ impl Life {
     }
 
     fn failed(&mut self, operation: Operation, failure: &Failure) -> bool {
-        if !self.is_unhealthy {
+        if !self.is_unhealthy() {
             self.error.clone_from(&failure.message);
+        }
+        if operation == Operation::Fetch && failure.kind != ErrorKind::InvalidArgument {
+            self.cause = Some(Cause::MissingImage);
         }
         match operation {
             // The agent repeats these operations. Until they succeed, the status of the task shows

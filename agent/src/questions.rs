@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use crate::agent::AgentHandle;
+use crate::attachments::during_session;
 
 /// Time limit for the answer of the managers, which may be electing a leader.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -34,7 +35,7 @@ impl AgentHandle {
                 let manager = current.wait_for(Option::is_some).await;
                 let manager = manager.ok().and_then(|manager| manager.clone());
                 let manager = manager.ok_or_else(|| Status::aborted("the agent has stopped"))?;
-                question(manager).await
+                during_session(&mut current, question(manager)).await
             };
             match tokio::time::timeout_at(deadline, answer).await {
                 Ok(Err(status)) if status.code() == Code::Unavailable => {

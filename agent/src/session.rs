@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::Stream;
 use shoal_kit::ca_client::{CaError, NODE_REMOVED};
 use shoal_kit::call_format::CallFormat;
 use shoal_kit::reason;
@@ -11,6 +12,7 @@ use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::packed;
+use shoal_proto::parts::{self, Parts};
 use shoal_proto::wire;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
@@ -25,9 +27,10 @@ use tonic::transport::Channel;
 
 use crate::agent::SessionInfo;
 use crate::assignments::Unusable;
-use crate::attachments::CurrentManager;
+use crate::attachments::{Client, CurrentManager};
 use crate::description;
 use crate::executor::Executor;
+use crate::heartbeat::Heartbeats;
 use crate::logs::Subscriptions;
 use crate::reporter::Reporter;
 use crate::worker::Worker;
@@ -37,8 +40,9 @@ const BATCH_LIMIT: usize = 1000;
 /// Delay before a short-lived status is sent. The delay merges the brief states of a starting
 /// container into one status.
 const PASSING: Duration = Duration::from_millis(20);
-/// Time after which statuses without a confirmation are sent again.
-const LOST: Duration = Duration::from_secs(10);
+/// Time after which statuses without a confirmation are sent again. A busy manager confirms late, and an
+/// early repetition would add to its load.
+const LOST: Duration = Duration::from_secs(60);
 /// Time limit for the manager to process the last message of a session.
 const FAREWELL: Duration = Duration::from_millis(500);
 /// Time limit for the first message of a manager.
@@ -57,6 +61,10 @@ pub(crate) enum SessionError {
     Broken(#[source] Box<tonic::Status>),
     #[error("the manager closed the stream")]
     Closed,
+    #[error("the manager does not answer")]
+    Silent,
+    #[error("cannot join the parts of a message of the manager")]
+    Parts(#[from] parts::DecodeError),
     #[error("cannot decode a message of the manager")]
     Malformed(#[from] codec::DecodeError),
     #[error("cannot read the assignments of the manager")]
@@ -72,6 +80,8 @@ pub(crate) struct Context<'a, E: Executor> {
     pub(crate) level: u32,
     pub(crate) executor: &'a Arc<E>,
     pub(crate) worker: &'a mut Worker<E>,
+    /// The manager's last `HeartbeatAnswer::slack_ms`.
+    pub(crate) slack: &'a mut Duration,
     pub(crate) reporter: &'a Arc<Reporter>,
     pub(crate) info: &'a watch::Sender<SessionInfo>,
     /// Publishes the client of this session for requests from other parts of the agent.
@@ -102,6 +112,11 @@ impl<E: Executor> Context<'_, E> {
 }
 
 impl SessionError {
+    /// Returns whether the manager has turned the agent away because too many others connect.
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self, Self::Refused(status) if status.code() == tonic::Code::ResourceExhausted)
+    }
+
     /// Returns whether the manager reports that this node was removed from the cluster. The report
     /// can be trusted, because managers only apply removals that a majority has stored, and no removal is
     /// taken back.
@@ -124,34 +139,27 @@ pub(crate) async fn run<E: Executor>(
         .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     send(&sender, context.first_message(&hello)).await?;
-    let greeting = tokio::time::timeout(
-        GREETING_TIMEOUT,
-        client.session(ReceiverStream::new(receiver)),
+    let mut heartbeats = Heartbeats::new();
+    let greeting = open(
+        &mut client,
+        heartbeats.add_to(ReceiverStream::new(receiver)),
     );
-    let response = tokio::select! {
-        () = context.until.cancelled() => return Ok(()),
-        response = greeting => response.map_err(|_| SessionError::NoGreeting)?,
+    let greeted = context.until.run_until_cancelled(greeting).await;
+    let Some(mut incoming) = greeted.transpose()? else {
+        return Ok(());
     };
-    let mut incoming = response
-        .map_err(|status| SessionError::Refused(Box::new(status)))?
-        .into_inner();
     context.reporter.rewind();
     context.current_manager.send_replace(Some(client.clone()));
     let mut subscriptions = Subscriptions::new(Arc::clone(context.executor), client.clone());
-    let (period, period_receiver) = watch::channel(Duration::from_secs(1));
-    let _heartbeat =
-        AbortOnDropHandle::new(tokio::spawn(heartbeat(sender.clone(), period_receiver)));
+    heartbeats.hear();
+    let mut parts = Parts::default();
     let executor = Arc::clone(context.executor);
     let following = description::follow(executor, context.level, hello, sender.clone());
     let _description = AbortOnDropHandle::new(tokio::spawn(following));
-    let mut outbox = Outbox {
-        sender: &sender,
-        reporter: context.reporter,
-        due: None,
-        under_way: None,
-    };
+    let mut outbox = Outbox::new(&sender, context.reporter);
     loop {
         tokio::select! {
+            biased;
             () = context.until.cancelled() => {
                 if context.shutdown.is_cancelled() {
                     let restarting = !context.leave.is_cancelled();
@@ -160,14 +168,19 @@ pub(crate) async fn run<E: Executor>(
 
                 return Ok(());
             }
+            () = outbox.wait() => outbox.flush().await?,
+            () = context.reporter.changed() => outbox.changed(),
             message = incoming.message() => {
                 let message = message
                     .map_err(|status| SessionError::Broken(Box::new(status)))?
                     .ok_or(SessionError::Closed)?;
-                match message.message {
+                heartbeats.hear();
+                match parts.join(message)? {
+                    Some(FromManager::Heartbeat(answer)) => {
+                        *context.slack = Duration::from_millis(answer.slack_ms.min(60_000));
+                    }
                     Some(FromManager::Session(state)) => {
-                        let millis = state.heartbeat_period_ms.clamp(20, 3_600_000);
-                        period.send_replace(Duration::from_millis(millis));
+                        heartbeats.follow(&state, &client);
                         context.log_return();
                         context.info.send_replace(SessionInfo::from_state(state));
                     }
@@ -190,12 +203,23 @@ pub(crate) async fn run<E: Executor>(
                         let question = question.id;
                         send(&sender, ToManager::Image(wire::ImageAnswer { question, present })).await?;
                     }
-                    None => {}
+                    Some(FromManager::Part(_)) | None => {}
                 }
             }
-            () = context.reporter.changed() => outbox.changed(),
-            () = outbox.wait() => outbox.flush().await?,
+            () = heartbeats.silence(*context.slack) => return Err(SessionError::Silent),
         }
+    }
+}
+
+/// Opens the stream, and returns the messages of the manager.
+async fn open(
+    client: &mut Client,
+    outgoing: impl Stream<Item = wire::AgentMessage> + Send + 'static,
+) -> Result<Streaming<wire::ManagerMessage>, SessionError> {
+    match tokio::time::timeout(GREETING_TIMEOUT, client.session(outgoing)).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(SessionError::Refused(Box::new(status))),
+        Err(_) => Err(SessionError::NoGreeting),
     }
 }
 
@@ -242,7 +266,16 @@ struct Outbox<'a> {
     under_way: Option<(u64, Instant)>,
 }
 
-impl Outbox<'_> {
+impl<'a> Outbox<'a> {
+    fn new(sender: &'a mpsc::Sender<wire::AgentMessage>, reporter: &'a Reporter) -> Self {
+        Self {
+            sender,
+            reporter,
+            due: None,
+            under_way: None,
+        }
+    }
+
     fn changed(&mut self) {
         let now = Instant::now();
         let due = if self.reporter.is_urgent() {
@@ -294,26 +327,6 @@ impl Outbox<'_> {
             ToManager::Statuses(wire::StatusBatch { number, updates }),
         )
         .await
-    }
-}
-
-/// Sends heartbeats independently of the worker until the stream ends.
-async fn heartbeat(
-    sender: mpsc::Sender<wire::AgentMessage>,
-    mut period: watch::Receiver<Duration>,
-) {
-    loop {
-        let pause = *period.borrow_and_update();
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            changed = period.changed() => if changed.is_err() { return },
-        }
-        if send(&sender, ToManager::Heartbeat(wire::Heartbeat {}))
-            .await
-            .is_err()
-        {
-            return;
-        }
     }
 }
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
+use shoal_proto::cause::Cause;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Task, TaskStatus, UNHEALTHY};
+use shoal_proto::object::{Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -160,7 +161,7 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
         if life.state == TaskState::Orphaned {
             life.state = TaskState::Shutdown;
         }
-    } else if task.status.error == UNHEALTHY {
+    } else if task.status.cause() == Some(Cause::Unhealthy) {
         // An earlier agent has taken the task out of service, and could not finish its stop.
         life.finish(Operation::Wait, Outcome::Unhealthy);
     }
@@ -257,11 +258,14 @@ fn report<C: Controller>(life: &Life, controller: &C, task: TaskId, shared: &Sha
         error: life.error.clone(),
         container: life.container.clone(),
         ports: controller.ports(),
+        cause: life.cause,
+        has_shared_volumes: controller.has_shared_volumes(),
+        ..TaskStatus::default()
     };
 
     // A state lasts if the next operation is `Wait` or `Idle`. Other components wait for such a
     // state, so it is reported at once. All other states are only displayed to users, so their
     // report may be delayed.
-    let passing = !life.is_unhealthy && !matches!(life.next(), Operation::Wait | Operation::Idle);
+    let passing = !life.is_unhealthy() && !matches!(life.next(), Operation::Wait | Operation::Idle);
     shared.reporter.report(task, status, passing);
 }

@@ -26,6 +26,7 @@ mod sockets;
 mod systemd;
 mod tags;
 mod tls;
+mod volumes;
 mod whole_lines;
 
 pub(crate) use options::{AS_DOCKERD, DaemonOptions, size};

@@ -9,20 +9,23 @@
 //! - The reporter ([`reporter`]) merges the reports of all sessions into few requests to the
 //!   leader.
 //! - The sweep ([`sweep`]) compares the node states in the store with the open sessions, and
-//!   reports nodes that connected or disappeared.
+//!   reports nodes that connected or fell silent. The leader does the same for the nodes of failed
+//!   managers ([`orphans`]).
 //!
 //! Every queue is bounded. A session whose agent reads too slowly is closed, and the agent connects
 //! again.
 
+mod absence;
 mod allowance;
 mod doubt;
 pub(crate) mod hub;
 pub(crate) mod logs;
+pub(crate) mod orphans;
+mod overload;
 pub(crate) mod questions;
 pub(crate) mod reporter;
 pub(crate) mod service;
 pub(crate) mod session;
-mod silence;
 pub(crate) mod standing;
 pub(crate) mod sweep;
 
@@ -40,8 +43,9 @@ use tonic::Status;
 
 use crate::dispatcher::hub::Command;
 use crate::dispatcher::logs::LogBroker;
+use crate::dispatcher::overload::Overload;
 use crate::dispatcher::questions::Questions;
-use crate::dispatcher::reporter::Item;
+use crate::dispatcher::reporter::Queues;
 use crate::dispatcher::standing::Standing;
 
 /// Size of each agent's queue, in messages.
@@ -69,8 +73,9 @@ pub(crate) struct SessionHandle {
     pub(crate) description: Arc<NodeDescription>,
     /// Remote address of the connection.
     pub(crate) addr: std::net::IpAddr,
-    /// Whether the leader has stored that the node is ready.
-    pub(crate) confirmed: bool,
+    /// Level that the cluster had for the node's stored description; `None` until the leader has stored that the
+    /// node is ready.
+    pub(crate) confirmed_level: Option<u32>,
 }
 
 impl SessionHandle {
@@ -86,20 +91,33 @@ impl SessionHandle {
     }
 }
 
-/// The end of a node's last session with this manager.
+/// A node whose session with this manager has ended or is silent.
 #[derive(Debug, Clone)]
-pub(crate) struct Ended {
-    pub(crate) at: Instant,
-    /// Whether the session ended because the heartbeats stopped. If true, the node counts as down
-    /// without a further delay.
-    pub(crate) silent: bool,
+pub(crate) struct Absence {
+    /// Time of the last sign of life.
+    pub(crate) since: Instant,
     pub(crate) message: String,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     pub(crate) live: HashMap<NodeId, SessionHandle>,
-    pub(crate) ended: HashMap<NodeId, Ended>,
+    pub(crate) absent: HashMap<NodeId, Absence>,
+}
+
+impl Sessions {
+    fn responsive(&self) -> impl Iterator<Item = &SessionHandle> {
+        let heard = self
+            .live
+            .iter()
+            .filter(|(node, _)| !self.absent.contains_key(node));
+        heard.map(|(_, session)| session)
+    }
+
+    /// Returns a node's session with this id, unless a newer one has replaced it.
+    fn current(&mut self, node: NodeId, id: u64) -> Option<&mut SessionHandle> {
+        self.live.get_mut(&node).filter(|live| live.id == id)
+    }
 }
 
 /// The sessions of this manager, and the queues of the dispatcher's async tasks.
@@ -111,9 +129,10 @@ pub(crate) struct Dispatcher {
     told_of_old_state: AtomicBool,
     standing: Mutex<Standing>,
     /// Wakes the sweep.
-    session_ended: Notify,
+    absence_changed: Notify,
+    overload: Overload,
     pub(crate) hub: OnceLock<mpsc::Sender<Command>>,
-    pub(crate) reports: OnceLock<mpsc::Sender<Item>>,
+    pub(crate) reports: OnceLock<Queues>,
     pub(crate) logs: Arc<LogBroker>,
     pub(crate) questions: Questions,
 }
@@ -133,8 +152,9 @@ impl Dispatcher {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    /// Returns the number of sessions whose agents send heartbeats.
     pub(crate) fn session_count(&self) -> usize {
-        self.sessions().live.len()
+        self.sessions().responsive().count()
     }
 
     pub(crate) fn session(&self, node: NodeId) -> Option<SessionHandle> {

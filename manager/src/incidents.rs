@@ -1,12 +1,27 @@
 //! Tells the leader's log of the changes in the store that an operator looks for after a bad hour.
 
 use shoal_manager_core::change::Object;
+use shoal_manager_core::control::Outage;
 use shoal_manager_core::store::{Event, Store};
 use shoal_proto::object::{Node, NodeState, Service, UpdateState};
+use shoal_proto::time::Timestamp;
 
 /// Logs what happened between two states of the store, also if it is over by now.
-pub(crate) fn log(before: &Store, now: &Store) {
+pub(crate) fn log(before: &Store, now: &Store, time: Timestamp) {
+    if let Some(explanation) = Outage::observe(now, time).explanation()
+        && Outage::observe(before, time).explanation().is_none()
+    {
+        tracing::warn!("{explanation}");
+    }
+
     for event in changes(before, now) {
+        if let Some(task) = event.task_that_left_data() {
+            tracing::warn!(
+                task = task.name(),
+                data_on = task.data_left_on.as_deref(),
+                "a task starts on another node than its volumes"
+            );
+        }
         match (&event.before, &event.after) {
             (Some(Object::Node(earlier)), Some(Object::Node(node))) => log_node(earlier, node, now),
             (Some(Object::Service(earlier)), Some(Object::Service(service))) => {
@@ -52,7 +67,16 @@ fn log_node(earlier: &Node, node: &Node, store: &Store) {
             reason = node.status.message,
             "a node is down: its tasks are replaced"
         ),
-        (NodeState::Down, NodeState::Ready) => {
+        _ if node.status.is_suspect() && !earlier.status.is_suspect() => tracing::warn!(
+            node = store.node_name(node.id),
+            addr,
+            reason = node.status.message,
+            "a node is suspect: traffic avoids it, and its tasks stay"
+        ),
+        (before, _)
+            if node.status.is_responsive()
+                && (before == NodeState::Down || earlier.status.silent) =>
+        {
             tracing::info!(
                 node = store.node_name(node.id),
                 addr,

@@ -1,5 +1,6 @@
 //! The state that all parts of one manager share.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -265,6 +266,20 @@ impl Inner {
         }
 
         reachable
+    }
+
+    /// Returns when each manager has last answered this leader, by raft id.
+    pub(crate) fn last_answers(&self) -> HashMap<u64, Instant> {
+        let Ok(raft) = self.raft.raft() else {
+            return HashMap::new();
+        };
+        let now = Instant::now();
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let answers = metrics.heartbeat.iter().flatten();
+        answers
+            .filter_map(|(id, heard)| Some((*id, now.checked_sub(heard.as_ref()?.elapsed())?)))
+            .collect()
     }
 
     /// Returns the nodes of the managers with these raft ids.

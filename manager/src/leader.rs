@@ -7,7 +7,6 @@
 //! former leader are refused. After an error, a loop starts again with increasing delays, and
 //! [`crate::Health`] shows the error. All state that must survive the leader is in the store.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,17 +16,12 @@ use shoal_kit::blocking;
 use shoal_manager_core::change::Change;
 use shoal_manager_core::plan::Plan;
 use shoal_manager_core::reconcile::Planner;
-use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::corrections;
-use shoal_proto::control::{ControlRequest, Report};
-use shoal_proto::id::NodeId;
-use shoal_proto::object::NodeState;
 use shoal_proto::time::Timestamp;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-use crate::dispatcher::standing::RETURN;
-use crate::incidents;
+use crate::dispatcher::orphans;
 use crate::inner::Inner;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
@@ -87,7 +81,7 @@ impl Inner {
             let mut loops = JoinSet::new();
             loops.spawn(Arc::clone(&self).run_reconcile(term, Arc::clone(&acted)));
             loops.spawn(Arc::clone(&self).run_membership(term));
-            loops.spawn(Arc::clone(&self).run_node_watch(term));
+            loops.spawn(orphans::run(Arc::clone(&self), term));
             loops.spawn(Arc::clone(&self).run_levels(term));
             let mut ended = self.raft.views();
             let panic = tokio::select! {
@@ -151,6 +145,7 @@ impl Inner {
 
         let mut states = self.raft.cell().subscribe();
         let mut planner = Planner::new();
+        let leading_since = Instant::now();
         // An earlier leader may have had a wrong clock.
         let mut planned_at = Timestamp::MAX;
         let mut resync_at = Instant::now() + RESYNC;
@@ -173,6 +168,7 @@ impl Inner {
             }
 
             planned_at = now;
+            planner.set_tenure(leading_since.elapsed());
             let store = self.store();
             let mut ids = self.entropy();
             let planned = blocking::run(move || {
@@ -294,138 +290,5 @@ impl Inner {
             Err(ProposeError::NotLeader) => Err(PassError::Deposed),
             Err(error) => Err(PassError::Write(error.to_string())),
         }
-    }
-
-    /// Marks nodes as down if the manager of their session failed and they do not connect to
-    /// another manager in time.
-    async fn run_node_watch(self: Arc<Self>, term: u64) {
-        let mut suspects: HashMap<NodeId, (u64, Instant)> = HashMap::new();
-        let mut before = self.store();
-        while self.raft.leading() == Some(term) {
-            let store = self.store();
-            if store.version() != before.version() {
-                incidents::log(&before, &store);
-                before = store.clone();
-            }
-
-            let period = self.heartbeat_period();
-            let now = Instant::now();
-            let gone = orphaned(&store, &self.reachable());
-            suspects.retain(|node, (manager, _)| gone.get(node) == Some(manager));
-            for (node, manager) in gone {
-                suspects.entry(node).or_insert((manager, now));
-            }
-
-            // An agent needs up to two heartbeat periods to notice that its manager failed, and
-            // then some time to connect to another one.
-            let grace = period.mul_f64(3.5);
-
-            // After this manager was isolated or restarted, all nodes get more time to connect.
-            let judged = self
-                .dispatcher
-                .standing()
-                .judging()
-                .is_some_and(|(since, grace)| now >= since + grace);
-            let view = self.raft.view();
-            let patience = |node: NodeId, manager: u64| {
-                let pace = &self.raft.pace;
-                let held = match view.member(manager) {
-                    Some(its) if its.node_id == node => Duration::ZERO,
-                    // A former leader may hold the sessions of other nodes until it notices that it is cut off.
-                    Some(_) => pace.unconfirmed(),
-                    // A removed manager may not have heard of its demotion, and waits for the leader.
-                    None => pace.unconfirmed().max(pace.silence()),
-                };
-                let grace = grace + held;
-                let restarting = store.node(node).is_some_and(|node| node.status.restarting);
-                if restarting { grace.max(RETURN) } else { grace }
-            };
-            let lost: Vec<Report> = suspects
-                .iter()
-                .filter(|(node, (manager, since))| {
-                    judged && now >= *since + patience(**node, *manager)
-                })
-                .map(|(node, (manager, _))| Report::NodeGone {
-                    id: *node,
-                    state: NodeState::Down,
-                    message:
-                        "the manager of the node failed, and the node did not connect to another \
-                         one"
-                        .to_owned(),
-                    session_manager: *manager,
-                })
-                .collect();
-            if !lost.is_empty() {
-                for report in &lost {
-                    if let Report::NodeGone { id, .. } = report {
-                        suspects.remove(id);
-                    }
-                }
-
-                if let Err(error) = self.control(ControlRequest::Report(lost)).await {
-                    tracing::warn!(%error, "cannot mark nodes as down");
-                }
-            }
-
-            // A member becomes unreachable more than a second after the last pulse.
-            let longest = Duration::from_secs(1);
-            let pause = if suspects.is_empty() && self.raft.leads_healthy_group() {
-                longest
-            } else {
-                (period / 5).clamp(Duration::from_millis(20), longest)
-            };
-            tokio::time::sleep_until(self.raft.pace.next(pause)).await;
-        }
-    }
-}
-
-/// Returns the ready nodes whose session is with an unreachable manager, each with the raft id of
-/// the unreachable manager.
-fn orphaned(store: &Store, reachable: &[u64]) -> HashMap<NodeId, u64> {
-    store
-        .nodes()
-        .filter(|node| node.status.state == NodeState::Ready)
-        .filter_map(|node| {
-            node.status
-                .session_manager
-                .map(|manager| (node.id, manager))
-        })
-        .filter(|(_, manager)| !reachable.contains(manager))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::object::{Node, NodeStatus};
-
-    use super::*;
-
-    #[test]
-    fn only_nodes_of_managers_that_are_gone_are_orphaned() {
-        let node = |id: u128, state: NodeState, session_manager: Option<u64>| {
-            let status = NodeStatus {
-                state,
-                session_manager,
-                ..NodeStatus::default()
-            };
-            Change::create(Node {
-                id: NodeId::from_bits(id),
-                status,
-                ..Node::default()
-            })
-        };
-        let mut store = Store::new();
-        let changes = [
-            node(1, NodeState::Ready, Some(7)),
-            node(2, NodeState::Ready, Some(8)),
-            node(3, NodeState::Down, Some(8)),
-            node(4, NodeState::Unknown, None),
-        ];
-        store.apply(1, Timestamp(1), &changes).unwrap();
-        assert_eq!(
-            orphaned(&store, &[7]),
-            HashMap::from([(NodeId::from_bits(2), 8)])
-        );
-        assert!(orphaned(&store, &[7, 8]).is_empty());
     }
 }

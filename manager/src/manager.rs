@@ -332,11 +332,11 @@ fn remove_raft_files(options: &ManagerOptions) -> Result<(), Failure> {
 fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (hub_sender, hub_queue) = hub::queue();
-    let (report_sender, report_queue) = reporter::queue();
+    let (report_senders, report_queues) = reporter::queues();
 
     // Each queue is set only here, before any task uses it, so `set` cannot fail.
     let _ = inner.dispatcher.hub.set(hub_sender);
-    let _ = inner.dispatcher.reports.set(report_sender);
+    let _ = inner.dispatcher.reports.set(report_senders);
     let raft = Arc::clone(&inner.raft);
     let stop = inner.stop.clone();
     tasks.spawn(async move { raft.run(stop).await });
@@ -345,7 +345,9 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     tasks.spawn(async move { raft.run_elections(stop).await });
     tasks.spawn(Arc::clone(inner).run_leadership());
     tasks.spawn(hub::run(Arc::clone(inner), hub_queue));
-    tasks.spawn(reporter::run(Arc::clone(inner), report_queue));
+    for queue in report_queues {
+        tasks.spawn(reporter::run(Arc::clone(inner), queue));
+    }
     tasks.spawn(Arc::clone(inner).run_confirmations());
     tasks.spawn(Arc::clone(inner).run_announcements());
     tasks.spawn(Arc::clone(inner).run_own_certificate());

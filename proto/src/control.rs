@@ -150,6 +150,17 @@ pub enum Report {
         /// session now.
         session_manager: u64,
     },
+    /// The heartbeats of a node have stopped. Needs `Feature::SuspectNodes`.
+    NodeSilent {
+        id: NodeId,
+        /// Whether the time to return is over. The leader may still keep the node suspect.
+        is_overdue: bool,
+        /// Description of the silence, as text for users.
+        message: String,
+        /// Raft id of the manager with the node's last session. The report is ignored if another manager holds the
+        /// session now.
+        session_manager: u64,
+    },
     /// The daemon of a node is restarting; its containers keep running.
     NodeRestarting {
         id: NodeId,

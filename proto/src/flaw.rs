@@ -9,7 +9,7 @@ static PLANTED: OnceLock<Flaw> = OnceLock::new();
 
 macro_rules! flaws {
     ($($(#[$description:meta])* $name:ident,)*) => {
-        /// A defect that release 485eb5d had, or one that users of Swarm have reported.
+        /// A defect that an earlier release had, or one that users of Swarm have reported.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Flaw {
             $($(#[$description])* $name,)*
@@ -68,6 +68,10 @@ flaws! {
     MissedWakeUp,
     /// A manager answers reads without asking the leader.
     StaleReads,
+    /// A node is down as soon as it is suspect.
+    HastyDown,
+    /// The scheduler ignores where the volumes of a slot are (moby#25446).
+    ForgottenVolumes,
 }
 
 impl Flaw {

@@ -6,15 +6,19 @@
 
 pub mod assignment;
 pub mod boolean;
+pub mod cause;
 pub mod codec;
 pub mod control;
+pub mod duration;
 pub mod error;
+pub mod extension;
 pub mod flaw;
 pub mod go_template;
 pub mod id;
 pub mod level;
 pub mod object;
 pub mod packed;
+pub mod parts;
 pub mod platform;
 pub mod spec;
 pub mod task_state;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use crate::cause::Cause;
 use crate::id::{
     AttachmentId, ClusterId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
 };
@@ -151,6 +152,22 @@ pub struct NodeStatus {
     /// Whether the daemon announced a restart. The containers keep running, and the node has more
     /// time to connect again.
     pub restarting: bool,
+    /// Whether the heartbeats have stopped. Such a node is suspect while it is ready. The flag stays while the node
+    /// is down, unlike after an announced shutdown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
+}
+
+impl NodeStatus {
+    /// Returns whether the node is silent, but not down yet. It keeps its tasks, and gets no traffic and no new tasks.
+    pub fn is_suspect(&self) -> bool {
+        self.state == NodeState::Ready && self.silent
+    }
+
+    /// Returns whether the node is ready and not suspect.
+    pub fn is_responsive(&self) -> bool {
+        self.state == NodeState::Ready && !self.silent
+    }
 }
 
 /// The description that a node sends of itself.
@@ -396,25 +413,16 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Ports published in host mode, with the numbers that the node selected.
     pub ports: Vec<PortConfig>,
-}
-
-/// Beginning of the error of a task whose node could not get the image. These are dockerd's words.
-const NO_IMAGE: &str = "No such image";
-
-/// Error of a task whose container has failed its health check.
-pub const UNHEALTHY: &str = "task: unhealthy container";
-
-impl TaskStatus {
-    /// Returns whether the task can answer requests. An unhealthy task runs until its node has stopped it.
-    pub fn can_serve(&self) -> bool {
-        self.state == TaskState::Running && self.error != UNHEALTHY
-    }
-
-    /// Returns whether the task was rejected because neither a registry nor another node has sent its
-    /// image.
-    pub fn lacks_image(&self) -> bool {
-        self.state == TaskState::Rejected && self.error.starts_with(NO_IMAGE)
-    }
+    /// Read this field by [`TaskStatus::cause`], which also understands older agents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
+    /// Time on the managers' clock when they learned of the cause; zero if it is not stored.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub cause_since: Timestamp,
+    /// Whether the node has found that none of the task's volumes is on its own disk. The spec does not show this
+    /// for volumes that were created beforehand.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_shared_volumes: bool,
 }
 
 /// Restart counters of a slot. Each task passes them to its replacement, so no leader has to
@@ -477,15 +485,52 @@ pub struct Task {
     /// the task uses them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_labels: Option<Arc<Labels>>,
+    /// Name of the node that has the slot's volumes, if the task was placed on another node. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_left_on: Option<Arc<str>>,
+}
+
+/// A place in a service for one task at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Slot {
+    /// A slot of a global service.
+    OnNode(NodeId),
+    /// A slot of a replicated service, from 1.
+    Numbered(u64),
+}
+
+impl Slot {
+    /// Returns the number that tasks store, which is 0 in global services.
+    pub const fn number(self) -> u64 {
+        match self {
+            Self::OnNode(_) => 0,
+            Self::Numbered(number) => number,
+        }
+    }
+
+    /// Returns the node to which the slot is bound; `None` in replicated services.
+    pub const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::OnNode(node) => Some(node),
+            Self::Numbered(_) => None,
+        }
+    }
 }
 
 impl Task {
+    pub const fn slot(&self) -> Slot {
+        match (self.slot, self.node_id) {
+            (0, Some(node)) => Slot::OnNode(node),
+            (number, _) => Slot::Numbered(number),
+        }
+    }
+
     /// Returns the name of the task as in Swarm: `<service>.<slot>.<task id>`, or `<service>.<node
     /// id>.<task id>` for global services.
     pub fn name(&self) -> String {
-        match (self.slot, self.node_id) {
-            (0, Some(node)) => format!("{}.{}.{}", self.service_name, node, self.id),
-            (slot, _) => format!("{}.{}.{}", self.service_name, slot, self.id),
+        match self.slot() {
+            Slot::OnNode(node) => format!("{}.{}.{}", self.service_name, node, self.id),
+            Slot::Numbered(slot) => format!("{}.{}.{}", self.service_name, slot, self.id),
         }
     }
 }

@@ -10,12 +10,14 @@ mod container;
 mod network;
 mod node;
 mod service;
+mod volume;
 
 pub use cluster::*;
 pub use container::*;
 pub use network::*;
 pub use node::*;
 pub use service::*;
+pub use volume::*;
 
 use std::collections::BTreeMap;
 

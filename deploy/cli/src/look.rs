@@ -107,6 +107,13 @@ pub(crate) fn set_some<T: Into<Value>>(root: &mut Value, path: &str, value: Opti
     }
 }
 
+/// Sets a label of a spec if `value` is present. The name may contain dots.
+pub(crate) fn set_label(spec: &mut Value, name: &str, value: Option<String>) {
+    if let Some(value) = value {
+        object_at(spec, "Labels").insert(name.to_owned(), value.into());
+    }
+}
+
 /// Sets the list at a path unless `values` is empty.
 pub(crate) fn set_list<T: Into<Value>>(root: &mut Value, path: &str, values: Vec<T>) {
     if !values.is_empty() {

@@ -2,7 +2,6 @@
 //! expected format.
 
 pub(crate) mod csv;
-pub(crate) mod duration;
 pub(crate) mod limit;
 pub(crate) mod mount;
 pub(crate) mod optional;
@@ -12,3 +11,5 @@ pub(crate) mod size;
 pub(crate) mod time;
 pub(crate) mod volume;
 pub(crate) mod words;
+
+pub(crate) use shoal_proto::duration;

@@ -7,6 +7,7 @@ use std::io::BufRead as _;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use shoal_proto::extension::NODE_DOWN_AFTER;
 
 use super::context::Context;
 use super::exit::fail;
@@ -67,6 +68,9 @@ struct SpecFlags {
     /// Number of additional Raft snapshots to retain
     #[arg(long, value_name = "N")]
     max_snapshots: Option<u64>,
+    /// Time after which the tasks of a silent node are replaced (default 12s)
+    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
+    node_down_after: Option<i64>,
     /// Number of log entries between Raft snapshots (default 10000)
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -83,6 +87,11 @@ impl SpecFlags {
             spec,
             "Dispatcher.HeartbeatPeriod",
             self.dispatcher_heartbeat,
+        );
+        super::look::set_label(
+            spec,
+            NODE_DOWN_AFTER,
+            self.node_down_after.map(duration::show),
         );
         set_some(spec, "Raft.KeepOldSnapshots", self.max_snapshots);
         set_some(spec, "Raft.SnapshotInterval", self.snapshot_interval);

@@ -1,5 +1,7 @@
 //! The table of tasks that `service ps` and `node ps` print.
 
+pub(crate) mod data;
+
 use std::collections::BTreeMap;
 
 use clap::Args;

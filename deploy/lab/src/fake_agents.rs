@@ -80,7 +80,7 @@ pub(crate) async fn run(
         let dialer_identity = Arc::clone(&identity);
         let agent_options = AgentOptions {
             dialer: Arc::new(move |addr| {
-                lazy_channel(&dialer_identity, addr, DialOptions::default())
+                lazy_channel(&dialer_identity, addr, DialOptions::for_sessions())
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
             managers: options.remotes.clone(),

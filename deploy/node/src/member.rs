@@ -165,16 +165,7 @@ impl Member {
             own_manager: Arc::new(move || hosting.manager_for_session(started)),
             dialer: Arc::new(move |addr: &str| {
                 let path = dialling.path_to(addr);
-                let mut options = DialOptions {
-                    connect_timeout: Duration::from_secs(2),
-                    ..DialOptions::default()
-                };
-                // A manager in this process cannot vanish without closing the connection.
-                let is_loopback = |path: SocketAddr| path.ip().is_loopback();
-                if path != addr && path.parse().is_ok_and(is_loopback) {
-                    options.keepalive_interval *= 60;
-                }
-                lazy_channel(&dialling.identity, &path, options)
+                lazy_channel(&dialling.identity, &path, DialOptions::for_sessions())
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
             managers: file.managers,

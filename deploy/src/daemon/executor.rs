@@ -236,6 +236,7 @@ impl Executor for EngineExecutor {
             dependencies,
             id: String::new(),
             ports: Vec::new(),
+            has_shared_volumes: false,
         }
     }
 
@@ -333,6 +334,7 @@ pub(crate) struct TaskController {
     /// Id of the task's container; empty until the container exists.
     id: String,
     ports: Vec<PortConfig>,
+    has_shared_volumes: bool,
 }
 
 impl TaskController {
@@ -346,6 +348,23 @@ impl TaskController {
         Some(found)
     }
 
+    fn values<'a>(&'a self, node_hostname: &'a str) -> Values<'a> {
+        Values {
+            task: &self.task,
+            node_id: self.shared.identity.node_id(),
+            node_hostname,
+            architecture: std::env::consts::ARCH,
+            os: std::env::consts::OS,
+        }
+    }
+
+    /// A volume that cannot be inspected counts as local, which keeps the slot with its data.
+    async fn read_volumes(&mut self) {
+        let hostname = shoal_engine::options::host_name();
+        let found = super::volumes::are_shared(&self.shared.engine, &self.values(&hostname)).await;
+        self.has_shared_volumes = found == Ok(true);
+    }
+
     async fn create(&self) -> Result<String, Failure> {
         let networks = self
             .shared
@@ -353,13 +372,8 @@ impl TaskController {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let values = Values {
-            task: &self.task,
-            node_id: self.shared.identity.node_id(),
-            node_hostname: &shoal_engine::options::host_name(),
-            architecture: std::env::consts::ARCH,
-            os: std::env::consts::OS,
-        };
+        let hostname = shoal_engine::options::host_name();
+        let values = self.values(&hostname);
         let request = create_request(&self.task, &self.dependencies, &networks, &values)?;
         let containers = self.shared.engine.containers();
         let name = Some(self.task.name());
@@ -492,6 +506,7 @@ impl Controller for TaskController {
             Phase::Created => Observed::Created(status(&found)),
             Phase::Running | Phase::Paused | Phase::Restarting => {
                 self.read_ports().await?;
+                self.read_volumes().await;
                 Observed::Running(status(&found))
             }
             Phase::Removing | Phase::Exited | Phase::Dead => {
@@ -538,6 +553,7 @@ impl Controller for TaskController {
             _ => {}
         }
         self.read_ports().await?;
+        self.read_volumes().await;
         Ok(self.found().map(|found| status(&found)).unwrap_or_default())
     }
 
@@ -610,6 +626,10 @@ impl Controller for TaskController {
 
     fn ports(&self) -> Vec<PortConfig> {
         self.ports.clone()
+    }
+
+    fn has_shared_volumes(&self) -> bool {
+        self.has_shared_volumes
     }
 }
 

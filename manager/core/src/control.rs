@@ -13,6 +13,7 @@
 mod attachment;
 mod cluster;
 mod node;
+mod outage;
 mod report;
 mod resource;
 mod service;
@@ -28,6 +29,7 @@ use shoal_proto::time::Timestamp;
 pub use cluster::refuse_autolock;
 pub use resource::initial_networks;
 
+pub use self::outage::Outage;
 use crate::change::Change;
 use crate::store::Store;
 use version::check_version;

@@ -16,6 +16,7 @@
 //! because the agent keeps the container and its logs for that time. A status is not sent back to
 //! the node that reported it.
 
+mod backends;
 mod contents;
 mod message;
 mod record;
@@ -250,6 +251,7 @@ impl Hub {
 
         touched.spread_nodes(old, &new);
         touched.spread_services(old, &new);
+        touched.spread_backends(old, &new);
         let mut changes = BTreeMap::new();
         for (network, items) in network_items(old, &new, &touched) {
             changes.insert(network, Arc::new(self.contents.update(network, items)));

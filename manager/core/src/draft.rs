@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
+use std::time::Duration;
 
 use shoal_proto::id::{IdSource, ServiceId, TaskId};
 use shoal_proto::object::{Service, Task, TaskStatus};
@@ -21,6 +22,8 @@ pub(crate) struct Draft<'a> {
     /// The store as it will be after the plan is applied.
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
+    /// See `Planner::set_tenure`.
+    pub(crate) tenure: Option<Duration>,
     pub(crate) ids: &'a mut dyn IdSource,
     changes: Vec<Change>,
     task_at: ByTask,
@@ -64,6 +67,7 @@ impl<'a> Draft<'a> {
             base,
             store: base.clone(),
             now,
+            tenure: None,
             ids,
             changes: Vec::new(),
             task_at: ByTask::default(),

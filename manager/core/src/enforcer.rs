@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::cause::{Cause, EVICTED};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::{Node, Task, TaskStatus, UpdateState};
 use shoal_proto::spec::{Availability, ResourceAmount, TaskSpec};
@@ -23,8 +24,6 @@ use crate::plan::Due;
 use crate::restart::is_gone;
 use crate::slot::{is_alive, predecessor};
 
-/// Message of a task that had to leave its node. Its error tells why.
-pub(crate) const STOPPED: &str = "stopped by the constraint enforcer";
 /// Tasks become orphaned after their node was unreachable for this time, as in Swarm.
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -105,7 +104,9 @@ fn enforce_on(
         if let Some(reason) = reason {
             let status = TaskStatus {
                 timestamp: draft.now,
-                message: STOPPED.to_owned(),
+                message: EVICTED.to_owned(),
+                cause: Some(Cause::Evicted),
+                cause_since: draft.now,
                 error: reason.to_owned(),
                 ..task.status.clone()
             };
@@ -235,6 +236,8 @@ pub(crate) fn orphan_status(
         state: TaskState::Orphaned,
         timestamp: now,
         message: "orphaned".to_owned(),
+        cause: None,
+        cause_since: shoal_proto::time::Timestamp::ZERO,
         error: format!("task orphaned: {reason}"),
         ..task.status.clone()
     }

@@ -37,7 +37,7 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
 
     // A rollback replaces the spec, so the steps below must use the service that `judge` returns.
     let service = update::judge(draft, service, &slots);
-    if service.spec.mode == ServiceMode::Global {
+    if service.spec.mode.is_global() {
         global::leave(draft, &service, None);
         slots.refresh(draft, id);
     }
@@ -76,20 +76,20 @@ pub(crate) fn reconcile_slot(draft: &mut Draft<'_>, key: SlotKey) -> bool {
         reaper::finish_deletion(draft, key.service);
         return false;
     }
-    if let Some(node) = key.node {
+    if let Some(node) = key.slot.node() {
         global::leave(draft, &service, Some(node));
     }
 
     let mut freshness = Freshness::new(&service);
     let slot = tasks_in(&draft.store, key);
     tend(draft, &service, &mut freshness, &slot);
-    if let Some(node) = key.node {
+    if let Some(node) = key.slot.node() {
         global::fill_nodes(draft, &service, Some(node));
     }
 
     let slot = tasks_in(&draft.store, key);
     settle(draft, &service, key, &slot, &mut None);
-    key.node.is_none() && {
+    key.slot.node().is_none() && {
         let slot = tasks_in(&draft.store, key);
 
         // A slot that was removed by scaling down must stay empty. Its tasks have the desired state
@@ -105,9 +105,12 @@ pub(crate) fn rescale(draft: &mut Draft<'_>, id: ServiceId) {
     let Some(service) = draft.store.service(id).cloned() else {
         return;
     };
-    if let ServiceMode::Replicated { replicas } = service.spec.mode {
-        let slots = Slots::of(draft, id);
-        replicated::scale(draft, &service, &slots, replicas);
+    match service.spec.mode {
+        ServiceMode::Replicated { replicas } => {
+            let slots = Slots::of(draft, id);
+            replicated::scale(draft, &service, &slots, replicas);
+        }
+        ServiceMode::Global => {}
     }
 }
 

@@ -6,7 +6,7 @@ mod batch;
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
-use shoal_proto::object::Task;
+use shoal_proto::object::{Slot, Task};
 use shoal_proto::time::Timestamp;
 
 use crate::change::Change;
@@ -16,10 +16,7 @@ use crate::change::Change;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SlotKey {
     pub service: ServiceId,
-    /// Number of the slot, from 1; 0 for global services.
-    pub slot: u64,
-    /// Node of the slot; `None` for replicated services.
-    pub node: Option<NodeId>,
+    pub slot: Slot,
 }
 
 impl SlotKey {
@@ -27,8 +24,7 @@ impl SlotKey {
     pub fn of(task: &Task) -> Self {
         Self {
             service: task.service_id,
-            slot: task.slot,
-            node: if task.slot == 0 { task.node_id } else { None },
+            slot: task.slot(),
         }
     }
 }

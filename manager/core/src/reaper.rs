@@ -50,7 +50,8 @@ pub(crate) fn reap_slot(
         |cluster| cluster.spec.task_history_limit,
     );
     let node_is_gone = key
-        .node
+        .slot
+        .node()
         .is_some_and(|node| draft.store.node(node).is_none());
     let mut kept = slot.len() as u64;
     let mut history: Vec<&Arc<Task>> = Vec::new();

@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId};
-use shoal_proto::object::Task;
-use shoal_proto::spec::ServiceMode;
+use shoal_proto::object::{Slot, Task};
 use shoal_proto::time::Timestamp;
 
 use crate::draft::Draft;
@@ -64,7 +63,11 @@ impl Dirty {
 /// Runs all planners once over a snapshot of the store. The raft entry that carries the changes
 /// must not have an earlier time than `now`.
 pub fn plan_all(store: &Store, dirty: &Dirty, now: Timestamp, ids: &mut dyn IdSource) -> Plan {
-    let mut draft = Draft::new(store, now, ids);
+    plan_draft(Draft::new(store, now, ids), dirty)
+}
+
+fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
+    let store = draft.base();
     let mut dirty = dirty.clone();
     if dirty.everything {
         dirty.widen(store);
@@ -131,11 +134,10 @@ fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
         let global = draft
             .store
             .services()
-            .filter(|service| service.spec.mode == ServiceMode::Global);
+            .filter(|service| service.spec.mode.is_global());
         dirty.slots.extend(global.map(|service| SlotKey {
             service: service.id,
-            slot: 0,
-            node: Some(*node),
+            slot: Slot::OnNode(*node),
         }));
     }
 
@@ -213,6 +215,8 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(600);
 pub struct Planner {
     seen: Option<u64>,
     full_at: Timestamp,
+    /// Time for which this manager has led; `None` if it does not matter.
+    tenure: Option<Duration>,
     timers: BTreeMap<Due, Timestamp>,
 }
 
@@ -220,6 +224,12 @@ impl Planner {
     /// Creates a planner whose first pass checks everything.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Tells the next pass for how long this manager has led. The whole cluster may have been off before that, so
+    /// earlier time does not count as waiting for a lost node.
+    pub const fn set_tenure(&mut self, tenure: Duration) {
+        self.tenure = Some(tenure);
     }
 
     /// Checks the objects that changed since the last call and those whose timers have expired, and
@@ -241,7 +251,9 @@ impl Planner {
         // Remove the timers of the objects that this pass checks. The planners set new timers for
         // these objects if necessary.
         self.timers.retain(|due, _| !dirty.covers(*due));
-        let plan = plan_all(store, &dirty, now, ids);
+        let mut draft = Draft::new(store, now, ids);
+        draft.tenure = self.tenure;
+        let plan = plan_draft(draft, &dirty);
         for (due, at) in &plan.timers {
             let timer = self.timers.entry(*due).or_insert(*at);
             *timer = (*timer).min(*at);

@@ -11,4 +11,6 @@ mod removal;
 mod replicated;
 mod requests;
 mod restart;
+mod silence;
 mod update;
+mod volumes;

@@ -16,10 +16,12 @@
 //! the spread. If they run until the new ones do, an equally good node without them comes first.
 //!
 //! Unlike in Swarm, a rejection counts at once among nodes with equally many tasks of the service,
-//! because its cause usually lies in the node. A crash does not: the next task should find the
-//! volumes of the last one.
+//! because its cause usually lies in the node. A crash does not.
+//!
+//! A slot with local volumes skips this order and returns to its [`home`].
 
 mod explain;
+mod home;
 mod node;
 mod tree;
 
@@ -29,7 +31,7 @@ use std::time::Duration;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Task, TaskStatus};
-use shoal_proto::spec::{ServiceMode, UpdateOrder};
+use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -41,7 +43,7 @@ use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
 use node::{Cluster, Needs};
 use tree::Tree;
-pub(crate) use tree::is_spread_descriptor;
+pub(crate) use tree::{is_spread_descriptor, spread_value};
 
 /// A node on which a spec failed this many times within `FAILURE_WINDOW` becomes the last choice
 /// for this spec. So does the node of every fifth crash in a row: the history of a slot is too short to count them,
@@ -59,13 +61,13 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
 
     // Tasks are read from a copy, because the draft changes while they are placed.
     let view = draft.store.clone();
-    // A task of a global service can run nowhere else, so it gets free resources first.
-    let is_global = |id: &&ServiceId| {
-        view.service(**id)
-            .is_some_and(|known| known.spec.mode == ServiceMode::Global)
-    };
-    let (global, others): (Vec<&ServiceId>, Vec<&ServiceId>) = services.iter().partition(is_global);
-    for service in global.into_iter().chain(others) {
+    // A task of a global service, or one with volumes, can run nowhere else. So it gets free resources first.
+    let mut services = services.to_vec();
+    services.sort_by_cached_key(|id| {
+        let spec = &view.service(*id)?.spec;
+        Some((!spec.mode.is_global(), !spec.follows_volumes()))
+    });
+    for service in &services {
         let waiting = view
             .tasks_unassigned_of(*service)
             .filter_map(|(_, _, id)| view.task(id));
@@ -96,10 +98,9 @@ fn place_group(
         place_bound(draft, cluster, &needs, task);
     }
 
-    let mut free = tasks
-        .iter()
-        .filter(|task| task.node_id.is_none())
-        .peekable();
+    let unbound = tasks.iter().filter(|task| task.node_id.is_none());
+    let free = Vec::from_iter(unbound.filter(|task| !home::claims(draft, cluster, &needs, task)));
+    let mut free = free.into_iter().peekable();
     if free.peek().is_none() {
         return;
     }

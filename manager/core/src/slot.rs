@@ -7,7 +7,7 @@ mod slots;
 use std::sync::Arc;
 
 use shoal_proto::id::TaskId;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -23,19 +23,14 @@ pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use slots::Slots;
 
-/// All tasks of one slot, terminated ones included.
-pub(crate) type Slot = Vec<Arc<Task>>;
-
-pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Slot {
-    match key.node {
-        Some(node) => store
+/// Returns all tasks of one slot, terminated ones included.
+pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Vec<Arc<Task>> {
+    match key.slot {
+        Slot::OnNode(node) => store
             .tasks_of_service_on(key.service, node)
             .cloned()
             .collect(),
-        None => store
-            .tasks_of_slot(key.service, key.slot)
-            .cloned()
-            .collect(),
+        Slot::Numbered(number) => store.tasks_of_slot(key.service, number).cloned().collect(),
     }
 }
 
@@ -74,13 +69,11 @@ pub(crate) fn outgoing<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task
             && other.desired_state == TaskState::Running
             && !other.status.state.is_terminal()
     };
-    match task.node_id.filter(|_| task.slot == 0) {
-        Some(node) => store
+    match task.slot() {
+        Slot::OnNode(node) => store
             .tasks_of_service_on(task.service_id, node)
             .find(is_kept),
-        None => store
-            .tasks_of_slot(task.service_id, task.slot)
-            .find(is_kept),
+        Slot::Numbered(number) => store.tasks_of_slot(task.service_id, number).find(is_kept),
     }
 }
 
@@ -109,8 +102,8 @@ pub(crate) fn fill(
     draft.new_task(NewTask {
         id,
         service_id: service.id,
-        slot: key.slot,
-        node_id: key.node,
+        slot: key.slot.number(),
+        node_id: key.slot.node(),
         spec_version: service.spec_version,
         desired_state: if held { TaskState::Ready } else { desired },
         status: allocator::first_status(draft, service),

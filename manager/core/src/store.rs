@@ -14,6 +14,7 @@
 
 mod address;
 mod apply;
+mod homes;
 mod index;
 mod log;
 pub mod newer;
@@ -32,6 +33,7 @@ use shoal_proto::spec::Protocol;
 
 pub use address::AddressSpace;
 pub use apply::Applied;
+pub use homes::Home;
 pub use index::{NodeUsage, PlacementCount};
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
@@ -59,6 +61,8 @@ pub struct Store {
     secrets: OrdMap<SecretId, Arc<Secret>>,
     configs: OrdMap<ConfigId, Arc<Config>>,
     attachments: OrdMap<AttachmentId, Arc<Attachment>>,
+    /// By service and slot.
+    homes: OrdMap<(ServiceId, u64), Home>,
     index: Index,
     log: ChangeLog,
 }

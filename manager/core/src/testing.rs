@@ -191,6 +191,18 @@ impl World {
         .expect("reported");
     }
 
+    /// Reports nodes as silent, as their manager does.
+    pub(crate) fn silence(&mut self, numbers: impl IntoIterator<Item = u128>, is_overdue: bool) {
+        let reports = numbers.into_iter().map(|number| Report::NodeSilent {
+            id: NodeId::from_bits(number),
+            is_overdue,
+            message: "no heartbeat".into(),
+            session_manager: 1,
+        });
+        self.request(ControlRequest::Report(reports.collect()))
+            .expect("reported");
+    }
+
     pub(crate) fn back(&mut self, number: u128) {
         let id = NodeId::from_bits(number);
         let description = self
@@ -475,14 +487,7 @@ impl World {
     /// desired and actual state, and spec version. Within a slot, the oldest task comes first.
     pub(crate) fn show(&self, id: ServiceId) -> String {
         let mut tasks: Vec<&Arc<Task>> = self.store.tasks_of_service(id).collect();
-        tasks.sort_by_key(|task| {
-            (
-                task.slot,
-                task.node_id.filter(|_| task.slot == 0),
-                task.meta.created_at,
-                task.id,
-            )
-        });
+        tasks.sort_by_key(|task| (task.slot, task.slot().node(), task.meta.created_at, task.id));
         let line = |task: &&Arc<Task>| {
             let node = task
                 .node_id

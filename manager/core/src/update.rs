@@ -23,9 +23,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::cause::Cause;
 use shoal_proto::id::TaskId;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Service, Task, UNHEALTHY, UpdateState, UpdateStatus};
+use shoal_proto::object::{Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::spec::{FailureAction, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -105,11 +106,17 @@ fn deadline(task: &Task) -> Timestamp {
         })
 }
 
-/// Returns how long before its end a task may have become unhealthy. The moment itself is not stored.
+/// Returns how long before its end a task may have become unhealthy.
 fn longest_stop(task: &Task) -> Duration {
-    if task.status.error != UNHEALTHY {
+    if task.status.cause() != Some(Cause::Unhealthy) {
         return Duration::ZERO;
     }
+    let since = task.status.cause_since;
+    if !since.is_zero() && since < task.ended_at {
+        return task.ended_at.since(since);
+    }
+
+    // The managers learned of the cause only with the end, or their level does not store the moment.
     let grace = crate::restart::grace(task);
     let exit_code = task
         .status
@@ -463,7 +470,7 @@ pub(crate) fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slo
     pending.sort_by_cached_key(|(is_serving, key)| {
         (
             *is_serving,
-            !replace::has_platform(draft, &service, key.node),
+            !replace::has_platform(draft, &service, key.slot.node()),
             *key,
         )
     });

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_kit::blocking;
 use shoal_manager_core::change::{Object, ObjectKey};
 use shoal_manager_core::dispatch::{Hub, Message as Assignments};
 use shoal_manager_core::store::Store;
@@ -69,7 +70,7 @@ struct Common {
     level: u32,
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -105,6 +106,7 @@ impl Common {
             root_pem: self.root_pem.clone(),
             certificate_expiry_ms: self.certificate_expiry_ms,
             level: self.level,
+            answers_heartbeats: true,
         }
     }
 }
@@ -126,9 +128,9 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         attached: HashMap::new(),
     };
     let mut last_members = views.borrow().members();
-    let mut waiting = Vec::new();
     let mut allowance = Allowance::default();
     loop {
+        let mut waiting = Vec::new();
         tokio::select! {
             () = stop.cancelled() => return,
             command = commands.recv() => match command {
@@ -149,10 +151,18 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         let members = views.borrow_and_update().members();
         let members_changed = members != last_members;
         last_members = members;
-        let messages = task.advance(members_changed);
-        for command in waiting.drain(..) {
-            task.obey(command);
-        }
+
+        // A pass over a large change takes long, and the threads of the runtime have to read heartbeats meanwhile.
+        let pass = blocking::run(move || {
+            let messages = task.advance(members_changed);
+            waiting.into_iter().for_each(|command| task.obey(command));
+            (task, messages)
+        });
+        let messages;
+        (task, messages) = match pass.await {
+            Ok(done) => done,
+            Err(error) => return tracing::error!(%error, "agents get no assignments any more"),
+        };
 
         let pause = began.elapsed().min(GAP);
         let pause = pause.max(allowance.spend(messages, Instant::now()));

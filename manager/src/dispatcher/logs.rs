@@ -52,10 +52,16 @@ impl LogBroker {
             .map_err(|_| Status::not_found("this log subscription was ended"))
     }
 
-    /// Ends the subscriptions of a closed session. The readers notice that their stream ends.
-    pub(crate) fn session_ended(&self, node: NodeId, session: u64) {
-        self.lock()
-            .retain(|_, subscription| (subscription.node, subscription.session) != (node, session));
+    /// Ends the subscriptions of a closed or silent session. The readers notice that their stream ends.
+    pub(crate) fn interrupt(&self, node: NodeId, session: u64) {
+        let mut subscriptions = self.lock();
+        for (id, ended) in
+            subscriptions.extract_if(|_, one| (one.node, one.session) == (node, session))
+        {
+            let _ = ended
+                .outbound
+                .try_send(Ok(message(Message::UnsubscribeLogs(id))));
+        }
     }
 }
 
@@ -128,6 +134,7 @@ impl Dispatcher {
     ) -> Result<Chunks, Status> {
         let session = self
             .session(node)
+            .filter(|_| !self.sessions().absent.contains_key(&node))
             .ok_or_else(|| Status::not_found(NOT_CONNECTED))?;
         let (sender, chunks) = mpsc::channel(QUEUE);
         let id = subscription.id.clone();

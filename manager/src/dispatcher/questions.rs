@@ -70,7 +70,7 @@ impl Dispatcher {
         let has_room = |outbound: &Outbound| outbound.capacity() > OUTBOUND / 2;
         let sessions: Vec<_> = {
             let sessions = self.sessions();
-            let able = sessions.live.values();
+            let able = sessions.responsive();
             let able = able.filter(|session| session.description.exchanges_images);
             let queues = able.map(|session| session.outbound.clone());
             queues.filter(has_room).collect()

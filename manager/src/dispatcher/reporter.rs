@@ -10,8 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::inner::Inner;
 
-/// Size of the reporter's queue, in submissions. When the queue is full, the sessions stop reading
-/// their streams.
+/// Size of each queue, in submissions. When one is full, agents wait longer for their confirmations.
 const QUEUE: usize = 2048;
 /// Number of reports after which no more are added to a request.
 const BATCH: usize = 4000;
@@ -19,13 +18,36 @@ const BATCH: usize = 4000;
 /// Reports that a session submits together.
 #[derive(Debug)]
 pub(crate) struct Item {
-    pub(crate) reports: Vec<Report>,
+    reports: Vec<Report>,
     /// Notified when the reports are in the replicated store; dropped if the reports were refused.
-    pub(crate) done: Option<oneshot::Sender<()>>,
+    done: oneshot::Sender<()>,
 }
 
-pub(crate) fn queue() -> (mpsc::Sender<Item>, mpsc::Receiver<Item>) {
-    mpsc::channel(QUEUE)
+/// The states of nodes have a queue and a reporter of their own, so that they never wait behind a flood of task
+/// statuses.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    pub(super) nodes: mpsc::Sender<Item>,
+    pub(super) tasks: mpsc::Sender<Item>,
+}
+
+pub(crate) fn queues() -> (Queues, [mpsc::Receiver<Item>; 2]) {
+    let (nodes, of_nodes) = mpsc::channel(QUEUE);
+    let (tasks, of_tasks) = mpsc::channel(QUEUE);
+    (Queues { nodes, tasks }, [of_nodes, of_tasks])
+}
+
+/// Queues reports that are all about tasks, or all about nodes. The returned receiver is notified when they are in
+/// the replicated store. Returns `None` if the manager is stopping.
+pub(super) async fn submit(inner: &Inner, reports: Vec<Report>) -> Option<oneshot::Receiver<()>> {
+    let queues = inner.dispatcher.reports.get()?;
+    let queue = match reports.first() {
+        Some(Report::Task { .. }) | None => &queues.tasks,
+        Some(_) => &queues.nodes,
+    };
+    let (done, confirmed) = oneshot::channel();
+    queue.send(Item { reports, done }).await.ok()?;
+    Some(confirmed)
 }
 
 /// Runs until the manager stops. Sends one request at a time to keep the order of the reports.
@@ -47,12 +69,12 @@ pub(crate) async fn run(inner: Arc<Inner>, mut items: mpsc::Receiver<Item>) {
         // Lets other sessions submit their reports, too, so that one request contains them all.
         tokio::task::yield_now().await;
         let mut reports = first.reports;
-        let mut done: Vec<_> = first.done.into_iter().collect();
+        let mut done = vec![first.done];
         while reports.len() < BATCH
             && let Ok(item) = items.try_recv()
         {
             reports.extend(item.reports);
-            done.extend(item.done);
+            done.push(item.done);
         }
 
         if !write(&inner, reports, &mut backoff).await {
@@ -88,7 +110,9 @@ async fn write(inner: &Inner, reports: Vec<Report>, backoff: &mut Backoff) -> bo
         // Drop the reports about lost nodes, because these nodes may connect again before there is
         // a leader. The sweep later checks again which nodes are down.
         if let ControlRequest::Report(reports) = &mut request {
-            reports.retain(|report| !matches!(report, Report::NodeGone { .. }));
+            reports.retain(|report| {
+                !matches!(report, Report::NodeGone { .. } | Report::NodeSilent { .. })
+            });
         }
 
         tokio::time::sleep(backoff.next_delay()).await;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use shoal_proto::codec;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use shoal_proto::control::{AttachmentRequest, ControlRequest, ControlResponse};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -17,6 +18,7 @@ use shoal_proto::wire::{
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse,
 };
+use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -36,6 +38,13 @@ pub(crate) fn decode_description(bytes: &[u8]) -> Result<Arc<NodeDescription>, S
     codec::decode(bytes)
         .map(Arc::new)
         .map_err(|error| Status::invalid_argument(chain(&error)))
+}
+
+fn in_parts(message: Result<ManagerMessage, Status>) -> Vec<Result<ManagerMessage, Status>> {
+    match message {
+        Ok(whole) => parts::split(whole).into_iter().map(Ok).collect(),
+        Err(status) => vec![Err(status)],
+    }
 }
 
 impl DispatcherService {
@@ -89,7 +98,7 @@ impl DispatcherService {
 
 #[tonic::async_trait]
 impl DispatcherRpc for DispatcherService {
-    type SessionStream = ReceiverStream<Result<ManagerMessage, Status>>;
+    type SessionStream = BoxStream<'static, Result<ManagerMessage, Status>>;
 
     async fn session(
         &self,
@@ -117,6 +126,7 @@ impl DispatcherRpc for DispatcherService {
         };
         self.check_version(node, hello.seen_version)?;
         let description = decode_description(&hello.description)?;
+        let admission = self.0.dispatcher.overload.admit().await?;
         let (outbound, receiver) = mpsc::channel(OUTBOUND);
         let handle = SessionHandle {
             id: self.0.dispatcher.new_session_id(),
@@ -130,7 +140,7 @@ impl DispatcherRpc for DispatcherService {
             } else {
                 info.addr.ip()
             },
-            confirmed: false,
+            confirmed_level: None,
         };
         let expires = info.subject.map(|subject| subject.not_after);
         session::open(&self.0, node, &handle);
@@ -139,9 +149,16 @@ impl DispatcherRpc for DispatcherService {
             node,
             handle,
             expires,
+            admission: Some(admission),
+            answers_heartbeats: hello.reads_parts,
         };
         tokio::spawn(session.run(inbound));
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        let messages = ReceiverStream::new(receiver);
+        Ok(Response::new(if hello.reads_parts {
+            messages.map(in_parts).flat_map(stream::iter).boxed()
+        } else {
+            messages.boxed()
+        }))
     }
 
     async fn publish_logs(

@@ -1,11 +1,17 @@
 //! The session of one agent, from its first message to the end of the stream.
+//!
+//! ## Design notes
+//! The session reads heartbeats while its reports wait for the store. A silent session stays open until its node is
+//! down, because a new one costs a handshake and a complete assignment set.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use shoal_kit::reason::describe;
+use shoal_kit::silence::Silence;
 use shoal_proto::codec;
 use shoal_proto::control::Report;
 use shoal_proto::error::chain;
@@ -14,40 +20,47 @@ use shoal_proto::object::NodeState;
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::agent_message::Message as FromAgent;
 use shoal_proto::wire::manager_message::Message as ToAgent;
-use shoal_proto::wire::{AgentMessage, StatusBatch};
-use tokio::sync::{oneshot, watch};
+use shoal_proto::wire::{AgentMessage, HeartbeatAnswer, StatusBatch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use crate::dispatcher::hub::Command;
-use crate::dispatcher::reporter::Item;
+use crate::dispatcher::absence::slack;
+use crate::dispatcher::hub::{Command, millis};
+use crate::dispatcher::reporter::submit;
 use crate::dispatcher::service::decode_description;
-use crate::dispatcher::silence::Silence;
 use crate::dispatcher::standing::MISSED;
-use crate::dispatcher::{Ended, SessionHandle, message};
+use crate::dispatcher::{Absence, OUTBOUND, SessionHandle, message};
 use crate::inner::Inner;
 
-/// Largest number of status batches from one agent that may wait to be stored. When this many are
-/// waiting, the session reads no further messages from the agent.
+/// Largest number of reports from one agent that may wait to be stored. Agents wait for each confirmation, so only a
+/// faulty one reaches this number. The session then reads no further messages.
 const UNACKNOWLEDGED: usize = 32;
+/// Time that a goodbye waits for the task statuses that came before it.
+const LAST_STATUSES: Duration = Duration::from_millis(200);
+
+/// The result of a report.
+enum Stored {
+    /// The node is ready, and the store has its description as far as this level allows.
+    Node {
+        level: u32,
+    },
+    Statuses,
+}
+
+/// Reports on their way to the store. `None` means that one was refused, or that the manager is stopping.
+type Pending = FuturesUnordered<BoxFuture<'static, Option<Stored>>>;
+
 /// The reason why a session ended.
 enum End {
     /// This manager closed the session.
     Closed(Status),
     /// The agent closed the stream, or the connection broke.
     Gone(String),
-    /// The heartbeats stopped.
-    Silent(String),
     /// The node leaves the cluster.
     Goodbye,
     /// The daemon of the node is restarting.
     Restarting,
-}
-
-impl End {
-    fn silent(time: Duration) -> Self {
-        Self::Silent(format!("no heartbeat for {:.1} s", time.as_secs_f64()))
-    }
 }
 
 pub(crate) struct Session {
@@ -56,31 +69,29 @@ pub(crate) struct Session {
     pub(crate) handle: SessionHandle,
     /// Expiry time of the certificate that opened the session.
     pub(crate) expires: Option<Timestamp>,
+    /// Held until the node is stored as ready.
+    pub(crate) admission: Option<OwnedSemaphorePermit>,
+    pub(crate) answers_heartbeats: bool,
 }
 
 /// Registers the session. An older session of the same node is closed.
 pub(crate) fn open(inner: &Inner, node: NodeId, handle: &SessionHandle) {
     let mut sessions = inner.dispatcher.sessions();
-    sessions.ended.remove(&node);
+    sessions.absent.remove(&node);
     if let Some(older) = sessions.live.insert(node, handle.clone()) {
         older.close(Status::aborted("this node opened a newer session. If this repeats, a copy of the machine has the same identity: \
              run `swarm leave --force` on the copy, and join it again"));
     }
 }
 
-/// Reports that the node is ready, with its description.
-pub(crate) async fn report_ready(
-    inner: &Inner,
-    node: NodeId,
-    handle: &SessionHandle,
-) -> Option<oneshot::Receiver<()>> {
-    let report = Report::NodeReady {
+/// Returns the report that the node is ready, with its description.
+pub(super) fn ready_report(inner: &Inner, node: NodeId, handle: &SessionHandle) -> Report {
+    Report::NodeReady {
         id: node,
         description: Arc::clone(&handle.description),
         addr: Some(handle.addr),
         session_manager: inner.raft.id(),
-    };
-    submit(inner, vec![report]).await
+    }
 }
 
 /// Waits until the session has to be closed.
@@ -93,110 +104,62 @@ async fn close_reason(closing: &mut watch::Receiver<Option<Status>>) -> Status {
     closed.unwrap_or_else(|| Status::aborted("the session was closed"))
 }
 
-/// Queues reports. The returned receiver is notified when they are in the replicated store. Returns
-/// `None` if the manager is stopping.
-pub(crate) async fn submit(inner: &Inner, reports: Vec<Report>) -> Option<oneshot::Receiver<()>> {
-    let (done, confirmed) = oneshot::channel();
-    let queue = inner.dispatcher.reports.get()?;
-    queue
-        .send(Item {
-            reports,
-            done: Some(done),
-        })
-        .await
-        .ok()?;
-    Some(confirmed)
-}
-
 impl Session {
     fn silence(&self) -> Duration {
         self.inner.heartbeat_period().mul_f64(MISSED)
     }
 
     pub(crate) async fn run(mut self, inbound: Streaming<AgentMessage>) {
-        let attach = Command::Attach {
-            node: self.node,
-            session: self.handle.id,
-            outbound: self.handle.outbound.clone(),
-            reads_packed: self.handle.reads_packed,
-        };
-        if let Some(hub) = self.inner.dispatcher.hub.get() {
-            let _ = hub.send(attach).await;
+        self.answer_heartbeat();
+        self.attach().await;
+        let mut pending = Pending::new();
+        pending.push(self.store_node());
+        let end = self.serve(inbound, &mut pending).await;
+        if matches!(end, End::Goodbye | End::Restarting) {
+            let _ = tokio::time::timeout(LAST_STATUSES, pending.by_ref().count()).await;
         }
 
-        let end = self.serve(inbound).await;
+        drop(pending);
         self.finish(end).await;
     }
 
-    async fn serve(&mut self, mut inbound: Streaming<AgentMessage>) -> End {
+    async fn serve(&mut self, mut inbound: Streaming<AgentMessage>, pending: &mut Pending) -> End {
         let mut closing = self.handle.closing.subscribe();
-        let mut confirmations = FuturesUnordered::new();
-        let mut ready = report_ready(&self.inner, self.node, &self.handle).await;
         let mut heard = Silence::begin();
+        let mut is_silent = false;
         loop {
-            let reading = confirmations.len() < UNACKNOWLEDGED;
+            let reading = pending.len() < UNACKNOWLEDGED;
             let silence = self.silence();
+            let due = heard.end(silence).max(Instant::now());
             tokio::select! {
                 biased;
                 status = close_reason(&mut closing) => return End::Closed(status),
-                Some(number) = confirmations.next(), if !confirmations.is_empty() => {
-                    // `None` means that the manager is stopping. The agent then sends its statuses
-                    // to another manager.
-                    if let Some(number) = number
-                        && !self.send(ToAgent::StatusesAccepted(number), silence).await
-                    {
-                        return End::Gone("the agent does not read its messages".to_owned());
-                    }
-                }
-                confirmed = async { match ready.as_mut() {
-                    Some(confirmed) => confirmed.await.is_ok(),
-                    None => std::future::pending().await,
-                } } => {
-                    ready = None;
-                    if confirmed {
-                        self.confirm();
+                Some(stored) = pending.next() => {
+                    if let Some(Stored::Node { level }) = stored {
+                        self.confirm(level);
                     }
                 }
                 received = inbound.message(), if reading => {
-                    heard = Silence::begin();
-                    let received = match received {
-                        Err(status) => {
-                            return End::Gone(describe(&status));
-                        }
-                        Ok(None) => {
-                            return End::Gone("the agent closed the connection".to_owned());
-                        }
+                    let content = match received {
+                        Err(status) => return End::Gone(describe(&status)),
+                        Ok(None) => return End::Gone("the agent closed the connection".to_owned()),
                         Ok(Some(AgentMessage { message })) => message,
                     };
-                    match received {
-                        None | Some(FromAgent::Heartbeat(_)) => {}
-                        Some(FromAgent::Goodbye(goodbye)) => {
-                            return if goodbye.restarting { End::Restarting } else { End::Goodbye };
-                        }
-                        Some(FromAgent::Resend(_)) => self.resend().await,
-                        Some(FromAgent::Image(answer)) => {
-                            self.inner.dispatcher.questions.answer(self.node, &answer);
-                        }
-                        Some(FromAgent::Hello(hello)) => {
-                            match decode_description(&hello.description) {
-                                Err(status) => return End::Closed(status),
-                                Ok(description) => self.handle.description = description,
-                            }
-                            ready = report_ready(&self.inner, self.node, &self.handle).await;
-                        }
-                        Some(FromAgent::Statuses(batch)) => match self.reports(batch) {
-                            Err(status) => return End::Closed(status),
-                            Ok((number, reports)) => {
-                                let confirmed = submit(&self.inner, reports).await;
-                                confirmations
-                                    .push(async move { confirmed?.await.ok().map(|()| number) });
-                            }
-                        },
+                    heard = Silence::begin();
+                    if std::mem::take(&mut is_silent) {
+                        self.set_absence(None);
+                    }
+                    if let Err(end) = self.receive(content, pending).await {
+                        return end;
                     }
                 }
-                () = tokio::time::sleep_until(heard.end(silence)), if reading => {
-                    if !heard.is_excused(silence) {
-                        return End::silent(silence);
+                () = tokio::time::sleep_until(due), if reading && !is_silent => {
+                    self.inner.dispatcher.overload.check_timer(due);
+                    is_silent = !heard.is_excused(silence);
+                    if is_silent {
+                        let message = "no heartbeat arrives".to_owned();
+                        self.set_absence(Some(Absence { since: heard.since(), message }));
+                        self.inner.dispatcher.logs.interrupt(self.node, self.handle.id);
                     }
                 }
             }
@@ -211,6 +174,82 @@ impl Session {
         }
     }
 
+    async fn receive(
+        &mut self,
+        content: Option<FromAgent>,
+        pending: &mut Pending,
+    ) -> Result<(), End> {
+        match content {
+            None => {}
+            Some(FromAgent::Heartbeat(_)) => self.answer_heartbeat(),
+            Some(FromAgent::Goodbye(goodbye)) if goodbye.restarting => return Err(End::Restarting),
+            Some(FromAgent::Goodbye(_)) => return Err(End::Goodbye),
+            Some(FromAgent::Resend(_)) => self.attach().await,
+            Some(FromAgent::Image(answer)) => {
+                self.inner.dispatcher.questions.answer(self.node, &answer);
+            }
+            Some(FromAgent::Hello(hello)) => {
+                self.handle.description =
+                    decode_description(&hello.description).map_err(End::Closed)?;
+                pending.push(self.store_node());
+            }
+            Some(FromAgent::Statuses(batch)) => {
+                pending.push(self.store_statuses(batch).map_err(End::Closed)?)
+            }
+        }
+        Ok(())
+    }
+
+    /// Any message shows the agent that this manager lives, so an answer takes no place in a queue that has others.
+    fn answer_heartbeat(&self) {
+        let outbound = &self.handle.outbound;
+        if self.answers_heartbeats && outbound.capacity() == OUTBOUND {
+            let slack_ms = millis(slack(&self.inner.raft.cell().load().store));
+            let _ = outbound.try_send(Ok(message(ToAgent::Heartbeat(HeartbeatAnswer {
+                slack_ms,
+            }))));
+        }
+    }
+
+    /// Tells the sweep that the heartbeats have stopped, or that they are back.
+    fn set_absence(&self, absence: Option<Absence>) {
+        let mut sessions = self.inner.dispatcher.sessions();
+        if sessions.current(self.node, self.handle.id).is_some() {
+            match absence {
+                Some(absence) => sessions.absent.insert(self.node, absence),
+                None => sessions.absent.remove(&self.node),
+            };
+            self.inner.dispatcher.absence_changed.notify_one();
+        }
+    }
+
+    fn store_node(&self) -> BoxFuture<'static, Option<Stored>> {
+        let inner = Arc::clone(&self.inner);
+        let level = inner.store().level();
+        let report = ready_report(&inner, self.node, &self.handle);
+        let storing = async move {
+            submit(&inner, vec![report]).await?.await.ok()?;
+            Some(Stored::Node { level })
+        };
+        storing.boxed()
+    }
+
+    fn store_statuses(
+        &self,
+        batch: StatusBatch,
+    ) -> Result<BoxFuture<'static, Option<Stored>>, Status> {
+        let (number, reports) = self.reports(batch)?;
+        let inner = Arc::clone(&self.inner);
+        let outbound = self.handle.outbound.clone();
+        let storing = async move {
+            submit(&inner, reports).await?.await.ok()?;
+            let accepted = message(ToAgent::StatusesAccepted(number));
+            outbound.send(Ok(accepted)).await.ok()?;
+            Some(Stored::Statuses)
+        };
+        Ok(storing.boxed())
+    }
+
     /// Returns whether the certificate that opened the session has expired.
     fn has_expired(&self) -> bool {
         let now = self.inner.options.clock.now();
@@ -218,17 +257,17 @@ impl Session {
     }
 
     /// Records that the leader has stored the node as ready.
-    fn confirm(&mut self) {
-        self.handle.confirmed = true;
+    fn confirm(&mut self, level: u32) {
+        self.admission = None;
+        self.handle.confirmed_level = Some(level);
         let mut sessions = self.inner.dispatcher.sessions();
-        if let Some(live) = sessions.live.get_mut(&self.node)
-            && live.id == self.handle.id
-        {
+        if let Some(live) = sessions.current(self.node, self.handle.id) {
             *live = self.handle.clone();
         }
     }
 
-    async fn resend(&self) {
+    /// Lets the hub send the complete assignment set, and all later changes.
+    async fn attach(&self) {
         let command = Command::Attach {
             node: self.node,
             session: self.handle.id,
@@ -238,11 +277,6 @@ impl Session {
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub.send(command).await;
         }
-    }
-
-    async fn send(&self, content: ToAgent, patience: Duration) -> bool {
-        let sending = self.handle.outbound.send(Ok(message(content)));
-        matches!(tokio::time::timeout(patience, sending).await, Ok(Ok(())))
     }
 
     fn reports(&self, batch: StatusBatch) -> Result<(u64, Vec<Report>), Status> {
@@ -283,7 +317,7 @@ impl Session {
                 id,
                 session_manager,
             },
-            End::Closed(_) | End::Gone(_) | End::Silent(_) => return,
+            End::Closed(_) | End::Gone(_) => return,
         };
         if let Some(confirmed) = submit(&self.inner, vec![report]).await {
             let _ = confirmed.await;
@@ -293,19 +327,14 @@ impl Session {
     async fn finish(self, end: End) {
         let message = match &end {
             End::Closed(status) => status.message().to_owned(),
-            End::Gone(message) | End::Silent(message) => message.clone(),
+            End::Gone(message) => message.clone(),
             End::Goodbye => "the node left or was shut down".to_owned(),
             End::Restarting => "the daemon was stopped and did not start again".to_owned(),
         };
-        let ended = Ended {
-            at: Instant::now(),
-            silent: matches!(end, End::Silent(_)),
-            message,
-        };
-        // `ended` explains the node's absence to users later, when the daemon has not come back.
+        // `message` explains the node's absence to users later, when the daemon has not come back.
         let reason = match &end {
             End::Restarting => "the daemon of the node stops",
-            _ => &ended.message,
+            _ => &message,
         };
         tracing::info!(
             node = self.inner.store().node_name(self.node),
@@ -315,14 +344,16 @@ impl Session {
         );
         let last = {
             let mut sessions = self.inner.dispatcher.sessions();
-            let last = sessions
-                .live
-                .get(&self.node)
-                .is_some_and(|live| live.id == self.handle.id);
+            let last = sessions.current(self.node, self.handle.id).is_some();
             if last {
                 sessions.live.remove(&self.node);
-                sessions.ended.insert(self.node, ended);
-                self.inner.dispatcher.session_ended.notify_one();
+                // The end of a silent session is no sign of life.
+                let since = Instant::now();
+                sessions
+                    .absent
+                    .entry(self.node)
+                    .or_insert(Absence { since, message });
+                self.inner.dispatcher.absence_changed.notify_one();
             }
 
             last
@@ -330,7 +361,7 @@ impl Session {
         self.inner
             .dispatcher
             .logs
-            .session_ended(self.node, self.handle.id);
+            .interrupt(self.node, self.handle.id);
         if let Some(hub) = self.inner.dispatcher.hub.get() {
             let _ = hub
                 .send(Command::Detach {
@@ -343,12 +374,7 @@ impl Session {
             self.report_end(&end).await;
         }
 
-        let status = match end {
-            End::Closed(status) => Some(status),
-            End::Silent(message) => Some(Status::deadline_exceeded(message)),
-            End::Gone(_) | End::Goodbye | End::Restarting => None,
-        };
-        if let Some(status) = status {
+        if let End::Closed(status) = end {
             let _ = tokio::time::timeout(
                 Duration::from_secs(1),
                 self.handle.outbound.send(Err(status)),

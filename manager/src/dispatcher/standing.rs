@@ -20,7 +20,7 @@ use crate::inner::Inner;
 
 /// Longest time that nodes get to connect again to a manager that was isolated or has just started.
 pub(crate) const RETURN: Duration = Duration::from_secs(10);
-/// Number of heartbeat periods without a message after which a node counts as down.
+/// Number of heartbeat periods without a message after which a node is suspect.
 pub(crate) const MISSED: f64 = 2.5;
 
 /// Returns whether the group is about to remove this manager, or has done so. It never removes its last voter.

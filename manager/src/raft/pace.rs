@@ -338,6 +338,11 @@ impl Pace {
         self.lease() * 2 + self.election()
     }
 
+    /// Returns by how much slow networks and disks have lengthened an election.
+    pub(crate) fn slowness(&self) -> Duration {
+        self.election().saturating_sub(self.timing.lease)
+    }
+
     /// Returns the time that an election gets to succeed.
     pub(crate) fn election(&self) -> Duration {
         self.with_sync(self.timing.lease)

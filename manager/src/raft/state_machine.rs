@@ -13,7 +13,9 @@ use shoal_proto::codec;
 
 use crate::raft::snapshot_file::{SnapshotFile, SnapshotFolder};
 use crate::raft::state::{Requests, State, StateCell};
-use crate::raft::types::{LogId, Outcome, RequestMark, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::types::{
+    Batch, LogId, Outcome, RequestMark, SnapshotMeta, StoredMembership, TypeConfig,
+};
 
 type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
@@ -99,6 +101,26 @@ fn restore(file: &SnapshotFile) -> io::Result<(SnapshotMeta, State)> {
     Ok((meta, state))
 }
 
+/// Size from which an entry is applied on a thread of its own, because the runtime has to read heartbeats meanwhile.
+const LARGE_BYTES: usize = 64 << 10;
+
+impl StateMachine {
+    async fn apply_batch(&mut self, log_id: LogId, batch: &Batch) -> io::Result<Outcome> {
+        let term = log_id.committed_leader_id().term;
+        if batch.encoded_len() < LARGE_BYTES {
+            return Ok(self.state.apply(term, log_id.index, batch.body()));
+        }
+
+        let mut state = self.state.clone();
+        let batch = batch.clone();
+        let applying =
+            blocking::run(move || (state.apply(term, log_id.index, batch.body()), state));
+        let (outcome, state) = applying.await.map_err(io::Error::other)?;
+        self.state = state;
+        Ok(outcome)
+    }
+}
+
 /// Writes a snapshot of the state at the time when the builder was created.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
@@ -176,11 +198,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
                 EntryPayload::Normal(batch) => {
                     self.cell.add_unsaved(batch.encoded_len() as u64);
-                    self.state.apply(
-                        log_id.committed_leader_id().term,
-                        log_id.index,
-                        batch.body(),
-                    )
+                    self.apply_batch(log_id, batch).await?
                 }
             };
             self.state.applied = Some(log_id);

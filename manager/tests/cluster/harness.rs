@@ -64,6 +64,8 @@ pub(crate) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Op
 pub(crate) fn test_spec() -> ClusterSpec {
     ClusterSpec {
         heartbeat_period: Duration::from_millis(400),
+        // The shortest time: a node is down as soon as it is suspect.
+        node_down_after: Some(Duration::from_millis(100)),
         ..ClusterSpec::default()
     }
 }
@@ -465,6 +467,7 @@ impl Agent {
         let hello = wire::Hello {
             description: codec::encode(&description).into(),
             reads_packed: true,
+            reads_parts: false,
             seen_version,
         };
         sender
@@ -545,6 +548,9 @@ async fn listen(
         };
         let mut updates = Vec::new();
         match message {
+            Some(FromManager::Part(_) | FromManager::Heartbeat(_)) => {
+                panic!("this agent has not asked for {message:?}")
+            }
             Some(FromManager::Session(session)) => state.lock().unwrap().session = Some(session),
             Some(FromManager::StatusesAccepted(number)) => state.lock().unwrap().accepted = number,
             Some(message @ (FromManager::Assignments(_) | FromManager::Packed(_))) => {

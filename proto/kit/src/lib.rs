@@ -12,6 +12,7 @@ pub mod identity;
 pub mod join_token;
 pub mod merge;
 pub mod reason;
+pub mod silence;
 pub mod tls;
 pub mod transport;
 

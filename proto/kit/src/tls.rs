@@ -36,9 +36,7 @@ pub use key::{CertificatesError, Identities, KeyError, certificates, identity, p
 pub use listener::{Listener, ListenerOptions, PeerInfo, PeerStream};
 pub use verifier::TrustError;
 
-/// Idle time before a keep-alive message. Together with [`KEEPALIVE_TIMEOUT`], an agent detects the
-/// loss of its manager within three seconds. This leaves time to connect to another manager: the
-/// leader waits 3.5 heartbeat periods before it marks the nodes of a lost manager as down.
+/// Idle time before a keep-alive message.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the response to a keep-alive message.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -18,7 +18,7 @@ pub struct ClusterSpec {
     /// Number of tasks kept for each slot, including terminated ones; 5 by default, as in Swarm.
     pub task_history_limit: u64,
     pub raft: RaftSpec,
-    /// Interval between the heartbeats of an agent. A node counts as down after 2.5 intervals
+    /// Interval between the heartbeats of an agent. A node is suspect after 2.5 intervals
     /// without a heartbeat.
     pub heartbeat_period: Duration,
     /// Validity period of node certificates.
@@ -30,6 +30,9 @@ pub struct ClusterSpec {
     pub auto_lock_managers: bool,
     /// Log driver of tasks whose spec names none.
     pub default_log_driver: Option<LogDriver>,
+    /// Time from the first missed heartbeat until a node is down; `None` selects 12 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_down_after: Option<Duration>,
 }
 
 impl Default for ClusterSpec {
@@ -44,6 +47,7 @@ impl Default for ClusterSpec {
             force_rotate: 0,
             auto_lock_managers: false,
             default_log_driver: None,
+            node_down_after: None,
         }
     }
 }

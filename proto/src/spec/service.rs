@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Labels;
 use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
+use super::volume::VolumeAffinity;
 use crate::platform::go_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,6 +27,9 @@ pub struct ServiceSpec {
     /// Settings for rollbacks; `None` selects the defaults of [`UpdateConfig`].
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
+    /// `None` if the user has not chosen one, which selects `Preferred`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_affinity: Option<VolumeAffinity>,
     /// Whether the request contained the networks outside the task template, as clients did before
     /// API 1.25. The networks are stored in the template, but the API shows them where the user
     /// gave them.
@@ -44,6 +48,16 @@ pub enum ServiceMode {
     Replicated { replicas: u64 },
     /// One task on every suitable node.
     Global,
+}
+
+impl ServiceMode {
+    /// Returns whether each slot is bound to a node.
+    pub const fn is_global(self) -> bool {
+        match self {
+            Self::Replicated { .. } => false,
+            Self::Global => true,
+        }
+    }
 }
 
 impl Default for ServiceMode {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_manager::{ManagerHandle, Watched};
 use shoal_manager_core::change::Object;
 use shoal_manager_core::store::Event;
-use shoal_proto::object::{Network, Node, Service, UpdateState};
+use shoal_proto::object::{Network, Node, Service, Task, UpdateState};
 use shoal_proto::spec::ServiceMode;
 use tokio_util::sync::CancellationToken;
 
@@ -130,8 +130,22 @@ fn cluster_event(change: &Event) -> Option<ClusterEvent> {
                 attributes,
             })
         }
-        Object::Cluster(_) | Object::Task(_) | Object::Attachment(_) => None,
+        Object::Task(_) => change.task_that_left_data().and_then(data_left),
+        Object::Cluster(_) | Object::Attachment(_) => None,
     }
+}
+
+fn data_left(task: &Task) -> Option<ClusterEvent> {
+    let mut attributes = name_only(&task.service_name);
+    attributes.insert("task".to_owned(), task.name());
+    attributes.insert("node".to_owned(), task.data_left_on.as_deref()?.to_owned());
+    attributes.insert("volumes".to_owned(), super::convert::volume_names(task));
+    Some(ClusterEvent {
+        kind: "service",
+        action: "data-left",
+        id: task.service_id.to_string(),
+        attributes,
+    })
 }
 
 /// A rollback that replaces no task begins and ends in one change. Alerts wait for its beginning, so each step
@@ -248,6 +262,12 @@ fn node_changes(before: &Node, after: &Node) -> Option<Attributes> {
         "state",
         before.status.state.as_str(),
         after.status.state.as_str(),
+    );
+    differ(
+        &mut attributes,
+        "suspect",
+        before.status.is_suspect(),
+        after.status.is_suspect(),
     );
     (!attributes.is_empty() || old != new).then_some(attributes)
 }

@@ -9,7 +9,7 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeState, Task, TaskStatus};
-use shoal_proto::spec::{Availability, ServiceMode};
+use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
@@ -33,9 +33,12 @@ const FILTERS: &[&str] = &[
 ];
 
 fn shown(store: &Store, task: &Task) -> model::Task {
-    convert::task(task, |network| {
-        store.network(network).map(|network| &**network)
-    })
+    model::Task {
+        volume_affinity: store.home_of(task).map(|(_, affinity)| affinity),
+        ..convert::task(task, |network| {
+            store.network(network).map(|network| &**network)
+        })
+    }
 }
 
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
@@ -72,8 +75,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
 fn coming(store: &Store, id: ServiceId, current: &[&Arc<Task>]) -> Vec<Task> {
     let service = store.service(id).filter(|service| {
         let status = service.update_status.as_ref();
-        service.spec.mode == ServiceMode::Global
-            && status.is_some_and(|status| status.state.is_running())
+        service.spec.mode.is_global() && status.is_some_and(|status| status.state.is_running())
     });
     let Some(service) = service else {
         return Vec::new();
@@ -205,6 +207,7 @@ mod tests {
     use shoal_manager_core::change::Change;
     use shoal_proto::object::{Node, Service, UpdateStatus};
     use shoal_proto::spec::RegistryAuth;
+    use shoal_proto::spec::ServiceMode;
     use shoal_proto::time::Timestamp;
 
     use super::super::test_store::{self, NODE, SERVICE};

@@ -29,6 +29,9 @@ pub(crate) struct SpecFlags {
     /// Maximum number of tasks per node (0 = unlimited)
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
+    /// Keep tasks on the nodes that have their volumes (default preferred)
+    #[arg(long, value_parser = ["preferred", "required", "none"], value_name = "AFFINITY")]
+    pub(crate) volume_affinity: Option<String>,
     /// Limit CPUs (e.g., 0.5)
     #[arg(long, value_name = "DECIMAL", value_parser = size::nano_cpus)]
     pub(crate) limit_cpu: Option<i64>,

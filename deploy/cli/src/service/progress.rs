@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::exit::fail;
 use crate::look::Look as _;
 use crate::output;
+use crate::tasks::data::left_behind;
 
 use judge::Verdict;
 
@@ -45,6 +46,7 @@ async fn follow(
     rolling_back: bool,
 ) -> anyhow::Result<()> {
     let mut screen = bars::Screen::new(quiet);
+    let mut warnings = Vec::new();
     let watch = async {
         let mut converged_at: Option<Instant> = None;
         loop {
@@ -61,7 +63,8 @@ async fn follow(
                 screen.verify(&format!("Service {id} converged"));
                 return Ok(());
             }
-            let state = observe(context, &service).await?;
+            let state;
+            (state, warnings) = observe(context, &service).await?;
             screen.show(&state.lines());
             if state.converged() {
                 if state.is_job() {
@@ -97,6 +100,7 @@ async fn follow(
     };
 
     screen.finish();
+    warnings.iter().for_each(output::note);
     result
 }
 
@@ -107,7 +111,11 @@ fn monitor_ns(service: &Value) -> i64 {
     }
 }
 
-async fn observe(context: &Context, service: &Value) -> anyhow::Result<judge::State> {
+/// Returns the progress, and the warnings for its end.
+async fn observe(
+    context: &Context,
+    service: &Value,
+) -> anyhow::Result<(judge::State, Vec<String>)> {
     let filters = Filters::default()
         .with("service", service.text("ID"))
         .with("_up-to-date", "true");
@@ -118,5 +126,6 @@ async fn observe(context: &Context, service: &Value) -> anyhow::Result<judge::St
         .json()
         .await?;
     let nodes = context.client.fetch("/nodes").await?;
-    Ok(judge::State::new(service, tasks.items(""), nodes.items("")))
+    let state = judge::State::new(service, tasks.items(""), nodes.items(""));
+    Ok((state, left_behind(service, tasks.items(""))))
 }

@@ -2,9 +2,10 @@
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use shoal_proto::extension::VOLUME_AFFINITY;
 
 use super::flags::{HealthFlags, SpecFlags};
-use crate::look::{Look as _, set, set_some};
+use crate::look::{Look as _, set, set_label, set_some};
 use crate::parse::{pair, words};
 
 /// Path of the container's settings in a service's spec.
@@ -16,6 +17,7 @@ pub(super) fn apply(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
     apply_resources(spec, flags);
     apply_mode(spec, flags)?;
     apply_policies(spec, flags);
+    set_label(spec, VOLUME_AFFINITY, flags.volume_affinity.clone());
     let mode = flags.endpoint_mode.as_deref().map(str::to_ascii_lowercase);
     set_some(spec, "EndpointSpec.Mode", mode);
     set_some(

@@ -4,21 +4,24 @@
 //! Agents repeat reports that were not accepted, and one bad report must not block the others of
 //! its batch.
 
+use shoal_proto::cause::Cause;
 use shoal_proto::control::Report;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::object::{NodeState, NodeStatus, TaskStatus};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use super::outage::Outage;
 use super::{Planned, Reply};
 use crate::change::{Change, Expect, NodePatch, TaskPatch};
-use crate::enforcer;
 use crate::store::Store;
+use crate::store::newer::Restrict;
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
+    let mut outage = None;
     let changes = reports
         .iter()
-        .filter_map(|report| change(store, report, now))
+        .filter_map(|report| change(store, report, &mut outage, now))
         .collect();
     Planned {
         changes,
@@ -26,9 +29,14 @@ pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Plan
     }
 }
 
-fn change(store: &Store, report: &Report, now: Timestamp) -> Option<Change> {
+fn change(
+    store: &Store,
+    report: &Report,
+    outage: &mut Option<Outage>,
+    now: Timestamp,
+) -> Option<Change> {
     match report {
-        Report::Task { node, id, status } => task_status(store, *node, *id, status),
+        Report::Task { node, id, status } => task_status(store, *node, *id, status, now),
         Report::NodeReady {
             id,
             description,
@@ -43,6 +51,7 @@ fn change(store: &Store, report: &Report, now: Timestamp) -> Option<Change> {
                 session_manager: Some(*session_manager),
                 since: since(old, NodeState::Ready, now),
                 restarting: false,
+                silent: false,
             };
             let patch = NodePatch {
                 status: Some(status),
@@ -69,8 +78,28 @@ fn change(store: &Store, report: &Report, now: Timestamp) -> Option<Change> {
                 session_manager: None,
                 since: since(old, *state, now),
                 restarting: false,
+                silent: false,
             };
             Some(patch_session(*id, *session_manager, status))
+        }
+        Report::NodeSilent {
+            id,
+            is_overdue,
+            message,
+            session_manager,
+        } => {
+            let old = ready_status(store, *id, *session_manager)?;
+            let mut status = NodeStatus {
+                silent: true,
+                message: message.clone(),
+                ..old.clone()
+            };
+            if *is_overdue && old.silent {
+                outage
+                    .get_or_insert_with(|| Outage::observe(store, now))
+                    .judge(&mut status, now);
+            }
+            (status != *old).then(|| patch_session(*id, *session_manager, status))
         }
         Report::NodeRestarting {
             id,
@@ -90,14 +119,35 @@ fn change(store: &Store, report: &Report, now: Timestamp) -> Option<Change> {
     }
 }
 
-fn task_status(store: &Store, node: NodeId, id: TaskId, status: &TaskStatus) -> Option<Change> {
+/// Returns the status of a node if it is ready, and its last session was with this manager.
+fn ready_status(store: &Store, id: NodeId, session_manager: u64) -> Option<&NodeStatus> {
+    let status = &store.node(id)?.status;
+    (status.state == NodeState::Ready && status.session_manager == Some(session_manager))
+        .then_some(status)
+}
+
+fn task_status(
+    store: &Store,
+    node: NodeId,
+    id: TaskId,
+    status: &TaskStatus,
+    now: Timestamp,
+) -> Option<Change> {
     let task = store.task(id)?;
     let mut status = status.clone();
     // The agent does not know why the managers have stopped the task.
-    if task.status.message == enforcer::STOPPED && status.error.is_empty() {
+    if task.status.cause() == Some(Cause::Evicted) && status.error.is_empty() {
         status.message.clone_from(&task.status.message);
         status.error.clone_from(&task.status.error);
+        status.cause = Some(Cause::Evicted);
     }
+    status.cause = status.cause();
+    status.cause_since = match status.cause {
+        None => Timestamp::ZERO,
+        cause if cause == task.status.cause() => task.status.cause_since,
+        Some(_) => now,
+    };
+    status.restrict(store.level());
     if task.node_id != Some(node) || !may_report(&status) || !is_news(&task.status, &status) {
         return None;
     }

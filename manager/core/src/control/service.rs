@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
+use shoal_proto::extension::{Extended, VOLUME_AFFINITY};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
@@ -23,12 +24,29 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
     warnings.extend(platform_warning(store, &spec));
+    warnings.extend(spec.unknown_extensions());
+    if !store.allows(Feature::VolumeAffinity) && spec.volume_affinity.take().is_some() {
+        warnings.push(format!(
+            "{VOLUME_AFFINITY} has no effect until all managers are upgraded"
+        ));
+    }
     if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();
         warnings.push("registry credentials are not stored until all managers are upgraded: update the service with \
              --with-registry-auth then".to_owned());
     }
     (spec, warnings)
+}
+
+/// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
+fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let is_default = spec.volume_affinity.is_none() && store.allows(Feature::VolumeAffinity);
+    (is_default && spec.follows_volumes()).then(|| {
+        format!(
+            "if its node is lost or drained, a task moves without the data in its volumes: for a \
+             database, use --volume-affinity required (label {VOLUME_AFFINITY}=required)"
+        )
+    })
 }
 
 /// Returns a warning if no node has a platform of the image.
@@ -83,7 +101,8 @@ pub(super) fn create(
         return Err(name_conflict("service", &spec.name));
     }
 
-    let (spec, warnings) = storable(store, spec);
+    let (spec, mut warnings) = storable(store, spec);
+    warnings.extend(volume_advice(store, &spec));
     let id = ServiceId::generate(ids);
     let service = Service {
         id,

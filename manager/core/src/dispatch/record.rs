@@ -12,6 +12,7 @@ use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template::Values;
 
+use super::backends::Backends;
 use crate::allocator::former_networks;
 use crate::store::Store;
 
@@ -72,6 +73,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
     data_address(old) != data_address(new)
         || hostname(old) != hostname(new)
         || is_reachable(old) != is_reachable(new)
+        || old.status.is_responsive() != new.status.is_responsive()
         || old.ingress_address != new.ingress_address
 }
 
@@ -111,9 +113,10 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
 
 /// Returns the records of a network that are equal for all nodes.
 pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
+    let mut backends = Backends::of(store);
     let mut items: Vec<AssignmentItem> = store
         .tasks_on_network(id)
-        .filter_map(|task| task_endpoint(store, task, id))
+        .filter_map(|task| task_endpoint(&mut backends, task, id))
         .collect();
     let of_tasks = store.tasks_on_network(id).map(|task| task.service_id);
     let named = store.services_on_network(id).map(|known| known.id);
@@ -141,7 +144,7 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
 }
 
 pub(super) fn task_endpoint(
-    store: &Store,
+    backends: &mut Backends<'_>,
     task: &Task,
     network: NetworkId,
 ) -> Option<AssignmentItem> {
@@ -155,12 +158,16 @@ pub(super) fn task_endpoint(
         .find(|attachment| attachment.network == network)?
         .addr?
         .addr();
+    let store = backends.store;
     let id = task.node_id?;
     let node = store.node(id);
     let is_given_up = task.desired_state > TaskState::Running;
     let is_up = node.is_some_and(|node| is_reachable(node));
     let is_wanted = is_up && !is_given_up;
     let serving = task.status.can_serve() && (is_wanted || Flaw::DeadBackends.is_planted());
+    // The task's own names stay, because no other task could answer for them.
+    let is_avoided = node.is_some_and(|node| node.status.is_suspect())
+        && backends.has_responsive(task.service_id, network);
     // The short id is the default host name of a container, and programs pass their host name to
     // others as an address. So other containers must be able to resolve it.
     let container = task.status.container.as_ref().filter(|_| serving);
@@ -183,7 +190,7 @@ pub(super) fn task_endpoint(
             .into_iter()
             .chain(hostname)
             .collect(),
-        serving,
+        serving: serving && !is_avoided,
         lost: is_given_up && !is_up,
         former_ports: former_ports(store, task, network),
     }))

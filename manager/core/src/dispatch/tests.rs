@@ -609,3 +609,39 @@ fn a_node_that_connects_late_gets_the_present_contents() {
         assert_eq!(known, expected);
     }
 }
+
+#[test]
+fn tasks_of_suspect_nodes_serve_only_as_the_last_backends() {
+    let mut world = World::new(2);
+    let net = world.create_network(overlay("net"));
+    let web = world.create(with_task(replicated("web", 2), |task| {
+        task.networks = vec![on(net)]
+    }));
+    world.run();
+    let mut sessions = Sessions::of(world);
+    let changed = |sessions: &mut Sessions| -> BTreeMap<u128, bool> {
+        let records = endpoints(&sessions.told()[&1]);
+        assert!(records.iter().all(|record| !record.lost));
+        records
+            .iter()
+            .map(|record| (record.node.bits(), record.serving))
+            .collect()
+    };
+
+    sessions.world.silence([2], false);
+    assert_eq!(changed(&mut sessions), [(2, false)].into());
+    sessions.world.silence([1], false);
+    assert_eq!(changed(&mut sessions), [(2, true)].into());
+    sessions.world.back(2);
+    assert_eq!(changed(&mut sessions), [(1, false)].into());
+
+    let last = sessions
+        .world
+        .store
+        .tasks_of_service_on(web, NodeId::from_bits(2))
+        .next()
+        .unwrap()
+        .id;
+    sessions.world.report(last, TaskState::Failed);
+    assert_eq!(changed(&mut sessions), [(1, true)].into());
+}

@@ -8,6 +8,7 @@ use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::Task;
 
+use super::backends::{Backends, is_responsive};
 use super::{Items, record};
 use crate::allocator::has_former_networks;
 use crate::change::Object;
@@ -122,6 +123,35 @@ impl Touched {
         }
     }
 
+    /// Adds the tasks of services that have lost their last responsive backend, or got their first. The tasks on
+    /// suspect nodes then enter or leave the load balancers.
+    pub(super) fn spread_backends(&mut self, old: &Store, new: &Store) {
+        let mut changed = BTreeSet::new();
+        for id in &self.tasks {
+            let [before, after] = [old, new].map(|store| {
+                store
+                    .task(*id)
+                    .filter(|task| !task.networks.is_empty() && is_responsive(store, task))
+            });
+            if let Some(task) = before.xor(after) {
+                changed.extend(
+                    task.networks
+                        .iter()
+                        .map(|one| (task.service_id, one.network)),
+                );
+            }
+        }
+
+        for (service, network) in changed {
+            let [before, after] =
+                [old, new].map(|store| Backends::of(store).has_responsive(service, network));
+            if before != after {
+                self.tasks
+                    .extend(new.tasks_of_service(service).map(|task| task.id));
+            }
+        }
+    }
+
     /// Adds the tasks and attachments of changed nodes, because their endpoints change with the
     /// node.
     pub(super) fn spread_nodes(&mut self, old: &Store, new: &Store) {
@@ -161,6 +191,8 @@ pub(super) fn network_items(
                 changed.entry(network).or_default().insert(key, after);
             }
         };
+    let mut old_backends = Backends::of(old);
+    let mut new_backends = Backends::of(new);
     for id in &touched.tasks {
         let networks = |store: &Store| -> Vec<NetworkId> {
             store
@@ -173,12 +205,11 @@ pub(super) fn network_items(
             .chain(networks(new))
             .collect::<BTreeSet<_>>()
         {
-            let item = |store: &Store| {
-                store
-                    .task(*id)
-                    .and_then(|task| record::task_endpoint(store, task, network))
+            let item = |backends: &mut Backends<'_>| {
+                let task = backends.store.task(*id)?;
+                record::task_endpoint(backends, task, network)
             };
-            compare(network, item(old), item(new));
+            compare(network, item(&mut old_backends), item(&mut new_backends));
         }
     }
 

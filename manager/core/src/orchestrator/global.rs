@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Node, NodeState, Service};
+use shoal_proto::object::{Node, Service, Slot};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -86,8 +86,7 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
     for node in nodes {
         let key = SlotKey {
             service: service.id,
-            slot: 0,
-            node: Some(node),
+            slot: Slot::OnNode(node),
         };
         let slot = tasks_in(&draft.store, key);
         if !slot.iter().any(|task| is_runnable(task)) && !is_finished(&slot, draft.now) {
@@ -97,7 +96,7 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
 }
 
 fn fits(eligible: &Eligible, node: &Node) -> bool {
-    node.status.state == NodeState::Ready
+    node.status.is_responsive()
         && node.spec.availability == Availability::Active
         && eligible.matches(node)
 }

@@ -1,16 +1,19 @@
 //! Replicated services: a fixed number of slots.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
-use shoal_proto::object::{Service, Task};
+use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::{has_ended_by_itself, should_restart};
+use crate::scheduler::spread_value;
 use crate::slot::{Slots, fill, is_finished, is_runnable, newest};
+use crate::store::Store;
 
 /// Adds or removes slots until the service has `replicas` of them.
 pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, replicas: u64) {
@@ -26,31 +29,24 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
             fill(draft, service, key, slot, TaskState::Running, false);
             missing -= 1;
         } else {
-            empty.insert(key.slot, slot);
+            empty.insert(key.slot.number(), slot);
         }
     }
 
-    let mut taken = slots.iter().map(|(key, _)| key.slot).peekable();
-    let mut number = 0;
-    while missing > 0 {
-        number += 1;
-        while taken.next_if(|slot| *slot < number).is_some() {}
-        let known = empty.remove(&number);
-        if known.is_some() || taken.peek() != Some(&number) {
+    if missing > 0 {
+        let known = slots.iter().map(|(key, _)| key.slot.number());
+        let mut taken: BTreeSet<u64> = known.filter(|number| !empty.contains_key(number)).collect();
+        let numbers = slots_with_data(&draft.store, service)
+            .into_iter()
+            .chain(1..);
+        let free = numbers.filter(|number| taken.insert(*number));
+        for (_, number) in (0..missing).zip(free) {
             let key = SlotKey {
                 service: service.id,
-                slot: number,
-                node: None,
+                slot: Slot::Numbered(number),
             };
-            fill(
-                draft,
-                service,
-                key,
-                known.unwrap_or_default(),
-                TaskState::Running,
-                false,
-            );
-            missing -= 1;
+            let slot = empty.remove(&number).unwrap_or_default();
+            fill(draft, service, key, slot, TaskState::Running, false);
         }
     }
 
@@ -61,12 +57,23 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
     }
 
     if count > replicas {
-        let filled: Vec<(SlotKey, &[Arc<Task>])> =
-            slots.iter().filter(|(_, slot)| is_filled(slot)).collect();
-        for (_, slot) in surplus(&filled, replicas) {
+        let filled = slots.iter().filter(|(_, slot)| is_filled(slot));
+        for slot in surplus(&draft.store, service, filled, replicas) {
             remove(draft, slot, replicas);
         }
     }
+}
+
+/// Returns the numbers of the slots that have volumes on some node. The slot that was removed last has the newest
+/// data, so it comes first.
+fn slots_with_data(store: &Store, service: &Service) -> Vec<u64> {
+    if !service.spec.follows_volumes() {
+        return Vec::new();
+    }
+
+    let mut homes = Vec::from_iter(store.homes_of_service(service.id));
+    homes.sort_by_key(|(_, home)| home.vacated.map(Reverse));
+    homes.into_iter().map(|(number, _)| number).collect()
 }
 
 fn was_sent_away(task: &Task) -> bool {
@@ -85,40 +92,73 @@ fn remove(draft: &mut Draft<'_>, slot: &[Arc<Task>], replicas: u64) {
     }
 }
 
-/// Returns the slots to remove when a service is scaled down. Slots without a running task come
-/// first, then slots on the nodes with the most tasks of the service.
-fn surplus<'a>(
-    filled: &[(SlotKey, &'a [Arc<Task>])],
-    replicas: u64,
-) -> Vec<(SlotKey, &'a [Arc<Task>])> {
-    let mut on_node: BTreeMap<Option<NodeId>, u64> = BTreeMap::new();
+/// A filled slot of a service that is scaled down.
+struct Filled<'a> {
+    key: SlotKey,
+    tasks: &'a [Arc<Task>],
+    node: Option<NodeId>,
+    is_running: bool,
+    /// Number of slots in the same group that are rather kept.
+    rank: u64,
+}
 
-    // All filled slots, sorted below so that the slots to keep come first. Slots with a running
-    // task come before all others. Within each of these two groups, the first slot on each node
-    // comes before the second slot on any node.
-    let mut order: Vec<(bool, u64, SlotKey, &[Arc<Task>])> = Vec::with_capacity(filled.len());
-    for running in [true, false] {
-        for (key, slot) in filled {
-            let runnable = slot.iter().filter(|task| is_runnable(task));
-            let best = runnable.max_by_key(|task| task.status.state.min(TaskState::Running));
-            let runs = best.is_some_and(|task| task.status.state == TaskState::Running);
-            if runs != running {
-                continue;
-            }
-
-            let rank = on_node
-                .entry(best.and_then(|task| task.node_id))
-                .or_default();
-            order.push((!runs, *rank, *key, *slot));
-            *rank += 1;
+impl<'a> Filled<'a> {
+    fn new((key, tasks): (SlotKey, &'a [Arc<Task>])) -> Self {
+        let runnable = tasks.iter().filter(|task| is_runnable(task));
+        let best = runnable.max_by_key(|task| task.status.state.min(TaskState::Running));
+        Self {
+            key,
+            tasks,
+            node: best.and_then(|task| task.node_id),
+            is_running: best.is_some_and(|task| task.status.state == TaskState::Running),
+            rank: 0,
         }
     }
+}
 
-    order.sort_unstable_by_key(|(waits, rank, key, _)| (*waits, *rank, *key));
+/// Returns the slots to remove when a service is scaled down. Slots without a running task go first. The others
+/// remain spread as the scheduler spreads them: over the values of each preference in order, then over the nodes.
+fn surplus<'a>(
+    store: &Store,
+    service: &Service,
+    filled: impl Iterator<Item = (SlotKey, &'a [Arc<Task>])>,
+    replicas: u64,
+) -> Vec<&'a [Arc<Task>]> {
+    let mut order: Vec<Filled<'_>> = filled.map(Filled::new).collect();
+    order.sort_by_key(|slot| !slot.is_running);
+    interleave(&mut order, |node| node);
+
+    let spread = &service.spec.task.placement.spread;
+    for depth in (1..=spread.len()).rev() {
+        interleave(&mut order, |node| branch(store, node?, &spread[..depth]));
+    }
+
     let kept = usize::try_from(replicas).unwrap_or(usize::MAX);
     order
         .into_iter()
         .skip(kept)
-        .map(|(_, _, key, slot)| (key, slot))
+        .map(|slot| slot.tasks)
         .collect()
+}
+
+/// Returns the values of a node for these preferences.
+fn branch<'a>(store: &'a Store, node: NodeId, spread: &[String]) -> Option<Vec<&'a str>> {
+    let node = store.node(node)?;
+    Some(
+        spread
+            .iter()
+            .map(|descriptor| spread_value(descriptor, node))
+            .collect(),
+    )
+}
+
+/// Puts the first slot of each group of nodes before the second slot of any group. Running slots stay in front.
+fn interleave<G: Ord>(order: &mut [Filled<'_>], group_of: impl Fn(Option<NodeId>) -> G) {
+    let mut counts: BTreeMap<G, u64> = BTreeMap::new();
+    for slot in &mut *order {
+        let count = counts.entry(group_of(slot.node)).or_default();
+        slot.rank = *count;
+        *count += 1;
+    }
+    order.sort_unstable_by_key(|slot| (!slot.is_running, slot.rank, slot.key));
 }

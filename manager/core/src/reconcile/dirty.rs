@@ -231,6 +231,7 @@ fn matters(old: &Node, new: &Node) -> bool {
             .map(|d| (d.hostname.clone(), d.engine_labels.clone()))
     };
     old.status.state != new.status.state
+        || old.status.silent != new.status.silent
         || old.spec != new.spec
         || old.status.addr != new.status.addr
         || old.certificate_role != new.certificate_role

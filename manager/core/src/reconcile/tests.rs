@@ -72,8 +72,7 @@ fn the_end_of_a_task_concerns_its_slot_and_makes_room() {
         dirty.slots.into_iter().collect::<Vec<_>>(),
         [SlotKey {
             service: web,
-            slot: task.slot,
-            node: None
+            slot: task.slot(),
         }]
     );
     assert!(dirty.capacity && dirty.services.is_empty());

@@ -616,3 +616,21 @@ fn a_new_constraint_takes_a_global_task_from_a_paused_node() {
     world.run();
     assert!(world.runnable(agent).is_empty(), "{}", world.show(agent));
 }
+
+#[test]
+fn scaling_down_keeps_the_spread_over_zones() {
+    let mut world = World::new(5);
+    for node in 1..=5 {
+        world.label(node, "zone", if node == 1 { "small" } else { "large" });
+    }
+    let web = world.create(with_task(replicated("web", 16), |task| {
+        task.placement.spread = vec!["node.labels.zone".into()]
+    }));
+    world.run();
+    world.scale(web, 8);
+    world.run();
+    assert_eq!(
+        world.on_nodes(web),
+        [(1, 4), (2, 1), (3, 1), (4, 1), (5, 1)].into()
+    );
+}

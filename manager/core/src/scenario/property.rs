@@ -312,7 +312,7 @@ impl Story {
             .tasks()
             .filter(|task| task.desired_state <= TaskState::Running)
         {
-            let node = task.node_id.filter(|_| task.slot == 0);
+            let node = task.slot().node();
             let (all, started) = slots.entry((task.service_id, task.slot, node)).or_default();
             *all += 1;
             *started += u32::from(task.desired_state == TaskState::Running);

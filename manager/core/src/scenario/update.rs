@@ -10,10 +10,11 @@ mod rollback;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::cause::UNHEALTHY;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::{Task, UNHEALTHY};
+use shoal_proto::object::Task;
 use shoal_proto::spec::{
     EndpointMode, FailureAction, PortConfig, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
     UpdateOrder,

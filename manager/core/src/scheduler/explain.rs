@@ -64,6 +64,16 @@ pub(super) fn explain(cluster: &Cluster, needs: &Needs, bound: Option<Option<usi
     format!("no suitable node: {}", parts.join(", "))
 }
 
+/// Explains why a task does not fit on one node.
+pub(super) fn explain_node(candidate: &Candidate, needs: &Needs) -> Option<String> {
+    let (obstacle, most_free) = obstacle(candidate, needs)?;
+    let count = Count {
+        nodes: 1,
+        most_free,
+    };
+    Some(predicate("the node", &obstacle, &count, needs))
+}
+
 fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
     if !candidate.ready {
         return Some((Obstacle::NotAvailable, 0));
@@ -127,6 +137,12 @@ fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
 fn sentence(obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
     let many = count.nodes != 1;
     let nodes = format!("{} node{}", count.nodes, if many { "s" } else { "" });
+    predicate(&nodes, obstacle, count, needs)
+}
+
+/// Completes a sentence with the subject `nodes`.
+fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
+    let many = count.nodes != 1;
     let (have, most) = if many {
         ("have", "at most ")
     } else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Node, NodeState, Task};
+use shoal_proto::object::{Node, Task};
 use shoal_proto::spec::{Availability, Platform, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -308,6 +308,19 @@ impl Cluster {
             .is_some_and(|candidate| candidate.suits(needs) && candidate.has_room(needs))
     }
 
+    /// Runs `check` as if a responsive node were active. A slot that returns to its volumes is no new work for a
+    /// paused node.
+    pub(super) fn ignoring_pause<T>(
+        &mut self,
+        index: usize,
+        check: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let was_ready = std::mem::replace(&mut self.nodes[index].ready, true);
+        let result = check(self);
+        self.nodes[index].ready = was_ready;
+        result
+    }
+
     /// Reserves the resources of one task on a node.
     pub(super) fn take(&mut self, index: usize, needs: &Needs) -> NodeId {
         let Some(candidate) = self.nodes.get_mut(index) else {
@@ -332,8 +345,7 @@ impl Cluster {
 
 fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
     let usage = store.node_usage(node.id).cloned();
-    let ready =
-        node.status.state == NodeState::Ready && node.spec.availability == Availability::Active;
+    let ready = node.status.is_responsive() && node.spec.availability == Availability::Active;
     let mut nano_cpus = 0;
     let mut memory_bytes = 0;
     if let Some(description) = &node.description {

@@ -48,7 +48,7 @@ impl Tree {
                 continue;
             };
             let (count, branch) = by_value
-                .entry(value_of(descriptor, &candidate.node))
+                .entry(spread_value(descriptor, &candidate.node))
                 .or_default();
             *count += u64::from(candidate.staying());
             branch.push(index);
@@ -118,7 +118,7 @@ fn label_of(descriptor: &str) -> Option<(&str, bool)> {
 
 /// Returns the node's value for a descriptor. Nodes without the label form a branch with the empty
 /// value.
-fn value_of<'a>(descriptor: &str, node: &'a Node) -> &'a str {
+pub(crate) fn spread_value<'a>(descriptor: &str, node: &'a Node) -> &'a str {
     let description = node.description.as_ref();
     match label_of(descriptor) {
         Some((name, true)) => node.spec.labels.get(name).map_or("", String::as_str),

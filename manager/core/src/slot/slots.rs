@@ -28,8 +28,11 @@ impl Slots {
 
     fn read(store: &Store, service: ServiceId) -> Self {
         let mut tasks: Vec<Arc<Task>> = store.tasks_of_service(service).cloned().collect();
-        if tasks.first().is_some_and(|task| task.slot == 0) {
-            tasks.sort_by_key(|task| (task.slot, task.node_id, task.id));
+        if tasks
+            .first()
+            .is_some_and(|task| task.slot().node().is_some())
+        {
+            tasks.sort_by_key(|task| (task.slot(), task.id));
         }
 
         let mut places: Vec<(SlotKey, Range<usize>)> = Vec::with_capacity(tasks.len());

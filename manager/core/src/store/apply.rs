@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
 use shoal_proto::spec::{Labels, LogDriver, TaskSpec};
 use shoal_proto::task_state::TaskState;
@@ -178,7 +179,11 @@ impl Store {
                 }
 
                 let after = Arc::new(after);
+                let had_homes = self.allows(Feature::VolumeAffinity);
                 self.cluster = Some(Arc::clone(&after));
+                if !had_homes && self.allows(Feature::VolumeAffinity) {
+                    self.find_homes();
+                }
                 self.record(before.map(event_of), Some(event_of(after)));
             }
             Object::Node(node) => return self.set_node(now, Node::clone(node)),
@@ -305,6 +310,7 @@ impl Store {
             after.running_since = now;
         }
 
+        self.track_home(before.as_deref(), &mut after);
         self.index.task_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.tasks.insert(after.id, Arc::clone(&after));
@@ -381,6 +387,7 @@ impl Store {
             ended_at: Timestamp::ZERO,
             default_log_driver: self.default_log_driver(service),
             service_labels: self.service_labels(service),
+            data_left_on: None,
         };
         self.set_task(now, task)
     }
@@ -608,6 +615,7 @@ impl Store {
             return Ok(None);
         };
         self.index.service_changed(Some(&service), None)?;
+        self.forget_homes(id);
         Ok(Some(service))
     }
 

@@ -1,6 +1,7 @@
 //! The latest changes, for components that follow the store.
 
 use imbl::Vector;
+use shoal_proto::object::Task;
 
 use crate::change::{Object, ObjectKey};
 
@@ -19,6 +20,15 @@ pub struct Event {
 }
 
 impl Event {
+    /// Returns the task if this change has placed it on another node than its volumes.
+    pub fn task_that_left_data(&self) -> Option<&Task> {
+        match (&self.before, &self.after) {
+            (Some(Object::Task(before)), _) if before.data_left_on.is_some() => None,
+            (_, Some(Object::Task(task))) if task.data_left_on.is_some() => Some(task),
+            _ => None,
+        }
+    }
+
     /// Returns the key of the changed object. The result is never `None` in practice, because every
     /// event contains the object before or after the change.
     pub fn key(&self) -> Option<ObjectKey> {

@@ -13,6 +13,9 @@
 
 mod fields;
 
+use std::sync::Arc;
+
+use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, Service};
@@ -100,6 +103,23 @@ pub fn restrict(store: &Store, changes: &mut [Change]) {
     }
 }
 
+/// A lower level has stored the labels of settings, but not their typed fields. An older release has also accepted
+/// invalid values, which stay without effect.
+fn extended<S: Extended + Clone>(spec: &S) -> S {
+    spec.clone()
+        .with_extensions()
+        .unwrap_or_else(|_| spec.clone())
+}
+
+fn raise_service(service: &Service) -> Option<Change> {
+    let raised = Service {
+        spec: extended(&service.spec),
+        previous_spec: service.previous_spec.as_deref().map(extended).map(Arc::new),
+        ..service.clone()
+    };
+    (has_newer_fields(service) || raised != *service).then(|| Change::update(raised))
+}
+
 /// Returns the changes that raise the level of the cluster. They have to be applied in one entry.
 /// Returns none if the cluster has the level.
 pub fn raise(store: &Store, level: u32) -> Vec<Change> {
@@ -108,6 +128,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     };
     let raised = Cluster {
         level,
+        spec: extended(&cluster.spec),
         ..Cluster::clone(cluster)
     };
 
@@ -123,8 +144,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     });
     let services = store
         .services()
-        .filter(|service| has_newer_fields(service))
-        .map(|service| Change::update(Service::clone(service)));
+        .filter_map(|service| raise_service(service));
     std::iter::once(Change::update(raised))
         .chain(nodes)
         .chain(services)

@@ -6,6 +6,7 @@
 //! the tasks share their specs again.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,8 @@ use shoal_proto::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::Store;
 use super::log::ChangeLog;
+use super::{Home, Store};
 use crate::change::{ApplyError, Object};
 
 /// Number of tasks in one chunk.
@@ -29,7 +30,11 @@ enum Chunk {
     Header(Header),
     Object(Object),
     Tasks(Tasks),
-    End { chunks: u64 },
+    /// Homes by service and slot. They exist from level 3.
+    Homes(Vec<((ServiceId, u64), Home)>),
+    End {
+        chunks: u64,
+    },
 }
 
 /// State of the store that is not part of an object.
@@ -78,6 +83,8 @@ struct TaskRecord {
     default_log_driver: Option<Arc<LogDriver>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     service_labels: Option<Arc<Labels>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_left_on: Option<Arc<str>>,
 }
 
 impl TaskRecord {
@@ -103,6 +110,7 @@ impl TaskRecord {
             ended_at,
             default_log_driver,
             service_labels,
+            data_left_on,
         } = task.clone();
         let service_name = service_name.to_string();
         Self {
@@ -126,6 +134,7 @@ impl TaskRecord {
             ended_at,
             default_log_driver,
             service_labels,
+            data_left_on,
         }
     }
 
@@ -151,6 +160,7 @@ impl TaskRecord {
             ended_at: self.ended_at,
             default_log_driver: self.default_log_driver,
             service_labels: self.service_labels,
+            data_left_on: self.data_left_on,
         }
     }
 }
@@ -168,6 +178,9 @@ enum Stage {
     Objects(std::vec::IntoIter<Object>),
     Tasks {
         after: Option<(ServiceId, u64, TaskId)>,
+    },
+    Homes {
+        after: Bound<(ServiceId, u64)>,
     },
     End,
     Done,
@@ -216,14 +229,14 @@ impl Store {
         &self,
         after: Option<(ServiceId, u64, TaskId)>,
     ) -> Option<(Tasks, (ServiceId, u64, TaskId))> {
-        let start = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut chunk = Tasks::default();
         let mut places: BTreeMap<*const TaskSpec, usize> = BTreeMap::new();
         let mut last = None;
         for key in self
             .index
             .by_slot
-            .range((start, std::ops::Bound::Unbounded))
+            .range((start, Bound::Unbounded))
             .take(TASKS)
         {
             last = Some(*key);
@@ -260,8 +273,25 @@ impl Iterator for SnapshotChunks {
                         *after = Some(last);
                         break Chunk::Tasks(tasks);
                     }
-                    None => self.stage = Stage::End,
+                    None => {
+                        self.stage = Stage::Homes {
+                            after: Bound::Unbounded,
+                        }
+                    }
                 },
+                Stage::Homes { after } => {
+                    let homes = self
+                        .store
+                        .homes
+                        .range((*after, Bound::Unbounded))
+                        .take(TASKS);
+                    let homes: Vec<_> = homes.map(|(key, home)| (*key, home.clone())).collect();
+                    if let Some((last, _)) = homes.last() {
+                        *after = Bound::Excluded(*last);
+                        break Chunk::Homes(homes);
+                    }
+                    self.stage = Stage::End;
+                }
                 Stage::End => {
                     self.stage = Stage::Done;
                     break Chunk::End {
@@ -357,6 +387,7 @@ impl Restore {
                         .map_err(contradiction)?;
                 }
             }
+            Chunk::Homes(homes) => self.store.homes.extend(homes),
             Chunk::End { chunks } if chunks == number => self.complete = true,
             Chunk::End { .. } => return Err(RestoreError::Incomplete { chunks: number }),
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use shoal_proto::object::{Service, Task, UpdateStatus};
-use shoal_proto::spec::{Availability, ServiceMode};
+use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -23,7 +23,7 @@ pub(super) fn taking_part<'a>(
     slots: &'a Slots,
 ) -> Vec<(SlotKey, &'a [Arc<Task>])> {
     let is_paused = |key: &SlotKey| {
-        let node = key.node.and_then(|id| store.node(id));
+        let node = key.slot.node().and_then(|id| store.node(id));
         node.is_some_and(|node| node.spec.availability == Availability::Pause)
     };
     let is_placed = |task: &Arc<Task>| {
@@ -31,7 +31,8 @@ pub(super) fn taking_part<'a>(
     };
     let eligible = Eligible::new(service);
     let is_left = |key: &SlotKey, slot: &[Arc<Task>]| {
-        key.node
+        key.slot
+            .node()
             .is_some_and(|id| !eligible.keeps(store.node(id).map(Arc::as_ref)))
             && !slot.iter().any(|task| is_runnable(task))
     };
@@ -49,5 +50,5 @@ pub(super) fn is_catching_up(service: &Service, status: &UpdateStatus, slots: &S
             && task.running_since != Timestamp::ZERO
             && task.running_since < status.started_at
     };
-    service.spec.mode == ServiceMode::Global && slots.tasks().iter().any(ran_before)
+    service.spec.mode.is_global() && slots.tasks().iter().any(ran_before)
 }

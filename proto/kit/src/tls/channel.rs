@@ -88,6 +88,19 @@ impl Default for DialOptions {
     }
 }
 
+impl DialOptions {
+    /// Returns the options for the session of an agent. The agent watches its manager itself, and tells a silent
+    /// manager from a stall of its own. Short keep-alives cannot, and would cut all agents off a busy manager.
+    pub fn for_sessions() -> Self {
+        Self {
+            connect_timeout: Duration::from_secs(2),
+            keepalive_interval: Duration::from_secs(60),
+            keepalive_timeout: Duration::from_secs(30),
+            ..Self::default()
+        }
+    }
+}
+
 /// A TLS connection to a verified manager.
 pub type ManagerStream = TlsStream<Connection>;
 

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use ipnet::Ipv4Net;
 use shoal_manager_core::store::Store;
 use shoal_node::control::{InitRequest, JoinRequest};
+use shoal_proto::extension::Extended;
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, LogDriver, RaftSpec};
 
@@ -63,7 +64,7 @@ pub(crate) fn cluster_spec(
     let history = spec.orchestration.task_history_retention_limit;
     let history = history.map_or(base.task_history_limit, i64::cast_unsigned);
     let or_base = |given: Duration, base: Duration| if given.is_zero() { base } else { given };
-    Ok(ClusterSpec {
+    let converted = ClusterSpec {
         name: if spec.name.is_empty() {
             base.name.clone()
         } else {
@@ -88,7 +89,13 @@ pub(crate) fn cluster_spec(
             name: driver.name,
             options: driver.options,
         }),
-    })
+        node_down_after: None,
+    };
+    // The API's answer has no place for warnings.
+    for warning in converted.unknown_extensions() {
+        tracing::warn!("{warning}");
+    }
+    Ok(converted.with_extensions()?)
 }
 
 /// Returns the error for a request that enables autolock. Autolock would protect the key of a

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_proto::extension::Extended;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, FailureAction, NetworkAttachmentSpec, PortConfig, Protocol,
@@ -26,7 +27,8 @@ pub(crate) fn service_spec(
     let resources = template.resources.as_ref();
     let lone_amount =
         resources.is_some_and(|given| given.limits.is_some() != given.reservations.is_some());
-    Ok(ServiceSpec {
+    let converted = ServiceSpec {
+        volume_affinity: None,
         name: spec.name,
         labels: spec.labels,
         task: Arc::new(task::task_spec(template, resolve)?),
@@ -42,7 +44,8 @@ pub(crate) fn service_spec(
         endpoint: endpoint_spec(&spec.endpoint_spec.unwrap_or_default())?,
         networks_beside,
         lone_amount,
-    })
+    };
+    Ok(converted.with_extensions()?)
 }
 
 fn mode(mode: &model::ServiceMode) -> Result<ServiceMode, ApiError> {

@@ -306,7 +306,7 @@ pub(crate) fn task<'a>(
             timestamp: status.timestamp.to_string(),
             state: status.state.as_str().to_owned(),
             message: status.message.clone(),
-            err: status.error.clone(),
+            err: task_error(task),
             container_status: status
                 .container
                 .as_ref()
@@ -327,7 +327,28 @@ pub(crate) fn task<'a>(
             None => Vec::new(),
         },
         volumes: None,
+        volume_affinity: None,
+        data_left_on: task.data_left_on.as_deref().map(str::to_owned),
     }
+}
+
+/// Returns the names of a task's local volumes, as its spec has them.
+pub(crate) fn volume_names(task: &Task) -> String {
+    let volumes = task.spec.container.local_volumes();
+    Vec::from_iter(volumes.map(|mount| mount.source.as_str())).join(", ")
+}
+
+/// The error is the only text of a task that the stock CLI shows, so it also tells of data that was left behind.
+fn task_error(task: &Task) -> String {
+    let error = &task.status.error;
+    let Some(node) = &task.data_left_on else {
+        return error.clone();
+    };
+    let separator = if error.is_empty() { "" } else { "; " };
+    format!(
+        "{error}{separator}data stayed on {node}, in volume {}",
+        volume_names(task)
+    )
 }
 
 #[cfg(test)]

@@ -147,6 +147,12 @@ pub(crate) struct Task {
     pub generic_resources: Vec<GenericResource>,
     /// Always `null`, because Shoal does not support cluster volumes.
     pub volumes: Option<Value>,
+    /// Shoal's own: `preferred` or `required` if the slot returns to the node with its volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_affinity: Option<shoal_proto::spec::VolumeAffinity>,
+    /// Shoal's own: the name of the node with the slot's volumes, if the task was placed elsewhere.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_left_on: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Cluster, Network, Node, NodeDescription, Service, UpdateStatus};
+use shoal_proto::object::{
+    Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
+};
+use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
 use crate::change::{Change, Object};
@@ -32,9 +35,14 @@ impl Restrict for Change {
     fn restrict(&mut self, level: u32) {
         match self {
             Self::Put { object, .. } => object.restrict(level),
-            Self::Node { patch, .. } => patch.description.restrict(level),
+            Self::Node { patch, .. } => {
+                patch.description.restrict(level);
+                patch.status.restrict(level);
+            }
             Self::Service { patch, .. } => patch.update_status.restrict(level),
-            Self::Delete { .. } | Self::NewTask(_) | Self::Task { .. } => {}
+            Self::NewTask(task) => task.status.restrict(level),
+            Self::Task { patch, .. } => patch.status.restrict(level),
+            Self::Delete { .. } => {}
         }
     }
 }
@@ -46,13 +54,17 @@ impl Restrict for Object {
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
             Self::Network(network) => network.restrict(level),
-            Self::Task(_) | Self::Secret(_) | Self::Config(_) | Self::Attachment(_) => {}
+            Self::Task(task) => task.restrict(level),
+            Self::Secret(_) | Self::Config(_) | Self::Attachment(_) => {}
         }
     }
 }
 
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
+        if !Feature::SuspectNodes.is_in(level) {
+            self.spec.node_down_after = None;
+        }
         if !Feature::Recoveries.is_in(level) {
             self.recovery = None;
         }
@@ -62,6 +74,7 @@ impl Restrict for Cluster {
 impl Restrict for Node {
     fn restrict(&mut self, level: u32) {
         self.description.restrict(level);
+        self.status.restrict(level);
     }
 }
 
@@ -77,11 +90,50 @@ impl Restrict for NodeDescription {
 /// Registry credentials are not removed here, because the user needs a warning (`control::service`).
 impl Restrict for Service {
     fn restrict(&mut self, level: u32) {
+        self.spec.restrict(level);
+        self.previous_spec.restrict(level);
         self.update_status.restrict(level);
         if !Feature::ServiceDetails.is_in(level) {
             self.spec.lone_amount = false;
             self.image_since = Timestamp::ZERO;
             self.previous_image_since = Timestamp::ZERO;
+        }
+    }
+}
+
+impl Restrict for ServiceSpec {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::VolumeAffinity.is_in(level) {
+            self.volume_affinity = None;
+        }
+    }
+}
+
+impl Restrict for NodeStatus {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::SuspectNodes.is_in(level) {
+            self.silent = false;
+        }
+    }
+}
+
+impl Restrict for Task {
+    fn restrict(&mut self, level: u32) {
+        self.status.restrict(level);
+        if !Feature::VolumeAffinity.is_in(level) {
+            self.data_left_on = None;
+        }
+    }
+}
+
+impl Restrict for TaskStatus {
+    fn restrict(&mut self, level: u32) {
+        if !Feature::Causes.is_in(level) {
+            self.cause = None;
+            self.cause_since = Timestamp::ZERO;
+        }
+        if !Feature::VolumeAffinity.is_in(level) {
+            self.has_shared_volumes = false;
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Tests of the fields that release 485eb5d does not know.
 
-use std::sync::Arc;
-
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{NodeDescription, Recovery, UpdateStatus};
 use shoal_proto::spec::RegistryAuth;

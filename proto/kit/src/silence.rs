@@ -1,9 +1,9 @@
-//! Measures for how long an agent has been silent.
+//! Measures for how long the other side of a session has been silent.
 //!
 //! ## Design notes
-//! A manager that was overloaded or suspended finds its timers expired before it has read the heartbeats that
-//! arrived meanwhile. If it declared these nodes down, replacing their tasks would add to its load. So a timer
-//! that fires late starts the measurement again, but only once.
+//! A process that was overloaded or suspended finds its timers expired before it has read the messages that arrived
+//! meanwhile. Giving up on the other side would add to its load. So a timer that fires late starts the measurement
+//! again, but only once.
 
 use std::time::Duration;
 
@@ -13,27 +13,31 @@ use tokio::time::Instant;
 const LATE: u32 = 10;
 
 #[derive(Debug)]
-pub(super) struct Silence {
+pub struct Silence {
     since: Instant,
     was_excused: bool,
 }
 
 impl Silence {
-    pub(super) fn begin() -> Self {
+    pub fn begin() -> Self {
         Self {
             since: Instant::now(),
             was_excused: false,
         }
     }
 
+    pub const fn since(&self) -> Instant {
+        self.since
+    }
+
     /// Returns the time at which the silence reaches `limit`.
-    pub(super) fn end(&self, limit: Duration) -> Instant {
+    pub fn end(&self, limit: Duration) -> Instant {
         self.since + limit
     }
 
-    /// Returns whether a silence that has reached `limit` may be the fault of this manager. If so, it
+    /// Returns whether a silence that has reached `limit` may be the fault of this process. If so, it
     /// begins again.
-    pub(super) fn is_excused(&mut self, limit: Duration) -> bool {
+    pub fn is_excused(&mut self, limit: Duration) -> bool {
         let now = Instant::now();
         if self.was_excused || now <= self.end(limit) + limit / LATE {
             return false;

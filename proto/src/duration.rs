@@ -14,7 +14,7 @@ const UNITS: [(&str, f64); 8] = [
 ];
 
 /// Parses a duration such as `1m30s` into nanoseconds.
-pub(crate) fn nanoseconds(text: &str) -> Result<i64, String> {
+pub fn nanoseconds(text: &str) -> Result<i64, String> {
     let invalid = || {
         format!(
             "invalid duration '{text}' (expected numbers with units ns, us, ms, s, m or h, for \
@@ -89,7 +89,7 @@ fn scaled(number: &str, scale: f64) -> Option<i64> {
 }
 
 /// Formats a duration as Go does: `1h0m0s`, `1.5s`, `200ms`.
-pub(crate) fn show(nanoseconds: i64) -> String {
+pub fn show(nanoseconds: i64) -> String {
     let magnitude = nanoseconds.unsigned_abs();
     let mut text = String::new();
     if nanoseconds < 0 {

@@ -1,0 +1,131 @@
+//! The signs of life in a session: the agent's heartbeats, and the manager's answers.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, PollNext};
+use futures::{Stream, StreamExt};
+use shoal_kit::silence::Silence;
+use shoal_proto::wire::agent_message::Message;
+use shoal_proto::wire::{AgentMessage, AllowsImageRequest, Heartbeat, SessionState};
+use tokio::sync::watch;
+
+use crate::attachments::Client;
+
+/// Time that a manager of a small cluster has for its answer. The rest of a node's time until it is suspect is
+/// enough to connect to another manager.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Period until the manager names one, and the time between two probes.
+const FIRST_PERIOD: Duration = Duration::from_secs(1);
+
+/// Sends heartbeats, and watches whether the manager lives.
+pub(crate) struct Heartbeats {
+    period: watch::Sender<Duration>,
+    heard: Silence,
+    /// The answers to probes; `None` if the manager answers heartbeats.
+    probes: Option<BoxStream<'static, ()>>,
+}
+
+impl Heartbeats {
+    pub(crate) fn new() -> Self {
+        Self {
+            period: watch::Sender::new(FIRST_PERIOD),
+            heard: Silence::begin(),
+            probes: None,
+        }
+    }
+
+    /// Adds heartbeats to the agent's messages. The connection takes a due heartbeat first, whatever else waits.
+    pub(crate) fn add_to<S>(&self, messages: S) -> impl Stream<Item = AgentMessage> + use<S>
+    where
+        S: Stream<Item = AgentMessage>,
+    {
+        let beats = stream::unfold(self.period.subscribe(), next_beat);
+        stream::select_with_strategy(beats, messages, |(): &mut ()| PollNext::Left)
+    }
+
+    /// Adopts the manager's settings.
+    pub(crate) fn follow(&mut self, state: &SessionState, client: &Client) {
+        let millis = state.heartbeat_period_ms.clamp(20, 3_600_000);
+        self.period.send_replace(Duration::from_millis(millis));
+        if !state.answers_heartbeats && self.probes.is_none() {
+            self.probes = Some(stream::unfold(client.clone(), probe).boxed());
+        }
+    }
+
+    /// Records a message of the manager.
+    pub(crate) fn hear(&mut self) {
+        self.heard = Silence::begin();
+    }
+
+    /// Waits until the manager has been silent for too long. The caller may drop the future.
+    pub(crate) async fn silence(&mut self, slack: Duration) {
+        let limit = *self.period.borrow() + ANSWER + slack;
+        loop {
+            let probes = &mut self.probes;
+            tokio::select! {
+                biased;
+                Some(()) = async { probes.as_mut()?.next().await } => self.hear(),
+                () = tokio::time::sleep_until(self.heard.end(limit)) => {
+                    if !self.heard.is_excused(limit) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn next_beat(
+    mut period: watch::Receiver<Duration>,
+) -> Option<(AgentMessage, watch::Receiver<Duration>)> {
+    let pause = *period.borrow_and_update();
+    tokio::select! {
+        () = tokio::time::sleep(pause) => {}
+        changed = period.changed() => changed.ok()?,
+    }
+    let message = Some(Message::Heartbeat(Heartbeat {}));
+    Some((AgentMessage { message }, period))
+}
+
+/// Managers below level 3 answer no heartbeats. They refuse this empty request at once, which shows that they live.
+async fn probe(mut client: Client) -> Option<((), Client)> {
+    loop {
+        tokio::time::sleep(FIRST_PERIOD).await;
+        let answer = client.allows_image(AllowsImageRequest::default()).await;
+        // A status with a source comes from the transport, not from the manager.
+        if answer.err().is_none_or(|status| status.source().is_none()) {
+            return Some(((), client));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_overtakes_waiting_messages() {
+        let heartbeats = Heartbeats::new();
+        let mut sent = heartbeats
+            .add_to(stream::repeat(AgentMessage::default()))
+            .boxed();
+        assert_eq!(sent.next().await.unwrap().message, None);
+        tokio::time::sleep(FIRST_PERIOD).await;
+        assert_eq!(
+            sent.next().await.unwrap().message,
+            Some(Message::Heartbeat(Heartbeat {}))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_of_the_agent_is_not_blamed_on_the_manager() {
+        let mut heartbeats = Heartbeats::new();
+        tokio::time::advance(Duration::from_secs(60)).await;
+        let awake = Instant::now();
+        heartbeats.silence(Duration::from_secs(5)).await;
+        assert_eq!(awake.elapsed(), Duration::from_secs(8));
+    }
+}

@@ -1,0 +1,21 @@
+//! Finds out where the volumes of a task keep their data.
+
+use shoal_engine::Engine;
+use shoal_proto::error::Failure;
+use shoal_proto::spec::is_on_own_disk;
+use shoal_proto::template::Values;
+
+/// Returns whether the volumes that look local in the task's spec were all created beforehand on shared storage.
+pub(super) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<bool, Failure> {
+    let container = &values.task.spec.container;
+    for mount in container.local_volumes() {
+        let name = values
+            .expand(&mount.source)
+            .map_err(|error| Failure::internal(&error))?;
+        let volume = engine.volumes().inspect(&name).await?;
+        if is_on_own_disk(&volume.driver, &volume.options.unwrap_or_default()) {
+            return Ok(false);
+        }
+    }
+    Ok(container.has_local_volumes())
+}

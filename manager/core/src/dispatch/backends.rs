@@ -1,0 +1,44 @@
+//! Decides whether tasks on suspect nodes get traffic. They do only as the last backends of their service, because a
+//! silent node may still serve, and a service without backends surely does not.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::id::{NetworkId, ServiceId};
+use shoal_proto::object::Task;
+use shoal_proto::task_state::TaskState;
+
+use crate::store::Store;
+
+/// Returns whether a task serves on a node that sends heartbeats.
+pub(super) fn is_responsive(store: &Store, task: &Task) -> bool {
+    task.status.can_serve()
+        && task.desired_state <= TaskState::Running
+        && task
+            .node_id
+            .and_then(|id| store.node(id))
+            .is_some_and(|node| node.status.is_responsive())
+}
+
+/// Remembers the answers for one version of the store, because each may need all tasks of a service.
+pub(super) struct Backends<'a> {
+    pub(super) store: &'a Store,
+    known: BTreeMap<(ServiceId, NetworkId), bool>,
+}
+
+impl<'a> Backends<'a> {
+    pub(super) const fn of(store: &'a Store) -> Self {
+        Self {
+            store,
+            known: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether a service can do without its tasks on suspect nodes.
+    pub(super) fn has_responsive(&mut self, service: ServiceId, network: NetworkId) -> bool {
+        let store = self.store;
+        let is_attached = |task: &Task| task.networks.iter().any(|one| one.network == network);
+        let mut tasks = store.tasks_of_service(service);
+        let search = || tasks.any(|task| is_attached(task) && is_responsive(store, task));
+        *self.known.entry((service, network)).or_insert_with(search)
+    }
+}

@@ -1,0 +1,144 @@
+//! Settings that Docker lacks.
+//!
+//! ## Design notes
+//! The stock CLI drops unknown JSON fields when it updates an object. So such a setting travels as the label
+//! `shoal.NAME`, which the flag `--NAME` sets. The API parses the labels into typed fields, and planners read
+//! only these.
+
+use std::time::Duration;
+
+use crate::duration;
+use crate::error::Failure;
+use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
+
+pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
+pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
+
+/// A setting of a spec of the type `S`.
+pub struct Extension<S> {
+    pub label: &'static str,
+    /// The valid values, for errors and for the manual.
+    pub values: &'static str,
+    /// Sets the typed field. Returns `None` for an invalid value.
+    set: fn(&mut S, &str) -> Option<()>,
+}
+
+/// A spec with settings in its labels.
+pub trait Extended: Sized + 'static {
+    const EXTENSIONS: &'static [Extension<Self>];
+
+    fn labels(&self) -> &Labels;
+
+    /// Sets the typed fields that the labels name. Fails if a value is invalid.
+    fn with_extensions(mut self) -> Result<Self, Failure> {
+        for Extension { label, values, set } in Self::EXTENSIONS {
+            if let Some(text) = self.labels().get(*label).cloned()
+                && set(&mut self, text.trim()).is_none()
+            {
+                return Err(Failure::invalid(format!(
+                    "invalid value {text:?} of {label}: expected {values}"
+                )));
+            }
+        }
+        Ok(self)
+    }
+
+    /// Returns a warning for each label that looks like a setting, but is none.
+    fn unknown_extensions(&self) -> Vec<String> {
+        let known = Vec::from_iter(Self::EXTENSIONS.iter().map(|extension| extension.label));
+        let names = known.join(", ");
+        self.labels()
+            .keys()
+            .filter(|label| label.starts_with("shoal.") && !known.contains(&label.as_str()))
+            .map(|label| format!("label {label:?} has no effect: the known settings are {names}"))
+            .collect()
+    }
+}
+
+impl Extended for ServiceSpec {
+    const EXTENSIONS: &'static [Extension<Self>] = &[Extension {
+        label: VOLUME_AFFINITY,
+        values: "preferred, required or none",
+        set: set_volume_affinity,
+    }];
+
+    fn labels(&self) -> &Labels {
+        &self.labels
+    }
+}
+
+impl Extended for ClusterSpec {
+    const EXTENSIONS: &'static [Extension<Self>] = &[Extension {
+        label: NODE_DOWN_AFTER,
+        values: "a duration from 100ms to 24h",
+        set: set_node_down_after,
+    }];
+
+    fn labels(&self) -> &Labels {
+        &self.labels
+    }
+}
+
+fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.volume_affinity = Some(match text.to_ascii_lowercase().as_str() {
+        "preferred" => VolumeAffinity::Preferred,
+        "required" => VolumeAffinity::Required,
+        "none" => VolumeAffinity::None,
+        _ => return None,
+    });
+    Some(())
+}
+
+fn set_node_down_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let time = Duration::from_nanos(duration::nanoseconds(text).ok()?.try_into().ok()?);
+    let valid = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+    valid
+        .contains(&time)
+        .then(|| spec.node_down_after = Some(time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(label: &str, value: &str) -> ClusterSpec {
+        ClusterSpec {
+            labels: [(label.to_owned(), value.to_owned())].into(),
+            ..ClusterSpec::default()
+        }
+    }
+
+    #[test]
+    fn a_label_sets_its_field_and_a_bad_value_is_refused() {
+        let spec = cluster(NODE_DOWN_AFTER, "1m30s\r")
+            .with_extensions()
+            .unwrap();
+        assert_eq!(spec.node_down_after, Some(Duration::from_secs(90)));
+        for bad in ["", "0", "12", "-5s", "25h", "soon"] {
+            let refusal = cluster(NODE_DOWN_AFTER, bad).with_extensions().unwrap_err();
+            assert!(refusal.message.contains(NODE_DOWN_AFTER), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn only_unknown_labels_of_shoal_get_a_warning() {
+        let labels = [NODE_DOWN_AFTER, "team", "shoal.node-down"];
+        let warnings = labels.map(|label| cluster(label, "5s").unknown_extensions().len());
+        assert_eq!(warnings, [0, 0, 1]);
+    }
+
+    #[test]
+    fn the_manual_names_every_setting() {
+        fn check<S: Extended>() {
+            let page = include_str!("../../deploy/docs/settings.md");
+            for Extension { label, values, .. } in S::EXTENSIONS {
+                assert!(
+                    page.contains(&format!("| `{label}` | {values} |")),
+                    "{label}"
+                );
+            }
+        }
+        check::<ServiceSpec>();
+        check::<ClusterSpec>();
+    }
+}

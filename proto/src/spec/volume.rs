@@ -1,0 +1,113 @@
+//! The volumes that tie a slot to a node.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ContainerSpec, Mount, MountKind, ServiceSpec};
+
+/// File systems that keep no data on the disk of the node that mounts them.
+const NOT_ON_DISK: [&str; 16] = [
+    "9p",
+    "beegfs",
+    "ceph",
+    "cifs",
+    "davfs",
+    "efs",
+    "fuse",
+    "gfs2",
+    "glusterfs",
+    "lustre",
+    "nfs",
+    "nfs4",
+    "ocfs2",
+    "smb3",
+    "tmpfs",
+    "virtiofs",
+];
+
+/// How firmly a slot stays on the node that has its volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VolumeAffinity {
+    /// Volumes play no part in the placement, as in Swarm.
+    None,
+    /// The slot moves only for a drain, a constraint, or a node that stays lost.
+    #[default]
+    Preferred,
+    /// The slot never moves.
+    Required,
+}
+
+/// Returns whether a volume with this driver and these options keeps its data on the node's own disk.
+pub fn is_on_own_disk(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    let kind = options.get("type").and_then(|kind| kind.split('.').next());
+    matches!(driver, "" | "local") && kind.is_none_or(|kind| !NOT_ON_DISK.contains(&kind))
+}
+
+impl Mount {
+    /// Returns whether the next task of the slot needs the same node to find the data of this mount.
+    fn is_local_volume(&self) -> bool {
+        let is_per_task = self.source.contains(".Task.ID") || self.source.contains(".Task.Name");
+        self.kind == MountKind::Volume
+            && !self.read_only
+            && !self.source.is_empty()
+            && !is_per_task
+            && is_on_own_disk(&self.volume_driver, &self.volume_options)
+    }
+}
+
+impl ContainerSpec {
+    /// Returns the mounts of writable named volumes on the node's own disk.
+    pub fn local_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().filter(|mount| mount.is_local_volume())
+    }
+
+    pub fn has_local_volumes(&self) -> bool {
+        self.local_volumes().next().is_some()
+    }
+}
+
+impl ServiceSpec {
+    /// Returns the affinity of a task of this service. During an update, its container may be of an older spec.
+    pub fn affinity_of(&self, container: &ContainerSpec) -> VolumeAffinity {
+        if self.mode.is_global() || !container.has_local_volumes() {
+            return VolumeAffinity::None;
+        }
+        self.volume_affinity.unwrap_or_default()
+    }
+
+    /// Returns whether new tasks return to the nodes that have their volumes.
+    pub fn follows_volumes(&self) -> bool {
+        self.affinity_of(&self.task.container) != VolumeAffinity::None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_local(change: impl FnOnce(&mut Mount)) -> bool {
+        let mut mount = Mount {
+            kind: MountKind::Volume,
+            source: "db-{{.Task.Slot}}".into(),
+            ..Mount::default()
+        };
+        change(&mut mount);
+        mount.is_local_volume()
+    }
+
+    #[test]
+    fn only_writable_named_volumes_on_the_own_disk_count() {
+        assert!(is_local(|_| {}));
+        assert!(!is_local(|mount| mount.read_only = true));
+        assert!(!is_local(|mount| mount.kind = MountKind::Bind));
+        assert!(!is_local(|mount| mount.source.clear()));
+        assert!(!is_local(|mount| mount.source = "{{.Task.ID}}".into()));
+        assert!(!is_local(|mount| mount.volume_driver = "rexray".into()));
+        for (kind, expected) in [("ext4", true), ("nfs", false), ("fuse.sshfs", false)] {
+            let options = [("type".into(), kind.into())].into();
+            assert_eq!(is_local(|mount| mount.volume_options = options), expected);
+        }
+    }
+}
