@@ -238,6 +238,25 @@ impl Lab {
             .with_context(|| format!("service create --name {name} on {host}"))
     }
 
+    /// Runs Shoal's own command line against a host. The line is split at spaces.
+    pub fn own_cli(&self, host: &str, line: &str) -> anyhow::Result<CommandOutput> {
+        let socket = self.socket(host);
+        let mut args = vec!["-H", &socket];
+        args.extend(line.split_whitespace());
+        run(&binary(), &args)
+    }
+
+    /// Returns the number of a service's tasks that DNS names in one of its containers on a host.
+    pub fn backends(&self, host: &str, service: &str) -> anyhow::Result<usize> {
+        let containers = self.ok(host, &format!("ps -q --filter name=^{service}[.]"))?;
+        let container = containers.lines().next().context("no container")?;
+        let answer = self.ok(
+            host,
+            &format!("exec {container} nslookup -type=a tasks.{service}."),
+        )?;
+        Ok(answer.matches("Name:").count())
+    }
+
     /// Runs a program in the network namespace of a host.
     pub fn on(&self, host: &str, program: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut args = vec!["run", host, "--"];

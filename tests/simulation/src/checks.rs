@@ -9,6 +9,7 @@ mod replicas;
 mod settled;
 mod slots;
 mod unique;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,7 @@ impl Violation {
 pub(crate) struct Checks {
     /// By the version of the last recovery, because each recovery starts a history of its own.
     replicas: BTreeMap<u64, replicas::Replicas>,
+    volumes: BTreeMap<u64, volumes::Volumes>,
 }
 
 impl Checks {
@@ -58,6 +60,7 @@ impl Checks {
         if is_new {
             slots::check(store)?;
             unique::check(store)?;
+            self.volumes.entry(recovery).or_default().check(store)?;
             memory::check(store)?;
         }
 

@@ -1,6 +1,7 @@
 //! The plan of a run: the seed decides the cluster, its lasting conditions, and what goes wrong when.
 
 mod disaster;
+mod gap;
 mod inject;
 mod observe;
 mod operator;

@@ -13,8 +13,9 @@ use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{Config, Node, Service, UpdateState};
 use shoal_proto::spec::{
-    Availability, ConfigSpec, ContainerSpec, FailureAction, NetworkAttachmentSpec, NetworkSpec,
-    PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    Availability, ConfigSpec, ContainerSpec, FailureAction, Mount, MountKind,
+    NetworkAttachmentSpec, NetworkSpec, PortConfig, SecretSpec, ServiceMode, ServiceSpec, TaskSpec,
+    UpdateConfig, UpdateOrder, VolumeAffinity,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -323,6 +324,11 @@ impl Workload {
                 let image = format!("web:{}", store.version());
                 let request = update(service, |spec| set_image(spec, &image));
                 manager.control(request).await?;
+            } else if service.spec.volume_affinity.is_some() {
+                // The node with the required data may be lost for good.
+                manager
+                    .control(update(service, |spec| spec.volume_affinity = None))
+                    .await?;
             }
         }
 
@@ -407,6 +413,16 @@ fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
         update: Some(config),
         ..ServiceSpec::default()
     };
+    if number >= 3 {
+        let mount = Mount {
+            kind: MountKind::Volume,
+            source: "data".to_owned(),
+            target: "/data".to_owned(),
+            ..Mount::default()
+        };
+        Arc::make_mut(&mut spec.task).container.mounts = vec![mount];
+        spec.volume_affinity = (number == 5).then_some(VolumeAffinity::Required);
+    }
     if random.random_bool(0.5) {
         spec.endpoint.ports = vec![PortConfig {
             target: 80,

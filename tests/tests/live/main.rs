@@ -13,6 +13,7 @@ mod build;
 mod build_sources;
 mod cache;
 mod cache_mounts;
+mod calm;
 mod chaos;
 mod compose;
 mod conform;

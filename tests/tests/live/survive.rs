@@ -308,6 +308,8 @@ fn tasks_of_a_disconnected_worker_run_elsewhere() -> anyhow::Result<()> {
 
     // A worker that was removed from the cluster while disconnected must stop its containers after
     // it is connected again.
+    lab.own_cli("m1", "swarm update --node-down-after 2s")?
+        .ok()?;
     lab.shoal(&["cut", "w2"])?.ok()?;
     until(30, "all four tasks are running on w1", || {
         let here = lab.ok("w1", "ps -q")?.lines().count();
@@ -367,6 +369,8 @@ fn replicas_are_correct_after_a_worker_stops_starts_and_leaves() -> anyhow::Resu
         return Ok(());
     }
     let lab = Lab::up("leave", 1, 2)?;
+    lab.own_cli("m1", "swarm update --node-down-after 2s")?
+        .ok()?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay app")?;
     lab.service("m1", "g", "--mode global --network app", &["sleep", "1000"])?;

@@ -10,7 +10,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::assignment::{AssignmentSet, EndpointOwner};
 use shoal_proto::codec;
 use shoal_proto::id::{NodeId, TaskId};
-use shoal_proto::object::{NodeState, Service, Task, UpdateState};
+use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
@@ -97,7 +97,7 @@ fn check_history(store: &Store, service: &Service) -> Result<(), String> {
         .map_or(0, |cluster| cluster.spec.task_history_limit);
     let mut counts = BTreeMap::new();
     for task in store.tasks_of_service(service.id) {
-        let slot = (task.slot, task.node_id.filter(|_| task.slot == 0));
+        let slot = (task.slot, task.slot().node());
         *counts.entry(slot).or_default() += u64::from(task.status.state.is_terminal());
     }
 
@@ -139,7 +139,7 @@ fn check_node(store: &Store, hub: &mut Hub, expected: &Expected) -> Result<(), S
     let node = store
         .node(id)
         .ok_or_else(|| format!("node {id} is unknown"))?;
-    if node.status.state != NodeState::Ready {
+    if !node.status.is_responsive() {
         let state = node.status.state.as_str();
         return Err(format!("node {name} is {state}: {}", node.status.message));
     }
@@ -185,6 +185,7 @@ fn networks(hub: &mut Hub, node: NodeId) -> Result<NetworkView, String> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::id::ServiceId;
+    use shoal_proto::object::NodeState;
     use shoal_proto::object::{Node, NodeStatus};
 
     use super::*;

@@ -39,7 +39,7 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
         .tasks()
         .filter(|task| task.desired_state <= TaskState::Running)
     {
-        let node = task.node_id.filter(|_| task.slot == 0);
+        let node = task.slot().node();
         let slot = slots.entry((task.service_id, task.slot, node)).or_default();
         slot.all += 1;
         slot.started += u32::from(task.desired_state == TaskState::Running);

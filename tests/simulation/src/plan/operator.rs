@@ -44,7 +44,9 @@ impl Run {
     pub(super) async fn build(&self) -> Result<(), String> {
         self.world.network().set_link(self.plan.conditions.link);
         let level = if self.plan.has(Fault::Upgrade) {
-            FIRST_LEVEL
+            self.world
+                .random("old release")
+                .random_range(FIRST_LEVEL..LEVEL)
         } else {
             LEVEL
         };

@@ -61,6 +61,7 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
     run.trouble().await;
     run.heal("the faults").await?;
     run.check_files()?;
+    run.survive_gap().await?;
     match run.plan.disaster {
         Some(disaster) => {
             run.suffer(disaster, backup).await?;
@@ -182,7 +183,7 @@ impl Run {
         Ok(())
     }
 
-    async fn heal(&self, cause: &str) -> Result<(), String> {
+    pub(super) async fn heal(&self, cause: &str) -> Result<(), String> {
         self.expect(&format!("serve after {cause}"), SERVES_WITHIN, || {
             self.serves()
         })

@@ -53,11 +53,13 @@ fn replace_leaders(lab: &Lab, what: &str, fail: &[&str], mend: &str) -> anyhow::
 }
 
 /// Measures how soon a killed and a disconnected leader are replaced. Then disconnects a worker and
-/// measures the time until its tasks run on another node.
+/// measures the times until traffic avoids it, and until its tasks run on another node.
 pub(crate) fn measure() -> anyhow::Result<()> {
     let lab = Lab::up("bench-failover", 3, 2)?;
     lab.load_image(&["m1", "m2", "m3", "w1", "w2"])?;
-    let create = "service create -d --name s --replicas 4 --constraint node.role==worker";
+    lab.ok("m1", "network create -d overlay app")?;
+    let create =
+        "service create -d --name s --network app --replicas 4 --constraint node.role==worker";
     lab.ok("m1", &format!("{create} {} sleep 100000", image::NAME))?;
     replace_leaders(&lab, "killed", &["kill", "-9"], "start")?;
     replace_leaders(&lab, "disconnected", &["cut"], "mend")?;
@@ -66,8 +68,22 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         ensure!(shown == "4/4", "{shown}");
         Ok(())
     })?;
+    // Sessions with the last leader that was cut off have to settle first.
+    pause(Duration::from_secs(10));
+    ensure!(lab.backends("w2", "s")? == 4, "DNS lacks tasks");
     lab.shoal(&["cut", "w1"])?.ok()?;
-    let took = until(60, "all four tasks are running on w2", || {
+    let begin = now();
+    let avoided = until(60, "DNS names only the tasks on w2", || {
+        let count = lab.backends("w2", "s")?;
+        ensure!(count == 2, "{count}");
+        Ok(())
+    })?;
+    println!(
+        "{:<44} {:>9.3} s",
+        "worker lost, until traffic avoids it",
+        seconds(avoided)
+    );
+    until(60, "all four tasks are running on w2", || {
         let here = lab.ok("w2", "ps -q")?.lines().count();
         ensure!(here == 4, "{here}");
         Ok(())
@@ -75,7 +91,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     println!(
         "{:<44} {:>9.3} s",
         "worker lost, until its tasks run elsewhere",
-        seconds(took)
+        seconds(begin.elapsed())
     );
     lab.down()
 }

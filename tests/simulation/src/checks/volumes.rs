@@ -1,0 +1,98 @@
+//! A slot leaves its volumes only for a drained, removed or long lost node, and never in silence.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_manager_core::change::Object;
+use shoal_manager_core::store::Store;
+use shoal_proto::id::{NodeId, ServiceId};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Node, NodeState, Task};
+use shoal_proto::spec::{Availability, VolumeAffinity};
+use shoal_proto::task_state::TaskState;
+
+use crate::checks::Violation;
+
+const WAIT: Duration = Duration::from_secs(120);
+/// Number of entries that may be committed between a plan and its own entry.
+const PLAN_AGE: u64 = 20;
+
+/// Follows the changes of one history, without the store's own record of homes.
+#[derive(Debug, Default)]
+pub(super) struct Volumes {
+    /// Version of the last check; `None` until the level has volume affinity.
+    seen: Option<u64>,
+    /// The node on which each slot has started last.
+    data: BTreeMap<(ServiceId, u64), NodeId>,
+}
+
+impl Volumes {
+    pub(super) fn check(&mut self, store: &Store) -> Result<(), Violation> {
+        if !store.allows(Feature::VolumeAffinity) || self.seen >= Some(store.version()) {
+            return Ok(());
+        }
+        let seen = self.seen.replace(store.version());
+        let Some(events) = seen.and_then(|seen| store.changes_since(seen)) else {
+            self.data.clear();
+            return Ok(());
+        };
+
+        for event in &events {
+            let (before, task) = match (&event.before, &event.after) {
+                (Some(Object::Task(before)), Some(Object::Task(task))) => (Some(before), task),
+                (None, Some(Object::Task(task))) => (None, task),
+                _ => continue,
+            };
+            let has_volume = task.slot().node().is_none() && !task.spec.container.mounts.is_empty();
+            let Some(node) = task.node_id.filter(|_| has_volume) else {
+                continue;
+            };
+
+            let slot = (task.service_id, task.slot);
+            if before.is_none_or(|old| old.node_id.is_none())
+                && let Some(home) = self.data.get(&slot).filter(|home| **home != node)
+            {
+                check_move(store, task, *home)?;
+            }
+            let has_started = matches!(task.status.state, TaskState::Running | TaskState::Complete)
+                && before.is_some_and(|old| old.status.state < TaskState::Running);
+            if has_started && task.desired_state <= TaskState::Running {
+                self.data.insert(slot, node);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_move(store: &Store, task: &Task, home: NodeId) -> Result<(), Violation> {
+    let allows = |node: &Node| {
+        let is_lost = node.status.state == NodeState::Down
+            && task.status.timestamp.since(node.status.since) >= WAIT;
+        is_lost || node.spec.availability == Availability::Drain
+    };
+    let recent = store.changes_since(task.meta.version.saturating_sub(PLAN_AGE));
+    let was_allowed = recent.is_none_or(|events| {
+        let mut earlier = events.iter().map(|event| &event.before);
+        earlier
+            .any(|old| matches!(old, Some(Object::Node(node)) if node.id == home && allows(node)))
+    });
+
+    let affinity = store
+        .service(task.service_id)
+        .and_then(|service| service.spec.volume_affinity);
+    let fault = if affinity == Some(VolumeAffinity::Required) {
+        "although it requires them"
+    } else if !was_allowed && store.node(home).is_some_and(|node| !allows(node)) {
+        "without need"
+    } else if task.data_left_on.is_none() {
+        "in silence"
+    } else {
+        return Ok(());
+    };
+    let text = format!(
+        "{} left its volumes on {} {fault}",
+        task.name(),
+        store.node_name(home)
+    );
+    Err(Violation::new("volumes", text))
+}

@@ -1,0 +1,53 @@
+//! Short gaps and stalls replace no task.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::RngExt;
+use shoal_proto::id::{NodeId, TaskId};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use super::run::Run;
+use super::{Fault, Step, millis, pick};
+
+const LONGEST: Duration = Duration::from_secs(8);
+/// Time after a gap in which a wrong verdict would show.
+const AFTERMATH: Duration = Duration::from_secs(20);
+
+/// The wanted tasks, and since when each node has its state.
+type Census = (BTreeSet<TaskId>, Vec<(NodeId, Timestamp)>);
+
+impl Run {
+    /// Interrupts one host of a settled cluster, and checks that every task and node stays.
+    pub(super) async fn survive_gap(&self) -> Result<(), String> {
+        let mut random = self.world.random("gap");
+        let faults = [Fault::Isolate, Fault::Mute, Fault::Deaf, Fault::Suspend];
+        let any = millis(&mut random, 8_000);
+        let step = Step {
+            at: millis(&mut random, 12_000),
+            lasts: pick(&mut random, &[LONGEST, any]),
+            host: Some(random.random_range(0..self.plan.hosts())),
+            fault: pick(&mut random, &faults),
+        };
+        let before = self.census()?;
+        self.inject(step).await;
+        tokio::time::sleep(AFTERMATH).await;
+        self.heal("a short gap").await?;
+        if self.census()? != before {
+            return Err(format!(
+                "short gap: {step:?} took a node down or replaced a task"
+            ));
+        }
+        Ok(())
+    }
+
+    fn census(&self) -> Result<Census, String> {
+        let store = self.leader()?.manager().ok_or("no manager leads")?.local();
+        let wanted = store
+            .tasks()
+            .filter(|task| task.desired_state <= TaskState::Running);
+        let nodes = store.nodes().map(|node| (node.id, node.status.since));
+        Ok((wanted.map(|task| task.id).collect(), nodes.collect()))
+    }
+}
