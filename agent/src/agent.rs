@@ -58,6 +58,8 @@ pub struct SessionInfo {
     pub root_pem: String,
     /// Validity period of certificates in the cluster; zero before the first session.
     pub certificate_expiry: Duration,
+    /// Interval between heartbeats; zero before the first session.
+    pub heartbeat_period: Duration,
     /// Level of the cluster; 0 before the first session, and with a manager of release 485eb5d.
     pub level: u32,
     /// Reason why there is no session; empty while the agent has one.
@@ -82,6 +84,7 @@ impl SessionInfo {
             desired_role: state.desired_role,
             root_pem: state.root_pem,
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
+            heartbeat_period: Duration::from_millis(state.heartbeat_period_ms),
             level: state.level,
             error: String::new(),
             is_removed: false,

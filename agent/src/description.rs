@@ -34,7 +34,7 @@ pub(crate) async fn follow(
     sender: mpsc::Sender<AgentMessage>,
 ) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        let _ = tokio::time::timeout(INTERVAL, executor.description_changed()).await;
         match hello(&*executor, level).await {
             Ok(present) if present != sent => sent = present,
             Ok(_) => continue,

@@ -70,6 +70,7 @@ mod tests {
             aliases: Vec::new(),
             serving,
             lost: false,
+            answers_probes: false,
             former_ports: Vec::new(),
         }
     }

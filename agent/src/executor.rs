@@ -26,6 +26,12 @@ pub trait Executor: Send + Sync + 'static {
     /// Returns the description of this node: platform, resources and drivers.
     fn describe(&self) -> impl Future<Output = Result<NodeDescription, Failure>> + Send;
 
+    /// Waits for a change of the description that the managers should learn at once. The caller may drop
+    /// the future.
+    fn description_changed(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Applies the state of the cluster networks. The agent always passes the complete state, makes
     /// only one call at a time, and repeats a failed call. When the call returns, tasks that need
     /// the networks can start.

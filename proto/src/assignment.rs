@@ -89,6 +89,9 @@ pub struct NetworkRecord {
     pub vni: u32,
     /// MTU of the containers' interfaces; 0 selects the MTU of the underlay minus 50.
     pub mtu: u32,
+    /// Upper limit for the MTU of the underlay, in bytes; `None` if only the node's link limits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_mtu: Option<u32>,
     /// Whether the network is internal: containers cannot reach addresses outside the cluster
     /// through it.
     pub internal: bool,
@@ -112,6 +115,9 @@ pub struct EndpointRecord {
     /// Address to which overlay frames for this node are sent; `None` until the node has reported
     /// it.
     pub node_addr: Option<IpAddr>,
+    /// Whether the node's daemon runs and has a release that answers probes of the data path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub answers_probes: bool,
     /// Service of the task; `None` for nodes and attached containers.
     pub service: Option<ServiceId>,
     /// DNS name: `<service>.<slot>.<task id>` for a task, the container's name for an attached

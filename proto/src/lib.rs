@@ -14,6 +14,7 @@ pub mod error;
 pub mod extension;
 pub mod flaw;
 pub mod go_template;
+pub mod host_network;
 pub mod id;
 pub mod level;
 pub mod object;

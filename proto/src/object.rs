@@ -10,6 +10,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::cause::Cause;
+use crate::host_network::HostNetwork;
 use crate::id::{
     AttachmentId, ClusterId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
 };
@@ -185,6 +186,9 @@ pub struct NodeDescription {
     pub plugins: Vec<(String, String)>,
     /// Address to which other nodes send overlay traffic.
     pub data_path_addr: Option<IpAddr>,
+    /// `None` for nodes and clusters without [`Feature::HostNetworks`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_network: Option<Arc<HostNetwork>>,
     /// Root certificates that the node trusts, in PEM format.
     pub trust_root_pem: String,
     /// Subject of the issuer of the node's certificate, in DER format.
@@ -257,6 +261,10 @@ pub struct NetworkAllocation {
     pub gateway: Ipv4Addr,
     /// VXLAN network identifier, 4096 or larger.
     pub vni: u32,
+    /// MTU in bytes that the paths between the nodes carried when the network was created. `None` if the
+    /// cluster had older releases then: each node follows its own link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_mtu: Option<u32>,
 }
 
 /// The virtual IP address of a service on one network.

@@ -32,6 +32,8 @@ const CONTAINER: u8 = 2;
 const HOSTNAME: u8 = 4;
 /// The task was given up with its node.
 const LOST: u8 = 8;
+/// The node of the task answers probes of the data path.
+const ANSWERS_PROBES: u8 = 128;
 /// Number of bytes in the short id of a container.
 const SHORT_ID: usize = 6;
 /// Number of bytes in the id of an object.
@@ -198,7 +200,13 @@ impl Table {
         let container = row.container.map_or(0, |_| CONTAINER);
         let hostname = row.hostname.map_or(0, |_| HOSTNAME);
         let lost = if record.lost { LOST } else { 0 };
-        self.flags.push(serving | container | hostname | lost);
+        let probes = if record.answers_probes {
+            ANSWERS_PROBES
+        } else {
+            0
+        };
+        self.flags
+            .push(serving | container | hostname | lost | probes);
         self.message.hostnames.extend(row.hostname.cloned());
     }
 
@@ -353,6 +361,7 @@ fn unpack_table(table: &TaskEndpoints, put: &mut Vec<AssignmentItem>) -> Result<
             aliases,
             serving: flags & SERVING != 0,
             lost: flags & LOST != 0,
+            answers_probes: flags & ANSWERS_PROBES != 0,
             former_ports: Vec::new(),
         }));
     }
@@ -392,6 +401,7 @@ mod tests {
             aliases: vec!["0123456789ab".to_owned()],
             serving: true,
             lost: false,
+            answers_probes: false,
             former_ports: Vec::new(),
         }
     }
@@ -411,7 +421,7 @@ mod tests {
                 prop::collection::vec("[0-9a-f]{12}", 1..3),
                 prop::collection::vec("[0-9A-Fa-z]{0,13}", 1),
             ],
-            (serving, lost) in any::<(bool, bool)>(),
+            (serving, lost, answers_probes) in any::<(bool, bool, bool)>(),
         ) -> AssignmentItem {
             let usual = endpoint(task, slot, node);
             AssignmentItem::Endpoint(EndpointRecord {
@@ -426,6 +436,7 @@ mod tests {
                 aliases,
                 serving,
                 lost,
+                answers_probes,
                 former_ports: Vec::from_iter((owner == 2).then(crate::spec::PortConfig::default)),
                 ..usual
             })

@@ -14,12 +14,10 @@ use shoal_agent::AgentHandle;
 use shoal_engine::registry::{PeerGuard, Registry};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{Listener, ListenerOptions};
+use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::id::NodeId;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// TCP port for images. Swarm uses it between all nodes, too, so firewalls already allow it.
-pub(crate) const IMAGE_PORT: u16 = 7946;
 
 /// Pause before the next attempt to open a port that another process uses.
 const PAUSE: Duration = Duration::from_secs(10);

@@ -16,10 +16,9 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::node_client_config;
 use shoal_manager::FindLogin;
 use shoal_proto::error::{ErrorKind, Failure, chain};
+use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
-
-use super::exchange::IMAGE_PORT;
 
 /// Time in which a registry must tell the digest of an image that this node or other nodes have.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);

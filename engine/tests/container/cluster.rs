@@ -54,6 +54,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
             aliases: Vec::new(),
             serving: true,
             lost: false,
+            answers_probes: false,
             former_ports: Vec::new(),
         };
         (owner, record)
@@ -74,6 +75,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         gateway: None,
         vni: 7700,
         mtu: 0,
+        path_mtu: None,
         internal: true,
         ingress: false,
         attachable: true,
@@ -240,6 +242,7 @@ fn with_guest(mut state: ClusterNetworkState) -> ClusterNetworkState {
         aliases: vec!["alias".to_owned()],
         serving: false,
         lost: false,
+        answers_probes: false,
         former_ports: Vec::new(),
     };
     state.networks.values_mut().for_each(|network| {

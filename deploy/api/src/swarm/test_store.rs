@@ -103,6 +103,7 @@ pub(super) fn store() -> Store {
             subnet: "10.0.1.0/24".parse().expect("subnet"),
             gateway: [10, 0, 1, 1].into(),
             vni: 4097,
+            path_mtu: None,
         }),
         ..Network::default()
     };

@@ -229,6 +229,7 @@ mod tests {
             aliases: Vec::new(),
             serving,
             lost: false,
+            answers_probes: false,
             former_ports: Vec::new(),
         };
         let record = NetworkRecord {
@@ -239,6 +240,7 @@ mod tests {
             gateway: None,
             vni: 1,
             mtu: 0,
+            path_mtu: None,
             internal: false,
             ingress: false,
             attachable: false,

@@ -135,6 +135,7 @@ mod tests {
             aliases: Vec::new(),
             serving: true,
             lost: false,
+            answers_probes: false,
             former_ports: Vec::new(),
         };
         let record = NetworkRecord {
@@ -145,6 +146,7 @@ mod tests {
             gateway: None,
             vni: 1,
             mtu: 0,
+            path_mtu: None,
             internal: false,
             ingress: false,
             attachable: false,

@@ -14,6 +14,7 @@ use shoal_proto::template::Values;
 
 use super::backends::Backends;
 use crate::allocator::former_networks;
+use crate::hosts::answers_probes;
 use crate::store::Store;
 
 /// Size of the headers that an overlay network adds to a packet.
@@ -71,6 +72,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
             .map(|known| known.hostname.clone())
     };
     data_address(old) != data_address(new)
+        || answers_probes(old) != answers_probes(new)
         || hostname(old) != hostname(new)
         || is_reachable(old) != is_reachable(new)
         || old.status.is_responsive() != new.status.is_responsive()
@@ -104,6 +106,7 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
             .as_ref()
             .map_or(0, |allocation| allocation.vni),
         mtu: mtu.unwrap_or(0).saturating_sub(overhead),
+        path_mtu: network.allocation.as_ref().and_then(|known| known.path_mtu),
         internal: spec.internal,
         ingress: spec.ingress,
         attachable: spec.attachable,
@@ -183,6 +186,7 @@ pub(super) fn task_endpoint(
         addr,
         node: id,
         node_addr: node.and_then(|node| data_address(node)),
+        answers_probes: node.is_some_and(|node| answers_probes(node)),
         service: Some(task.service_id),
         name: task.name(),
         aliases: short_id
@@ -244,6 +248,7 @@ pub(super) fn attachment_endpoint(store: &Store, attachment: &Attachment) -> Ass
         addr: attachment.addr.addr(),
         node: attachment.node_id,
         node_addr: node.and_then(|node| data_address(node)),
+        answers_probes: node.is_some_and(|node| answers_probes(node)),
         service: None,
         name: attachment.name.clone(),
         aliases,
@@ -272,6 +277,7 @@ pub(super) fn node_endpoint(
         addr: node.ingress_address?,
         node: node.id,
         node_addr: data_address(node),
+        answers_probes: answers_probes(node),
         service: None,
         name: String::new(),
         aliases: Vec::new(),

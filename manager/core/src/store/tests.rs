@@ -383,6 +383,7 @@ fn network(bits: u128, name: &str, vni: u32) -> Network {
             subnet: "10.1.0.0/24".parse().expect("a subnet"),
             gateway: "10.1.0.1".parse().expect("an address"),
             vni,
+            path_mtu: None,
         }),
         ..Network::default()
     }

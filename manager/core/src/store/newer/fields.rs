@@ -84,6 +84,9 @@ impl Restrict for NodeDescription {
             self.exchanges_images = false;
             self.level = 0;
         }
+        if !Feature::HostNetworks.is_in(level) {
+            self.host_network = None;
+        }
     }
 }
 
@@ -150,6 +153,11 @@ impl Restrict for Network {
     fn restrict(&mut self, level: u32) {
         if !Feature::PathMtu.is_in(level) {
             self.spec.mtu_is_of_path = false;
+        }
+        if !Feature::HostNetworks.is_in(level)
+            && let Some(allocation) = &mut self.allocation
+        {
+            allocation.path_mtu = None;
         }
     }
 }
