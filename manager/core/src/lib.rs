@@ -25,6 +25,7 @@ mod direction;
 pub mod dispatch;
 mod draft;
 mod enforcer;
+pub mod hosts;
 mod orchestrator;
 pub mod plan;
 mod reaper;

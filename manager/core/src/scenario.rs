@@ -3,6 +3,7 @@
 
 mod attachment;
 mod global;
+mod hosts;
 mod network;
 mod node;
 mod placement;

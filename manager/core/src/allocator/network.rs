@@ -11,6 +11,7 @@ use shoal_proto::spec::AddressPools;
 use super::{FIRST_VNI, LAST_VNI, free_address, is_managed};
 use crate::change::{Change, Expect, NodePatch};
 use crate::draft::Draft;
+use crate::hosts;
 use crate::store::Store;
 
 /// Allocates a subnet and a VXLAN identifier for each of the given networks that has none.
@@ -58,6 +59,7 @@ fn allocate(store: &Store, network: &Network) -> Result<NetworkAllocation, Strin
         subnet,
         gateway,
         vni,
+        path_mtu: hosts::path_mtu(store),
     })
 }
 
@@ -76,27 +78,55 @@ pub(crate) fn overlapping(store: &Store, subnet: Ipv4Net) -> impl Iterator<Item 
     store.networks().map(AsRef::as_ref).filter(overlaps)
 }
 
-/// Returns the next free subnet of the cluster's address pools. The search continues after the last
-/// allocated subnet and wraps around.
+/// Returns the next free subnet of the cluster's address pools, if possible one that hides no network of a host.
 pub(crate) fn find_subnet(store: &Store) -> Result<Ipv4Net, String> {
     let pools = store
         .cluster()
         .map_or_else(AddressPools::default, |cluster| cluster.pools.clone());
+    let search = |avoided: &[(u32, u32)]| next_subnet(store, &pools, avoided);
+    avoiding(&hosts::subnets(store), search).ok_or_else(|| {
+        let list: Vec<String> = pools.pools.iter().map(ToString::to_string).collect();
+        format!(
+            "the address pools have no free subnet of size /{} ({})",
+            pools.subnet_size,
+            list.join(", ")
+        )
+    })
+}
+
+/// Searches outside of the `routed` networks. While that fails, ignores the widest of them: a route such as
+/// 10.0.0.0/8 covers a whole pool, but few of its addresses are in use.
+fn avoiding<T>(routed: &[Ipv4Net], search: impl Fn(&[(u32, u32)]) -> Option<T>) -> Option<T> {
+    let mut routed = routed.to_vec();
+    loop {
+        let avoided: Vec<_> = Ipv4Net::aggregate(&routed).iter().map(bounds).collect();
+        if let Some(found) = search(&avoided) {
+            return Some(found);
+        }
+
+        let widest = routed.iter().map(Ipv4Net::prefix_len).min()?;
+        routed.retain(|network| network.prefix_len() > widest);
+    }
+}
+
+fn bounds(network: &Ipv4Net) -> (u32, u32) {
+    (network.network().into(), network.broadcast().into())
+}
+
+/// Returns a free subnet outside of the `avoided` ranges. The search continues after the last allocated subnet
+/// and wraps around.
+fn next_subnet(store: &Store, pools: &AddressPools, avoided: &[(u32, u32)]) -> Option<Ipv4Net> {
     let taken: BTreeMap<u32, u32> = store
         .networks()
         .filter_map(|network| network.allocation.as_ref())
-        .map(|allocation| {
-            (
-                allocation.subnet.network().into(),
-                allocation.subnet.broadcast().into(),
-            )
-        })
+        .map(|allocation| bounds(&allocation.subnet))
         .collect();
     let mut asked: Vec<(u32, u32)> = store
         .networks()
         .filter(|network| network.allocation.is_none())
         .flat_map(|network| network.spec.ipam.iter().filter_map(|ipam| ipam.subnet))
-        .map(|subnet| (subnet.network().into(), subnet.broadcast().into()))
+        .map(|subnet| bounds(&subnet))
+        .chain(avoided.iter().copied())
         .collect();
     asked.sort_unstable();
     let size = u64::from(
@@ -120,30 +150,24 @@ pub(crate) fn find_subnet(store: &Store) -> Result<Ipv4Net, String> {
                 }
             }
             if let Some(found) = first_gap(start, last, size, &taken, &asked) {
-                let subnet = Ipv4Net::new(found.into(), pools.subnet_size.clamp(1, 30));
-                return subnet.map_err(|error| error.to_string());
+                return Ipv4Net::new(found.into(), pools.subnet_size.clamp(1, 30)).ok();
             }
         }
     }
 
-    let list: Vec<String> = pools.pools.iter().map(ToString::to_string).collect();
-    Err(format!(
-        "the address pools have no free subnet of size /{} ({})",
-        pools.subnet_size,
-        list.join(", ")
-    ))
+    None
 }
 
 /// Returns the subnet for the routing mesh of a new cluster whose first host has routes to these networks.
 /// Every host gets a route to the mesh, which would hide a network with the same addresses. `None` leaves the
 /// choice to the allocator: the first subnet of the pools is suitable, or none is.
 pub(crate) fn mesh_subnet(pools: &AddressPools, routed: &[Ipv4Net]) -> Option<Ipv4Net> {
-    let bounds = |net: &Ipv4Net| (u32::from(net.network()), u32::from(net.broadcast()));
-    let routed: Vec<_> = routed.iter().map(bounds).collect();
     let length = pools.subnet_size.clamp(1, 30);
-    let found = pools.pools.iter().map(bounds).find_map(|(first, last)| {
-        let size = 1 << (32 - length);
-        first_gap(first.into(), last.into(), size, &BTreeMap::new(), &routed)
+    let size = 1 << (32 - length);
+    let found = avoiding(routed, |avoided| {
+        pools.pools.iter().map(bounds).find_map(|(first, last)| {
+            first_gap(first.into(), last.into(), size, &BTreeMap::new(), avoided)
+        })
     })?;
 
     let subnet = Ipv4Net::new(found.into(), length).ok()?;
@@ -248,6 +272,7 @@ mod tests {
             ("10.0.0.0/24 10.0.1.7/32", Some("10.0.2.0/24")),
             ("10.0.0.0/16", Some("10.1.0.0/24")),
             ("10.0.0.0/8", None),
+            ("10.0.0.0/8 10.0.0.0/24", Some("10.0.1.0/24")),
         ] {
             let networks = routed.split_whitespace().map(|net| net.parse().unwrap());
             let found = mesh_subnet(&AddressPools::default(), &networks.collect::<Vec<_>>());

@@ -9,6 +9,7 @@ use shoal_proto::spec::{EndpointMode, PortConfig, Protocol, PublishMode};
 use super::{former_networks, free_address, is_managed, uses_ingress};
 use crate::change::ServicePatch;
 use crate::draft::Draft;
+use crate::hosts::cluster_ports;
 use crate::store::{AUTOMATIC_PORTS, Store, ingress_ports};
 
 /// Updates the endpoint of a service to match its spec, as far as addresses and ports are
@@ -199,6 +200,7 @@ fn wanted_ports(
     }
 
     let mut own: BTreeSet<(Protocol, u16)> = ingress_ports(wanted).collect();
+    own.extend(cluster_ports(&draft.store).into_keys());
     let mut chosen: Vec<PortConfig> = Vec::with_capacity(wanted.len());
     for wanted in wanted {
         if wanted.published != 0 || wanted.mode == PublishMode::Host {
@@ -229,7 +231,7 @@ fn wanted_ports(
 }
 
 /// Returns a free port, searched round-robin. Skips the ports in `own`, which the service requests
-/// or has just been given.
+/// or has just been given, or which the cluster needs.
 fn find_port(
     draft: &Draft<'_>,
     protocol: Protocol,

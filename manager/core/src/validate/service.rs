@@ -7,13 +7,14 @@ use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
-    EndpointMode, EndpointSpec, Placement, Protocol, PublishMode, ResourceAmount, ServiceMode,
-    ServiceSpec, TaskSpec, UpdateConfig,
+    EndpointMode, EndpointSpec, Placement, PublishMode, ResourceAmount, ServiceMode, ServiceSpec,
+    TaskSpec, UpdateConfig,
 };
 
 use super::{container, dns_name, size};
 use crate::allocator;
 use crate::constraint::Constraint;
+use crate::hosts::cluster_ports;
 use crate::scheduler::is_spread_descriptor;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
 
@@ -250,23 +251,24 @@ fn networks(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if a service begins to publish the port of the overlay networks, whose packets it would then get.
-fn spares_data_path(
+/// Fails if a service begins to publish a port that the cluster needs.
+fn spares_cluster_ports(
     spec: &ServiceSpec,
     own: Option<&Service>,
     store: &Store,
 ) -> Result<(), Failure> {
-    let Some(port) = store.cluster().map(|cluster| cluster.pools.data_path_port) else {
-        return Ok(());
-    };
-    let takes = |spec: &ServiceSpec| {
-        let mut all = ingress_ports(&spec.endpoint.ports).chain(host_ports(&spec.endpoint.ports));
-        all.any(|taken| taken == (Protocol::Udp, port))
-    };
-    if takes(spec) && !own.is_some_and(|service| takes(&service.spec)) {
-        return Err(Failure::invalid(format!(
-            "port '{port}/udp' is the data path port of the cluster's overlay networks: publish another one"
-        )));
+    for ((protocol, port), purpose) in cluster_ports(store) {
+        let takes = |spec: &ServiceSpec| {
+            let mut all =
+                ingress_ports(&spec.endpoint.ports).chain(host_ports(&spec.endpoint.ports));
+            all.any(|taken| taken == (protocol, port))
+        };
+        if takes(spec) && !own.is_some_and(|service| takes(&service.spec)) {
+            let protocol = protocol.as_str();
+            return Err(Failure::invalid(format!(
+                "port '{port}/{protocol}' is {purpose}: publish another one"
+            )));
+        }
     }
     Ok(())
 }
@@ -278,7 +280,7 @@ fn ports_are_free(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> R
         return Ok(());
     }
 
-    spares_data_path(spec, own, store)?;
+    spares_cluster_ports(spec, own, store)?;
 
     let own_id = own.map(|service| service.id);
     let in_use = |port: u16, user: &Service, how: &str| {

@@ -1,0 +1,105 @@
+//! Conclusions from the reports of nodes about the networks of their hosts.
+
+mod problems;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::Ipv4Net;
+use shoal_proto::host_network::{
+    ETHERNET_MTU, HostNetwork, IMAGE_PORT, PathFault, SMALLEST_PATH_MTU,
+};
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Node, NodeState};
+use shoal_proto::spec::{AddressPools, Protocol};
+
+use crate::store::Store;
+
+pub use problems::{Problem, problems};
+
+fn report(node: &Node) -> Option<&HostNetwork> {
+    node.description.as_ref()?.host_network.as_deref()
+}
+
+fn data_path_port(store: &Store) -> u16 {
+    match store.cluster() {
+        Some(cluster) => cluster.pools.data_path_port,
+        None => AddressPools::default().data_path_port,
+    }
+}
+
+/// Returns whether a missing answer of the node to a probe means that the data path is faulty.
+pub(crate) fn answers_probes(node: &Node) -> bool {
+    node.status.state == NodeState::Ready
+        && !node.status.restarting
+        && node.supports(Feature::HostNetworks)
+}
+
+/// Returns the networks to which any host has a route.
+pub(crate) fn subnets(store: &Store) -> Vec<Ipv4Net> {
+    let reports = store.nodes().filter_map(|node| report(node));
+    let distinct: BTreeSet<_> = reports.flat_map(|host| &host.subnets).collect();
+    distinct.into_iter().copied().collect()
+}
+
+/// Returns a warning if an overlay network with this subnet hides machines from its containers.
+pub fn overlap_warning(store: &Store, subnet: Ipv4Net) -> Option<String> {
+    let overlaps = |other: &&Ipv4Net| other.contains(&subnet) || subnet.contains(*other);
+    let (node, routed) = store
+        .nodes()
+        .find_map(|node| Some((node.id, report(node)?.subnets.iter().find(overlaps)?)))?;
+    Some(format!(
+        "subnet {subnet} overlaps the network {routed} of node {}, so containers cannot reach machines \
+         in this subnet: if they have to, create the network again with another --subnet",
+        store.node_name(node)
+    ))
+}
+
+/// Returns the MTU in bytes that the paths between the nodes carry, as far as the nodes know. A larger MTU
+/// than Ethernet's on the hosts says nothing about the routers between them.
+///
+/// Returns `None` if a node would ignore the value, and send packets that are too large for the others.
+pub(crate) fn path_mtu(store: &Store) -> Option<u32> {
+    let ready = || {
+        store
+            .nodes()
+            .filter(|node| node.status.state == NodeState::Ready)
+    };
+    if !store.allows(Feature::HostNetworks)
+        || !ready().all(|node| node.supports(Feature::HostNetworks))
+    {
+        return None;
+    }
+
+    let mut smallest = ETHERNET_MTU;
+    for host in ready().filter_map(|node| report(node)) {
+        let measured = host.faulty_paths.values().filter_map(|fault| match fault {
+            PathFault::Narrow { mtu } => Some(*mtu),
+            PathFault::Blocked => None,
+        });
+        smallest = measured.chain(host.mtu).fold(smallest, u32::min);
+    }
+    Some(smallest.max(SMALLEST_PATH_MTU))
+}
+
+/// Returns the ports that the cluster itself needs, each with its purpose. A worker needs its cluster port
+/// after a promotion.
+pub(crate) fn cluster_ports(store: &Store) -> BTreeMap<(Protocol, u16), &'static str> {
+    let mut ports = BTreeMap::from([
+        (
+            (Protocol::Udp, data_path_port(store)),
+            "the data path port of the cluster's overlay networks",
+        ),
+        (
+            (Protocol::Tcp, IMAGE_PORT),
+            "the port on which the cluster's nodes exchange images",
+        ),
+    ]);
+    for node in store.nodes() {
+        let advertised = node.manager.as_ref().map(|member| member.addr.port());
+        let listening = report(node).map(|host| host.cluster_port);
+        for port in advertised.into_iter().chain(listening) {
+            ports.insert((Protocol::Tcp, port), "the port of the cluster's managers");
+        }
+    }
+    ports
+}

@@ -1,0 +1,70 @@
+//! Describes the problems of a node for users.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::host_network::{HostNetwork, PathFault};
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::Node;
+
+use super::{answers_probes, data_path_port, report};
+use crate::store::Store;
+
+/// A fault of a node that is ready nevertheless.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// Name for scripts: `blocked`, `mtu` or `port`.
+    pub kind: &'static str,
+    /// The fault and its cure.
+    pub message: String,
+    /// The affected service; `None` if the problem is not that of a single service.
+    pub service: Option<ServiceId>,
+}
+
+/// Returns the present problems of a node. The last report of an absent node does not count.
+pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if let Some(host) = report(node).filter(|_| answers_probes(node)) {
+        problems.extend(of_paths(store, host));
+        problems.extend(of_ports(store, host));
+    }
+    problems
+}
+
+fn of_paths(store: &Store, host: &HostNetwork) -> impl Iterator<Item = Problem> {
+    let mut peers: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
+    for (peer, fault) in &host.faulty_paths {
+        if store.node(*peer).is_some_and(|peer| answers_probes(peer)) {
+            peers
+                .entry(*fault)
+                .or_default()
+                .push(store.node_name(*peer));
+        }
+    }
+
+    let port = data_path_port(store);
+    peers.into_iter().map(move |(fault, names)| Problem {
+        kind: match fault {
+            PathFault::Blocked => "blocked",
+            PathFault::Narrow { .. } => "mtu",
+        },
+        message: fault.explain(&names.join(", "), port),
+        service: None,
+    })
+}
+
+fn of_ports(store: &Store, host: &HostNetwork) -> impl Iterator<Item = Problem> {
+    host.taken_ports.iter().filter_map(|(protocol, port)| {
+        let service = store.service(store.port_owner(*protocol, *port)?)?;
+        let message = format!(
+            "port {port}/{} of service {} is in use on this node, and stays with its program: stop \
+             the program, or publish another port",
+            protocol.as_str(),
+            service.spec.name
+        );
+        Some(Problem {
+            kind: "port",
+            message,
+            service: Some(service.id),
+        })
+    })
+}
