@@ -5,6 +5,7 @@
 //! id of a new node is derived from its public key. If a response gets lost and the join is
 //! repeated, the cluster still gets one node, not two.
 
+mod call_back;
 mod own;
 pub(crate) mod service;
 

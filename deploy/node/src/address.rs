@@ -167,6 +167,11 @@ impl Source {
         Self { option, interface }
     }
 
+    /// Returns whether a router translates the address, so that the host itself does not have it.
+    pub(crate) fn is_translated(&self) -> bool {
+        self.interface.is_empty()
+    }
+
     /// Returns whether the operator named this address itself, not its interface.
     pub(crate) fn names(&self, addr: IpAddr) -> bool {
         self.option.parse() == Ok(addr)
@@ -184,7 +189,7 @@ impl Source {
         interfaces: &Interfaces,
         elsewhere: bool,
     ) -> Result<Option<IpAddr>, Failure> {
-        if self.interface.is_empty() {
+        if self.is_translated() {
             return Ok(None);
         }
         if interfaces.contains_key(&self.option) {
@@ -242,10 +247,17 @@ pub(crate) fn data_path(
     interfaces: &Interfaces,
 ) -> Result<IpAddr, Failure> {
     if text.is_empty() {
-        Ok(advertised)
-    } else {
-        host(text, interfaces, "--data-path-addr")
+        return Ok(advertised);
     }
+
+    let addr = host(text, interfaces, "--data-path-addr")?;
+    if addr.is_unspecified() || addr.is_multicast() || addr == Ipv4Addr::BROADCAST {
+        return Err(Failure::invalid(format!(
+            "data path address must be a non-zero IP address or network interface: other nodes cannot \
+             reach this one at --data-path-addr {addr}"
+        )));
+    }
+    Ok(addr)
 }
 
 /// Parses the address of a manager to join. The default port is 2377.
@@ -408,6 +420,20 @@ mod tests {
             );
         }
         assert!(advertise("", 2377, &Interfaces::new()).is_err());
+    }
+
+    #[test]
+    fn the_data_path_needs_the_address_of_one_host() {
+        let parse = |text| data_path(text, Ipv4Addr::LOCALHOST.into(), &two());
+        for text in ["0.0.0.0", "::", "224.0.0.1", "255.255.255.255"] {
+            assert!(
+                parse(text)
+                    .unwrap_err()
+                    .message
+                    .contains("--data-path-addr")
+            );
+        }
+        assert_eq!(parse("203.0.113.9"), Ok([203, 0, 113, 9].into()));
     }
 
     #[test]

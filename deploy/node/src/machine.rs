@@ -61,6 +61,10 @@ pub struct AgentStart {
     /// Address and port for overlay traffic.
     pub data_path_addr: IpAddr,
     pub data_path_port: u16,
+    /// Whether a router translates `data_path_addr`, so that the host cannot send from it.
+    pub is_behind_nat: bool,
+    /// Port on which the node listens while it is a manager.
+    pub cluster_port: u16,
     /// Tracks the agent and its background tasks. They end when `stop` is cancelled.
     pub tracker: TaskTracker,
     pub stop: CancellationToken,

@@ -168,7 +168,7 @@ impl Member {
                 lazy_channel(&dialling.identity, &path, DialOptions::for_sessions())
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
-            managers: file.managers,
+            managers: file.managers.clone(),
             level: core.manager_options().level,
             clock: Arc::clone(&options.clock),
             entropy: options.entropy.clone(),
@@ -180,6 +180,8 @@ impl Member {
             listen_ip: file.listen_addr.ip(),
             data_path_addr: file.data_path_addr,
             data_path_port: file.data_path_port,
+            is_behind_nat: file.is_behind_nat(),
+            cluster_port: file.listen_addr.port(),
             tracker: tracker.clone(),
             stop: stop.clone(),
         });

@@ -10,7 +10,7 @@
 //! has failed, delete it. A start that finds files missing says which ones, and changes nothing.
 
 mod folder;
-
+mod nat;
 mod recover;
 
 use std::net::IpAddr;
@@ -49,6 +49,7 @@ use super::node_file::{AddressOptions, NodeFile};
 use folder::{
     LEFT, beside, damaged_identity, has_any_raft_data, lost_identity, rebuild_file, rename_folder,
 };
+use nat::NatCheck;
 
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -348,13 +349,15 @@ impl Node {
         } else {
             None
         };
-        let mut file = self.file(
-            &request.listen_addr,
-            &request.advertise_addr,
-            &request.data_path_addr,
-            toward,
-        )?;
-        file.managers.clone_from(&remotes);
+        let file_with = |addr| {
+            self.file(
+                &request.listen_addr,
+                &request.advertise_addr,
+                &request.data_path_addr,
+                addr,
+            )
+        };
+        let mut file = file_with(toward)?;
         let token = request.join_token.parse().map_err(
             |error: shoal_kit::join_token::InvalidJoinToken| Failure::invalid(error.to_string()),
         )?;
@@ -366,9 +369,16 @@ impl Node {
             level: self.shared.options.machine.level(),
         };
         let options = &self.shared.options;
-        let issued = ca_client::join_over(&options.transport, &asked, &options.clock)
-            .await
-            .map_err(|error| ca_failure(&error))?;
+        let nat = NatCheck::begin(toward, file.listen_addr).await;
+        let issued =
+            ca_client::join_over(&options.transport, &asked, nat.request(), &options.clock)
+                .await
+                .map_err(|error| ca_failure(&error))?;
+        if let Some(outer) = nat.finish(issued.called_addr, issued.subject.node_id).await {
+            file = file_with(Some(outer))?;
+        }
+        file.managers = asked.remotes;
+
         self.set(Membership::Pending);
         let started = self.start_joined(issued, file).await;
         let member = self.settle(started).await?;

@@ -145,13 +145,23 @@ impl NodeFile {
     /// Returns whether this host may have lost one of the addresses. Cheap, but it does not notice
     /// everything that [`NodeFile::follow`] does.
     pub(crate) fn may_have_moved(&self, machine: &dyn Machine) -> bool {
-        let addrs = BTreeSet::from([
-            self.advertise_addr.ip(),
-            self.data_path_addr,
-            self.listen_addr.ip(),
-        ]);
-        let is_lost = |addr: IpAddr| !addr.is_unspecified() && !machine.has_address(addr);
-        addrs.into_iter().any(is_lost)
+        let Some(sources) = &self.sources else {
+            return true;
+        };
+        let all = [
+            (self.advertise_addr.ip(), &sources.advertise),
+            (self.data_path_addr, &sources.data_path),
+            (self.listen_addr.ip(), &sources.listen),
+        ];
+        let own = all.iter().filter(|(_, source)| !source.is_translated());
+        let addrs: BTreeSet<_> = own.map(|(addr, _)| *addr).collect();
+        addrs.into_iter().any(|addr| !machine.has_address(addr))
+    }
+
+    /// Returns whether a router translates the address for overlay traffic.
+    pub(crate) fn is_behind_nat(&self) -> bool {
+        let sources = self.sources.as_ref();
+        self.data_path_addr.is_ipv4() && sources.is_some_and(|all| all.data_path.is_translated())
     }
 
     /// Replaces the addresses that this host has lost. Returns whether one has changed. `elsewhere` allows

@@ -17,6 +17,7 @@ use shoal_kit::ca_client::{NODE_REMOVED, TOKEN_ROTATED, TOKEN_UNKNOWN};
 use shoal_kit::identity::LastCertificate;
 use shoal_kit::join_token::JoinToken;
 use shoal_kit::reason::describe;
+use shoal_kit::tls::PeerInfo;
 use shoal_manager_core::change::{ApplyError, Change, Expect, NodePatch};
 use shoal_manager_core::store::Store;
 use shoal_proto::id::NodeId;
@@ -91,10 +92,19 @@ impl Ca for CaService {
         } else {
             Some(self.0.caller(&request).map(|(_, node, _)| node)?)
         };
-        self.0
+        let caller = request.extensions().get::<PeerInfo>();
+        let seen = caller.map(|caller| caller.addr.ip().to_canonical());
+        let call_back = asked.call_back.clone().zip(seen);
+        let mut issued = self
+            .0
             .issue_somewhere(request.into_inner(), renewing)
-            .await
-            .map(Response::new)
+            .await?;
+
+        // Only now, so that a caller without a valid token causes no connection.
+        if let Some((call_back, seen)) = call_back {
+            self.0.call_back(&call_back, seen, &mut issued).await;
+        }
+        Ok(Response::new(issued))
     }
 }
 
@@ -315,6 +325,7 @@ impl Inner {
             certificate_chain_pem: chain,
             root_pem: cluster.root_ca.certificate_pem.clone(),
             data_path_port: cluster.pools.data_path_port.into(),
+            called_addr: String::new(),
         })
     }
 

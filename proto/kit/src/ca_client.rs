@@ -1,5 +1,6 @@
 //! The client of the CA: joins a cluster with a token, and renews the certificate of a node.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::level::LEVEL;
 use shoal_proto::spec::{AddressPools, Availability, NodeRole};
 use shoal_proto::time::Timestamp;
-use shoal_proto::wire::IssueCertificateRequest;
 use shoal_proto::wire::ca_client::CaClient;
+use shoal_proto::wire::{CallBack, IssueCertificateRequest};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -96,17 +97,20 @@ pub struct Issued {
     pub remote: String,
     /// UDP port of the cluster's overlay data path.
     pub data_path_port: u16,
+    /// Address at which the manager has tried to call this node back; `None` if it has not.
+    pub called_addr: Option<IpAddr>,
 }
 
 /// Requests the identity of a new node. Fails if the token is refused or no manager responds.
 pub async fn join(request: &JoinRequest, clock: &Arc<dyn Clock>) -> Result<Issued, CaError> {
-    join_over(&Transport::default(), request, clock).await
+    join_over(&Transport::default(), request, None, clock).await
 }
 
 /// Works like [`join`], over the given transport.
 pub async fn join_over(
     transport: &Transport,
     request: &JoinRequest,
+    call_back: Option<CallBack>,
     clock: &Arc<dyn Clock>,
 ) -> Result<Issued, CaError> {
     let (key_pem, csr_pem) = generate_request().map_err(CaError::Identity)?;
@@ -116,6 +120,7 @@ pub async fn join_over(
         availability: request.availability.as_str().to_owned(),
         last_certificate_pem: String::new(),
         level: request.level,
+        call_back,
     };
     let mut tried = Vec::new();
     for addr in &request.remotes {
@@ -291,6 +296,7 @@ struct Answer {
     chain_pem: String,
     trust_pem: String,
     data_path_port: u32,
+    called_addr: Option<IpAddr>,
 }
 
 async fn ask(
@@ -315,6 +321,7 @@ async fn ask(
                 chain_pem: response.certificate_chain_pem,
                 trust_pem: response.root_pem,
                 data_path_port: response.data_path_port,
+                called_addr: response.called_addr.parse().ok(),
             })
         }
     }
@@ -361,5 +368,6 @@ fn issued(key_pem: Zeroizing<String>, answer: Answer, addr: &str) -> Result<Issu
         subject,
         remote: addr.to_owned(),
         data_path_port,
+        called_addr: answer.called_addr,
     })
 }

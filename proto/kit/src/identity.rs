@@ -358,7 +358,7 @@ impl NodeIdentity {
         self.transport.get_or_init(|| transport);
     }
 
-    pub(crate) fn transport(&self) -> &Transport {
+    pub fn transport(&self) -> &Transport {
         self.transport.get().unwrap_or(&Transport::Tcp)
     }
 
