@@ -8,6 +8,7 @@ mod exchange;
 mod executor;
 mod files;
 mod foreign;
+mod host_network;
 mod host_ports;
 pub(crate) mod log;
 mod machine;

@@ -27,6 +27,7 @@ use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 
 use super::container_spec::{NetworkNames, create_request};
+use super::host_network::HostWatch;
 use super::host_ports;
 use super::open_requests;
 use super::places::{Held, HeldPlaces};
@@ -46,6 +47,7 @@ struct Shared {
     identity: Arc<NodeIdentity>,
     data_path_addr: Mutex<IpAddr>,
     data_path_port: u16,
+    host: Arc<HostWatch>,
     /// The last state of the cluster networks. Locked while a state is applied.
     view: tokio::sync::Mutex<Option<Arc<NetworkView>>>,
     networks: Mutex<NetworkNames>,
@@ -67,6 +69,7 @@ impl EngineExecutor {
         identity: Arc<NodeIdentity>,
         data_path_addr: IpAddr,
         data_path_port: u16,
+        host: Arc<HostWatch>,
     ) -> Self {
         let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&identity)));
         let networks = Mutex::new(NetworkNames::new());
@@ -77,6 +80,7 @@ impl EngineExecutor {
                 identity,
                 data_path_addr: Mutex::new(data_path_addr),
                 data_path_port,
+                host,
                 view: tokio::sync::Mutex::default(),
                 networks,
                 pulls,
@@ -144,10 +148,13 @@ impl EngineExecutor {
             .collect::<BTreeMap<_, _>>();
         let state = ClusterNetworkState {
             node_id: self.shared.identity.node_id(),
-            data_path_addr: self.data_path_addr(),
+            data_path_addr: self.shared.host.source_addr(self.data_path_addr()),
             data_path_port: self.shared.data_path_port,
             networks,
-            published: view.published.clone(),
+            published: self
+                .shared
+                .host
+                .without_cluster_ports(view.published.clone()),
         };
         let held = Held::of(view);
         // Disconnect containers before the networks change, because the cluster may remove a
@@ -185,6 +192,7 @@ impl Executor for EngineExecutor {
             ));
         }
 
+        let host_network = self.shared.host.describe(self.data_path_addr()).await;
         let options = self.shared.engine.options();
         let credentials = self.shared.identity.current();
         let issuer = credentials.material.issuer();
@@ -215,12 +223,17 @@ impl Executor for EngineExecutor {
                 .chain([("Volume".to_owned(), "local".to_owned())])
                 .collect(),
             data_path_addr: Some(self.data_path_addr()),
+            host_network: Some(host_network),
             trust_root_pem: credentials.material.trust_pem.clone(),
             issuer_subject: issuer.subject,
             issuer_public_key: issuer.public_key,
             exchanges_images: true,
             ..NodeDescription::default()
         })
+    }
+
+    async fn description_changed(&self) {
+        self.shared.host.changed().await;
     }
 
     async fn apply_networks(&self, view: Arc<NetworkView>) -> Result<(), Failure> {

@@ -21,6 +21,7 @@ use shoal_proto::id::NodeId;
 
 use super::exchange;
 use super::executor::EngineExecutor;
+use super::host_network::HostWatch;
 use super::places::Attachments;
 use super::probes;
 use super::pulls::HelperLogins;
@@ -52,11 +53,13 @@ impl Machine for RealMachine {
     fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {
         let engine = &self.0;
         let entropy = start.options.entropy.clone();
+        let host = HostWatch::new(engine.networks().controller().clone(), &start);
         let executor = EngineExecutor::new(
             engine.clone(),
             Arc::clone(&start.identity),
             start.data_path_addr,
             start.data_path_port,
+            Arc::clone(&host),
         );
         let (agent, handle) = Agent::new(start.options, Arc::new(executor.clone()));
         executor.pulls().set_agent(handle.clone());
@@ -75,6 +78,8 @@ impl Machine for RealMachine {
             stop.clone(),
         ));
         tracker.spawn(Arc::clone(&attachments).run(entropy, stop.clone()));
+        let watching = host.run(handle.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(watching));
         let probes = probes::run(engine.clone(), handle.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(probes));
         tracker.spawn(stop.run_until_cancelled_owned(labels));

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use shoal_engine_sys::netlink::address;
-use shoal_engine_sys::netlink::link::{self, Mac};
+use shoal_engine_sys::netlink::link::Mac;
 use shoal_proto::error::Failure;
+use shoal_proto::host_network::ETHERNET_MTU;
 use shoal_proto::id::NetworkId;
 
 use super::addresses::overlap;
@@ -21,7 +21,6 @@ use super::sandbox::OVERLAY_PREFIX;
 use super::state::{Endpoint, Target, lock, own_names};
 use super::types::{ClusterNetwork, ClusterNetworkState};
 
-const DEFAULT_UNDERLAY_MTU: u32 = 1500;
 /// Maximum number of sandboxes that are updated one after the other. If there are more,
 /// [`SYNC_THREADS`] threads update them.
 const SEQUENTIAL_SYNCS: usize = 4;
@@ -226,7 +225,7 @@ impl Core {
                 .and_then(|id| id.parse().ok());
 
             let Some(id) = id else { continue };
-            match Overlay::open(&entry.path(), DEFAULT_UNDERLAY_MTU - 50, self.group) {
+            match Overlay::open(&entry.path(), ETHERNET_MTU - 50, self.group) {
                 Ok(overlay) => {
                     lock(&self.overlays).insert(id, overlay);
                 }
@@ -239,31 +238,6 @@ impl Core {
                 }
             }
         }
-    }
-
-    /// Returns the MTU of the link that has this node's underlay address.
-    fn underlay_mtu(&self, addr: IpAddr) -> Result<u32> {
-        let mut route = lock(&self.route);
-        let found = address::list(&mut route)?
-            .into_iter()
-            .find(|address| IpAddr::V4(address.addr) == addr);
-        let Some(found) = found else {
-            return Ok(DEFAULT_UNDERLAY_MTU);
-        };
-
-        let links = link::list(&mut route)?;
-        // The loopback link has an MTU of 65536 bytes. Overlay networks on loopback (several nodes
-        // on one machine) use the MTU of Ethernet instead.
-        let mtu = links
-            .iter()
-            .find(|link| link.index == found.link)
-            .map_or(DEFAULT_UNDERLAY_MTU, |link| link.mtu);
-
-        Ok(if mtu > 9216 {
-            DEFAULT_UNDERLAY_MTU
-        } else {
-            mtu
-        })
     }
 
     /// Returns the MTU in bytes of the link with the underlay address `addr`. Reads the MTU from

@@ -1,14 +1,16 @@
 //! The controller, through which the engine uses the networks of this node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use shoal_engine_sys::netns;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
+use shoal_proto::spec::Protocol;
 use tokio::task::AbortHandle;
 
 use super::core::Core;
@@ -66,7 +68,7 @@ impl NetworkController {
         })
     }
 
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Core) -> NetworkResult<T> + Send + 'static,
     ) -> Result<T, Failure> {
@@ -437,6 +439,25 @@ impl NetworkController {
     /// Changes that fail are repeated by the next periodic comparison with the kernel.
     pub async fn apply_cluster(&self, state: ClusterNetworkState) -> Result<(), Failure> {
         self.run(move |core| core.apply_cluster(state)).await
+    }
+
+    /// Returns the MTU in bytes of the link that carries overlay traffic from the address `local`.
+    pub async fn underlay_mtu(&self, local: IpAddr) -> Result<u32, Failure> {
+        self.run(move |core| core.underlay_mtu(local)).await
+    }
+
+    /// Returns the most important networks to which the host has routes. Takes time in proportion to the
+    /// number of routes.
+    pub async fn host_subnets(&self) -> Result<Vec<Ipv4Net>, Failure> {
+        self.run(Core::host_subnets).await
+    }
+
+    /// Returns the ports of the routing mesh that a program or a container of this host keeps.
+    pub fn taken_mesh_ports(&self) -> BTreeSet<(Protocol, u16)> {
+        let state = lock(&self.core.state);
+        let refused = state.refused_mesh.iter();
+        let taken = refused.filter(|(_, refusal)| !refusal.spared.is_empty());
+        taken.map(|(port, _)| *port).collect()
     }
 
     /// Asks tasks on the overlay networks whether they still answer, and keeps traffic away from those that have

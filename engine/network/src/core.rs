@@ -361,11 +361,17 @@ impl Core {
         for (service, record) in &cluster.published {
             let tasks = serving.and_then(|serving| serving.get(service));
             for port in record.ports.iter().filter(|port| port.published != 0) {
+                let Some(spared) = state.spared_by_mesh(port.protocol, port.published) else {
+                    continue;
+                };
                 let backends = tasks.into_iter().flatten().map(|addr| {
                     let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
                     (self.mesh_address(*addr), ports)
                 });
-                mesh.push(MeshPort::new(port, backends));
+                mesh.push(MeshPort {
+                    spared,
+                    ..MeshPort::new(port, backends)
+                });
             }
         }
 

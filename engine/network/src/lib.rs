@@ -32,6 +32,7 @@ mod cluster;
 pub mod companion;
 pub mod controller;
 mod core;
+mod data_path;
 mod definition;
 mod disk;
 pub mod dns;
@@ -53,11 +54,13 @@ mod sandbox;
 mod spares;
 mod state;
 pub mod types;
+mod underlay;
 
 pub use addresses::parse_mac;
 pub use addresses::routed_networks;
 pub use bridge::check_default_bridge;
 pub use controller::NetworkController;
+pub use data_path::PathProbes;
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,
     NetworkStatus, OverlayAttachment, PortPublish, PublishedPort, Sandbox, SandboxOptions,

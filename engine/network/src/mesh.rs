@@ -8,9 +8,9 @@
 //! Release 485eb5d connected the host directly. Such a link stays until it is lost, at the latest with the
 //! next boot, because replacing it would end all connections to published ports.
 
+mod ports;
 mod router;
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,6 @@ use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
-use shoal_proto::spec::Protocol;
 
 use super::addresses::{mac_of, overlap, routed_networks};
 use super::core::Core;
@@ -29,6 +28,7 @@ use super::error::{NetworkError, Result};
 use super::overlay::device::{BRIDGE, vanished};
 use super::rules::router::{ALIASES, alias};
 use super::state::lock;
+pub(super) use ports::Refusal;
 use router::Router;
 
 /// Name of the port that connects the router to the bridge of the routing mesh.
@@ -241,75 +241,5 @@ impl Core {
                  again with another --subnet"
             );
         }
-    }
-
-    /// Repairs the ports of the routing mesh, and takes those that another program has released.
-    pub(super) fn resync_mesh_ports(&self) -> Result<()> {
-        if lock(&self.state).refused_mesh.is_empty() {
-            self.sync_mesh()
-        } else {
-            self.sync_mesh_ports()
-        }
-    }
-
-    /// Reserves the host ports of the routing mesh, and releases those that are no longer
-    /// published.
-    pub(super) fn sync_mesh_ports(&self) -> Result<()> {
-        let wanted: BTreeSet<(Protocol, u16)> = {
-            let state = lock(&self.state);
-            let published = state
-                .cluster
-                .iter()
-                .flat_map(|cluster| cluster.published.values());
-
-            let ports = published.flat_map(|record| {
-                record
-                    .ports
-                    .iter()
-                    .map(|port| (port.protocol, port.published))
-            });
-
-            ports.filter(|(_, port)| *port != 0).collect()
-        };
-
-        self.in_host_namespace(|| {
-            let mut state = lock(&self.state);
-            let state = &mut *state;
-            state.mesh.retain(|(protocol, port)| {
-                let keep = wanted.contains(&(*protocol, *port));
-                if !keep {
-                    state.ports.release_mesh(*protocol, *port);
-                }
-
-                keep
-            });
-
-            state.refused_mesh.retain(|port| wanted.contains(port));
-            for (protocol, port) in wanted {
-                if state.mesh.contains(&(protocol, port)) {
-                    continue;
-                }
-
-                match state.ports.reserve_mesh(protocol, port) {
-                    Ok(()) => {
-                        state.mesh.insert((protocol, port));
-                        state.refused_mesh.remove(&(protocol, port));
-                    }
-                    // The port still works without the reservation, because the kernel translates
-                    // the destination address before it looks for a local socket.
-                    Err(why) => {
-                        if state.refused_mesh.insert((protocol, port)) {
-                            tracing::warn!(
-                                why,
-                                "a published port of a service is in use on this node, so clients may reach \
-                                 either of the two"
-                            );
-                        }
-                    }
-                }
-            }
-        })?;
-
-        self.sync_mesh()
     }
 }

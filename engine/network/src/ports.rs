@@ -68,7 +68,7 @@ pub(super) fn open_port(key: PortKey) -> io::Result<OwnedFd> {
 }
 
 /// Reason why a port could not be reserved.
-enum ReserveError {
+pub(super) enum ReserveError {
     /// This daemon has already reserved the port.
     InUse,
     /// The host refused to bind a socket to the port.
@@ -282,28 +282,23 @@ impl PortTable {
 
     /// Reserves a port of the routing mesh. Fails if a container of this node publishes the port,
     /// or if another process uses it.
-    pub(super) fn reserve_mesh(&mut self, protocol: Protocol, port: u16) -> Result<(), String> {
+    pub(super) fn reserve_mesh(
+        &mut self,
+        protocol: Protocol,
+        port: u16,
+    ) -> Result<(), ReserveError> {
         let [ipv4, ipv6] = mesh_keys(protocol, port);
-        match self.try_reserve(ipv4) {
-            Ok(()) => {
-                // The mesh also works without IPv6. If another program has the port now, the companion tries
-                // again later.
-                if let Err(ReserveError::Bind(error)) = self.try_reserve(ipv6)
-                    && error.kind() == io::ErrorKind::AddrInUse
-                {
-                    self.held.insert(ipv6, Held::Recorded);
-                }
+        self.try_reserve(ipv4)?;
 
-                Ok(())
-            }
-            Err(ReserveError::InUse) => Err(format!(
-                "port {port}/{} is already published by a container on this node",
-                protocol.as_str()
-            )),
-            Err(ReserveError::Bind(error)) => {
-                Err(format!("port {port}/{}: {error}", protocol.as_str()))
-            }
+        // The mesh also works without IPv6. If another program has the port now, the companion tries
+        // again later.
+        if let Err(ReserveError::Bind(error)) = self.try_reserve(ipv6)
+            && error.kind() == io::ErrorKind::AddrInUse
+        {
+            self.held.insert(ipv6, Held::Recorded);
         }
+
+        Ok(())
     }
 
     /// Records a port of the routing mesh after a restart of the daemon. The companion has its sockets.

@@ -17,6 +17,7 @@ use shoal_proto::spec::Protocol;
 use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
+use super::mesh::Refusal;
 use super::ports::PortTable;
 use super::probe::{Silent, Tally};
 use super::rules::sandbox::SandboxRules;
@@ -126,7 +127,7 @@ pub(super) struct State {
     /// Ports of the routing mesh that this node has reserved.
     pub mesh: BTreeSet<(Protocol, u16)>,
     /// Ports of the routing mesh that another program or a container of this node uses.
-    pub refused_mesh: BTreeSet<(Protocol, u16)>,
+    pub refused_mesh: BTreeMap<(Protocol, u16), Refusal>,
     /// State of the cluster's networks; `None` until the agent first sends it.
     pub cluster: Option<Arc<ClusterNetworkState>>,
     /// Backends of the services on each overlay network. Computed from `cluster` by

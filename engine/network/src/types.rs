@@ -258,7 +258,8 @@ pub struct OverlayAttachment {
 pub struct ClusterNetworkState {
     /// Id of this node.
     pub node_id: NodeId,
-    /// Address of this node that carries the VXLAN packets.
+    /// Address from which this node sends VXLAN packets. Behind NAT it is unspecified, and the route to each
+    /// peer decides.
     pub data_path_addr: IpAddr,
     /// UDP port that carries the VXLAN packets, by default 4789.
     pub data_path_port: u16,

@@ -113,7 +113,18 @@ impl Core {
             ports,
             ..ContainerTable::default()
         };
-        self.serve_table(&mut companion, MESH, &table, &zones, |_, _| Ok(()))
+        self.serve_table(&mut companion, MESH, &table, &zones, |_, _| Ok(()))?;
+
+        // After a restart of the daemon or the companion, a recorded port may belong to another program.
+        let is_lost = |key: &&PortKey| key.host_ip.is_ipv4() && companion.refused.contains(key);
+        let lost: Vec<_> = table.ports.keys().filter(is_lost).collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        for key in lost {
+            lock(&self.state).release_mesh_port(key.protocol, key.port);
+        }
+        self.reserve_mesh_ports()
     }
 
     /// Sends a table with the sockets that it needs. `open_names` adds those of a DNS server.
@@ -401,7 +412,7 @@ impl Core {
             }
         }
 
-        if let Err(error) = self.sync_mesh() {
+        if let Err(error) = self.sync_mesh_ports() {
             tracing::warn!(
                 error = %Failure::from(error),
                 "could not restore the ports of the routing mesh"

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_engine_sys::netlink::link::Mac;
+use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::id::NetworkId;
 
 use crate::addresses::mac_of;
@@ -131,19 +132,15 @@ impl Action {
 
 /// Computes the wanted state of one network on this node.
 ///
-/// `underlay_mtu` is the MTU, in bytes, of the link that carries the VXLAN packets. If the network
-/// does not set an MTU, it gets the largest MTU whose packets fit into that link.
+/// `underlay_mtu` is the MTU, in bytes, of the link that carries the VXLAN packets.
 pub fn desired(
     state: &ClusterNetworkState,
     network: &ClusterNetwork,
     underlay_mtu: u32,
 ) -> Desired {
     let record = &network.record;
-    let mtu = if record.mtu == 0 {
-        underlay_mtu.saturating_sub(vxlan_overhead(state.data_path_addr))
-    } else {
-        record.mtu
-    };
+    let packet = largest_packet(record, state.data_path_addr, underlay_mtu);
+    let mtu = packet.saturating_sub(vxlan_overhead(state.data_path_addr));
 
     let device = Device {
         vni: record.vni,
@@ -162,6 +159,15 @@ pub fn desired(
         .collect();
 
     Desired { device, endpoints }
+}
+
+/// Returns the size in bytes of a network's largest VXLAN packet. Unless the user has set an MTU, the packet
+/// fits into this node's link and into the paths between the nodes.
+pub(crate) fn largest_packet(record: &NetworkRecord, local: IpAddr, underlay_mtu: u32) -> u32 {
+    match record.mtu {
+        0 => underlay_mtu.min(record.path_mtu.unwrap_or(u32::MAX)),
+        mtu => mtu.saturating_add(vxlan_overhead(local)),
+    }
 }
 
 /// Returns the number of bytes that VXLAN adds to a packet: 14 for the inner Ethernet header, 8 for

@@ -65,6 +65,8 @@ pub struct MeshPort {
     /// Addresses of the service's containers on the routing mesh, and the ports on which they listen. The
     /// ports differ while an update changes them.
     pub backends: Vec<SocketAddrV4>,
+    /// Addresses of the host on which the port belongs to another program.
+    pub spared: Vec<Ipv4Net>,
 }
 
 impl MeshPort {
@@ -82,6 +84,7 @@ impl MeshPort {
             protocol: port.protocol,
             published: port.published,
             backends: backends.collect(),
+            spared: Vec::new(),
         }
     }
 
@@ -106,7 +109,11 @@ impl MeshPort {
         });
         let alike = Vec::from_iter(alike.iter().map(|one| *one.ip()));
         let rest = Rule::new([protocol()], balance(&alike, rotation, target));
-        shares.chain([rest]).collect()
+        let spared = self.spared.iter().map(|network| {
+            let is_spared = Match::Subnet(Field::Destination, network.addr(), network.prefix_len());
+            Rule::new([is_spared], Action::Verdict(Verdict::Return))
+        });
+        spared.chain(shares).chain([rest]).collect()
     }
 }
 
@@ -306,6 +313,7 @@ impl HostRules {
         ruleset.set("mesh", Set::verdicts(&SERVICE_KIND, lead));
         let refuse = idle
             .iter()
+            .filter(|port| port.spared.is_empty())
             .map(|port| service_key(port.protocol, port.published));
         ruleset.set("mesh_idle", Set::of(&SERVICE_KIND, refuse));
         let idle = || Match::In(SERVICE.to_vec(), "mesh_idle".to_owned());
@@ -604,6 +612,7 @@ mod tests {
     #[test]
     fn backends_of_udp_that_went_are_known() {
         let port = |protocol, published, backends: &[u8]| MeshPort {
+            spared: Vec::new(),
             protocol,
             published,
             backends: backends
@@ -656,6 +665,7 @@ mod tests {
     #[test]
     fn the_routing_mesh() {
         let mesh = |published, backends: &[u8]| MeshPort {
+            spared: Vec::new(),
             protocol: Protocol::Tcp,
             published,
             backends: backends

@@ -1,0 +1,178 @@
+//! Watches the network of the host for the node's description: its subnets, the data path, and ports in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use shoal_agent::AgentHandle;
+use shoal_engine::network::{NetworkController, PathProbes};
+use shoal_node::machine::AgentStart;
+use shoal_proto::assignment::PublishedRecord;
+use shoal_proto::error::Failure;
+use shoal_proto::host_network::{HostNetwork, IMAGE_PORT};
+use shoal_proto::id::ServiceId;
+use shoal_proto::spec::Protocol;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Length of a round of probes.
+const ROUND: Duration = Duration::from_secs(2);
+/// Largest number of taken ports that the node reports.
+const PORT_LIMIT: usize = 16;
+/// A reading of the routes is followed by a pause of this many times its duration. A router has a million.
+const READING_PAUSE: u32 = 200;
+
+type Published = BTreeMap<ServiceId, PublishedRecord>;
+
+#[derive(Debug)]
+pub(crate) struct HostWatch {
+    networks: NetworkController,
+    is_behind_nat: bool,
+    cluster_ports: [(Protocol, u16); 3],
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    report: HostNetwork,
+    next_reading: Instant,
+    /// Ports of the cluster that services publish.
+    withheld: BTreeSet<(Protocol, u16)>,
+}
+
+impl HostWatch {
+    pub(super) fn new(networks: NetworkController, start: &AgentStart) -> Arc<Self> {
+        let report = HostNetwork {
+            cluster_port: start.cluster_port,
+            ..HostNetwork::default()
+        };
+        Arc::new(Self {
+            networks,
+            is_behind_nat: start.is_behind_nat,
+            cluster_ports: [
+                (Protocol::Tcp, start.cluster_port),
+                (Protocol::Tcp, IMAGE_PORT),
+                (Protocol::Udp, start.data_path_port),
+            ],
+            state: Mutex::new(State {
+                report,
+                next_reading: Instant::now(),
+                withheld: BTreeSet::new(),
+            }),
+            changed: Notify::new(),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the address from which the host sends overlay traffic.
+    pub(super) fn source_addr(&self, data_path_addr: IpAddr) -> IpAddr {
+        if self.is_behind_nat {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            data_path_addr
+        }
+    }
+
+    /// Removes the ports that this node needs for the cluster. Managers refuse such ports, but a service may be
+    /// older than this rule or than this node.
+    pub(super) fn without_cluster_ports(&self, mut published: Published) -> Published {
+        let mut withheld = BTreeSet::new();
+        for record in published.values_mut() {
+            let ports = record
+                .ports
+                .iter()
+                .map(|port| (port.protocol, port.published));
+            withheld.extend(ports.filter(|port| self.cluster_ports.contains(port)));
+            record
+                .ports
+                .retain(|port| !withheld.contains(&(port.protocol, port.published)));
+        }
+
+        let mut state = self.state();
+        for (_, port) in withheld.difference(&state.withheld) {
+            tracing::warn!(
+                port,
+                "a service does not get a port of the cluster: publish another one"
+            );
+        }
+        state.withheld = withheld;
+        published
+    }
+
+    /// Returns the report for the node's description. A failed reading leaves the former values, because the
+    /// node needs its session in any case.
+    pub(super) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {
+        let is_due = Instant::now() >= self.state().next_reading;
+        if is_due && let Err(failure) = self.read(data_path_addr).await {
+            tracing::warn!(%failure, "cannot read the networks of this host");
+        }
+        Arc::new(self.state().report.clone())
+    }
+
+    async fn read(&self, data_path_addr: IpAddr) -> Result<(), Failure> {
+        let mtu = self
+            .networks
+            .underlay_mtu(self.source_addr(data_path_addr))
+            .await?;
+        let begun = Instant::now();
+        let subnets = self.networks.host_subnets().await?;
+
+        let mut state = self.state();
+        state.next_reading = begun + begun.elapsed() * READING_PAUSE;
+        state.report.mtu = Some(mtu);
+        state.report.subnets = subnets;
+        Ok(())
+    }
+
+    /// Waits until a problem has appeared or ended.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Looks for problems until the caller drops the future.
+    pub(super) async fn run(self: Arc<Self>, agent: AgentHandle) {
+        let session = agent.session();
+        let mut probes = PathProbes::new(self.networks.clone());
+        let mut next_probes = Instant::now();
+        let mut logged = None;
+        loop {
+            // Only the managers can tell a lost peer from a faulty path, and they need some heartbeats for it.
+            let asks = session.borrow().connected && Instant::now() >= next_probes;
+            if asks {
+                next_probes = Instant::now() + session.borrow().heartbeat_period * 2 / 5;
+            }
+
+            let error = probes
+                .round(ROUND, asks)
+                .await
+                .err()
+                .map(|failure| failure.message);
+            if error.is_some() && error != logged {
+                tracing::warn!(error, "cannot probe the data path, will try again");
+            }
+            logged = error;
+            self.note_problems(&probes);
+        }
+    }
+
+    fn note_problems(&self, probes: &PathProbes) {
+        let faults = probes.faults();
+        let taken = self.networks.taken_mesh_ports();
+        let mut state = self.state();
+        let taken = taken
+            .union(&state.withheld)
+            .copied()
+            .take(PORT_LIMIT)
+            .collect();
+        if state.report.faulty_paths != faults || state.report.taken_ports != taken {
+            state.report.faulty_paths = faults;
+            state.report.taken_ports = taken;
+            self.changed.notify_one();
+        }
+    }
+}

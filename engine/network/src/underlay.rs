@@ -1,0 +1,71 @@
+//! Reads the links and routes of the host, on which the overlay networks are built.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::Ipv4Net;
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
+use shoal_proto::host_network::ETHERNET_MTU;
+
+use super::addresses::routed_networks;
+use super::core::Core;
+use super::error::{NetworkError, Result};
+use super::rules::router::ALIASES;
+use super::state::lock;
+
+/// Largest MTU of a real link in bytes. Nodes on the loopback link, which has more, use that of Ethernet.
+const JUMBO_MTU: u32 = 9216;
+/// Largest number of networks that a node reports.
+const SUBNET_LIMIT: usize = 64;
+
+impl Core {
+    /// Returns the MTU of the link with the address `addr`. For the unspecified address, the link of the
+    /// default route counts.
+    pub(super) fn underlay_mtu(&self, addr: IpAddr) -> Result<u32> {
+        let mut route = lock(&self.route);
+        let index = if addr.is_unspecified() {
+            address::find_default_route(&mut route)?.map(|default| default.link)
+        } else {
+            let mut all = address::list(&mut route)?.into_iter();
+            all.find(|own| own.addr == addr).map(|own| own.link)
+        };
+        // A route over several links names none.
+        let Some(index) = index.filter(|index| *index != 0) else {
+            return Ok(ETHERNET_MTU);
+        };
+
+        let mtu = link::find_index(&mut route, index)?.map(|found| found.mtu);
+        Ok(mtu.filter(|mtu| *mtu <= JUMBO_MTU).unwrap_or(ETHERNET_MTU))
+    }
+
+    /// Returns the networks to which the host has routes, without those of this daemon.
+    pub(super) fn host_subnets(&self) -> Result<Vec<Ipv4Net>> {
+        // A long list of routes on the shared socket would delay the starts of containers.
+        let socket = self.in_host_namespace(|| NetlinkSocket::open(Family::Route))?;
+        let mut socket = socket.map_err(NetworkError::io("open a netlink socket"))?;
+        let own = address::list(&mut socket)?.into_iter();
+        let attached = own.flat_map(|own| Ipv4Net::new(own.addr, own.prefix_len));
+        let attached: BTreeSet<_> = attached.map(|network| network.trunc()).collect();
+        let mut routed = routed_networks(&mut socket)?;
+
+        let bridges: BTreeSet<_> = lock(&self.state)
+            .bridges()
+            .map(|(_, bridge)| bridge.subnet)
+            .collect();
+        routed.retain(|network| !bridges.contains(network) && !ALIASES.contains(network));
+
+        // The limit first drops public and small networks behind routers.
+        routed.sort_by_cached_key(|network| {
+            let is_public = !network.addr().is_private();
+            (
+                !attached.contains(network),
+                is_public,
+                network.prefix_len(),
+                *network,
+            )
+        });
+        routed.dedup();
+        routed.truncate(SUBNET_LIMIT);
+        Ok(routed)
+    }
+}
