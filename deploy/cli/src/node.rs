@@ -25,6 +25,7 @@ const LISTING: Listing = Listing {
         ("EngineVersion", "ENGINE VERSION"),
         ("TLSStatus", "TLS STATUS"),
         ("Level", "LEVEL"),
+        ("Problems", "PROBLEMS"),
     ],
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t\
         {{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
@@ -257,15 +258,42 @@ impl ListArgs {
         let info = context.client.fetch("/info").await?;
         let mut nodes: Vec<&Value> = nodes.items("").iter().collect();
         nodes.sort_by_cached_key(|node| natural(node.text("Description.Hostname")));
-        LISTING.print(
-            self.format.as_deref(),
-            self.quiet,
-            nodes
-                .into_iter()
-                .map(|node| node_row(node, &info))
-                .collect(),
-        )
+        let rows = nodes.into_iter().map(|node| node_row(node, &info));
+        output::text(self.render(rows.collect()).map_err(anyhow::Error::msg)?)
     }
+
+    /// The default table is docker's, and gains a column while a node has problems.
+    fn render(&self, rows: Vec<Row>) -> Result<String, String> {
+        let is_default = !self.quiet && matches!(self.format.as_deref(), None | Some("" | "table"));
+        if is_default && rows.iter().any(|row| row["Problems"] != "") {
+            let format = format!("table {}\t{{{{.Problems}}}}", LISTING.table);
+            return LISTING.render(Some(&format), false, rows);
+        }
+        LISTING.render(self.format.as_deref(), self.quiet, rows)
+    }
+}
+
+fn problems(node: &Value) -> Vec<&str> {
+    let all = node.items("Problems").iter();
+    all.map(|problem| problem.text("Message")).collect()
+}
+
+/// Prints the problems that nodes have with the published ports of a service.
+pub(crate) async fn warn_of_ports(context: &Context, service: &Value) -> anyhow::Result<()> {
+    if service.items("Endpoint.Ports").is_empty() {
+        return Ok(());
+    }
+
+    let nodes = context.client.fetch("/nodes").await?;
+    for node in nodes.items("") {
+        let name = node.text("Description.Hostname");
+        for problem in node.items("Problems") {
+            if problem.text("ServiceID") == service.text("ID") {
+                output::note(format!("WARNING: node {name}: {}", problem.text("Message")));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn node_row(node: &Value, info: &Value) -> Row {
@@ -296,6 +324,7 @@ fn node_row(node: &Value, info: &Value) -> Row {
         ),
         ("TLSStatus", tls.to_owned()),
         ("Level", level.unwrap_or_default()),
+        ("Problems", problems(node).join("; ")),
     ]);
     row.insert(
         "Self".to_owned(),
@@ -387,6 +416,9 @@ fn pretty(node: &Value) -> String {
     ));
     if !node.text("Status.Message").is_empty() {
         text.push_str(&format!(" Message:\t\t{}\n", node.text("Status.Message")));
+    }
+    for problem in problems(node) {
+        text.push_str(&format!(" Problem:\t\t{problem}\n"));
     }
 
     text.push_str(&format!(

@@ -23,6 +23,7 @@ mod debug;
 mod engine;
 mod exchange;
 mod grpc;
+mod host_networks;
 mod hostile;
 mod inspect;
 mod killed;

@@ -18,7 +18,7 @@ fn subnet(lab: &Lab) -> anyhow::Result<String> {
     Ok(subnet.unwrap_or_default().to_owned())
 }
 
-fn shell(lab: &Lab, host: &str, script: &str) -> anyhow::Result<String> {
+pub(crate) fn shell(lab: &Lab, host: &str, script: &str) -> anyhow::Result<String> {
     lab.on(host, &["sh", "-ec", script])?.ok()
 }
 

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use serde::Serialize;
 use shoal_engine::model::network::{
-    NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreateResponse, NetworkDisconnect,
-    NetworkInspect,
+    NetworkConnect, NetworkContainer, NetworkCreate, NetworkDisconnect, NetworkInspect,
 };
 use shoal_proto::error::{ErrorKind, Failure};
 
@@ -136,11 +135,7 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         {
             return Err(taken().into());
         }
-        let id = cluster_networks::create(&cluster, body).await?;
-        NetworkCreateResponse {
-            id,
-            warning: String::new(),
-        }
+        cluster_networks::create(&cluster, body).await?
     } else {
         if cluster(&context).await.is_some_and(|cluster| {
             cluster

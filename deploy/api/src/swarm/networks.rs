@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 use shoal_engine::model::Filters;
-use shoal_engine::model::network::{Ipam, IpamPool, NetworkCreate, NetworkInspect, NetworkPeer};
+use shoal_engine::model::network::{
+    Ipam, IpamPool, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
+};
+use shoal_manager_core::hosts::overlap_warning;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::validate::awaits_removal;
 use shoal_proto::assignment::NetworkRecord;
@@ -253,8 +256,11 @@ fn tasks(store: &Store, service: ServiceId, network: NetworkId) -> Vec<TaskInfo>
     described.collect()
 }
 
-/// Creates a cluster network and returns its id.
-pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<String, ApiError> {
+/// Creates a cluster network.
+pub(crate) async fn create(
+    cluster: &Cluster,
+    request: NetworkCreate,
+) -> Result<NetworkCreateResponse, ApiError> {
     let spec = convert::network_spec(request)?;
     await_removal(cluster, &spec).await;
     match cluster
@@ -265,7 +271,16 @@ pub(crate) async fn create(cluster: &Cluster, request: NetworkCreate) -> Result<
             if network.spec.driver == "overlay" {
                 await_subnet(cluster, network.id).await;
             }
-            Ok(network.id.to_string())
+
+            let store = cluster.manager().local();
+            let allocation = store
+                .network(network.id)
+                .and_then(|new| new.allocation.as_ref());
+            let warning = allocation.and_then(|new| overlap_warning(&store, new.subnet));
+            Ok(NetworkCreateResponse {
+                id: network.id.to_string(),
+                warning: warning.unwrap_or_default(),
+            })
         }
         other => Err(unexpected(&other)),
     }
@@ -329,6 +344,7 @@ mod tests {
             gateway: Some([10, 0, 1, 1].into()),
             vni: 4097,
             mtu: 0,
+            path_mtu: None,
             internal: false,
             ingress: false,
             attachable: true,

@@ -70,7 +70,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
     let nodes = cluster.nodes().filter(|node| passes(node, &filters));
     json(
         &nodes
-            .map(|node| convert::node(node, managers.remove(&node.id)))
+            .map(|node| convert::node(&cluster, node, managers.remove(&node.id)))
             .collect::<Vec<_>>(),
     )
 }
@@ -79,6 +79,7 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let node = find::node(&cluster, request.id())?;
     json(&convert::node(
+        &cluster,
         node,
         cluster.managers().await.remove(&node.id),
     ))

@@ -61,20 +61,20 @@ async fn follow(
             // The restored tasks of a failed update may be stable before its rollback is complete.
             if is_stable && verdict != Verdict::RollingBack {
                 screen.verify(&format!("Service {id} converged"));
-                return Ok(());
+                return Ok(service);
             }
             let state;
             (state, warnings) = observe(context, &service).await?;
             screen.show(&state.lines());
             if state.converged() {
                 if state.is_job() {
-                    return Ok(());
+                    return Ok(service);
                 }
                 // Return at once if an update is complete, because the update itself has already
                 // watched its tasks for the monitor period.
                 if verdict == Verdict::Done && converged_at.is_none() {
                     screen.verify(&format!("Service {id} converged"));
-                    return Ok(());
+                    return Ok(service);
                 }
                 let since = *converged_at.get_or_insert_with(Instant::now);
                 let left = monitor.saturating_sub(since.elapsed()).as_secs() + 1;
@@ -95,13 +95,13 @@ async fn follow(
             output::note(format!(
                 "\nOperation continuing in background. Use 'shoal service ps {id}' to check progress."
             ));
-            Ok(())
+            Ok(Value::Null)
         }
     };
 
     screen.finish();
     warnings.iter().for_each(output::note);
-    result
+    crate::node::warn_of_ports(context, &result?).await
 }
 
 fn monitor_ns(service: &Value) -> i64 {

@@ -2,6 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use shoal_manager_core::hosts::{Problem, problems};
+use shoal_manager_core::store::Store;
 use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::object::{Node, NodeDescription};
 use shoal_proto::spec::{Availability, NodeRole, NodeSpec};
@@ -39,7 +41,11 @@ pub(super) fn availability(text: &str) -> Result<Availability, ApiError> {
 }
 
 /// Converts a node. `manager` is the status of its manager, or `None` for workers.
-pub(crate) fn node(node: &Node, manager: Option<model::ManagerStatus>) -> model::Node {
+pub(crate) fn node(
+    store: &Store,
+    node: &Node,
+    manager: Option<model::ManagerStatus>,
+) -> model::Node {
     let status = &node.status;
     let told = manager.as_ref().and_then(|manager| manager.level);
     let stored = node.description.as_ref().map(|known| known.level);
@@ -64,6 +70,15 @@ pub(crate) fn node(node: &Node, manager: Option<model::ManagerStatus>) -> model:
         },
         manager_status: manager,
         level: told.or(stored).map(|level| level.max(FIRST_LEVEL)),
+        problems: problems(store, node).into_iter().map(problem).collect(),
+    }
+}
+
+fn problem(problem: Problem) -> model::NodeProblem {
+    model::NodeProblem {
+        kind: problem.kind.to_owned(),
+        message: problem.message,
+        service_id: problem.service.map(|id| id.to_string()),
     }
 }
 
