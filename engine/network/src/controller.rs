@@ -53,6 +53,7 @@ impl NetworkController {
         let every = options.resync;
         let open = move || {
             let core = Core::new(options)?;
+            core.in_host_namespace(crate::neighbours::raise_limits)?;
             core.take_over()?;
             Ok(core)
         };

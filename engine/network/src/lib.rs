@@ -44,6 +44,7 @@ mod firewalls;
 mod golden;
 mod inspect;
 mod mesh;
+mod neighbours;
 pub mod overlay;
 mod ports;
 mod probe;
