@@ -15,7 +15,7 @@ use shoal_proto::error::Failure;
 
 use super::cluster::Scope;
 use super::core::Core;
-use super::dns::forward::servers_of;
+use super::dns::forward::{chosen_servers, servers_of};
 use super::error::{Collected, NetworkError, Result};
 use super::files;
 use super::mesh::ROUTER_FILE;
@@ -111,15 +111,10 @@ impl Core {
     /// Reads the host's name servers, which answer queries for names outside Shoal.
     pub(super) fn read_host_servers(&self) {
         let text = files::read(&self.options.resolv_conf);
-        let servers = if self.options.dns.is_empty() {
-            servers_of(&text)
-        } else {
-            self.options
-                .dns
-                .iter()
-                .map(|addr| std::net::SocketAddr::new(*addr, 53))
-                .collect()
-        };
+        let mut servers = chosen_servers(self.options.dns.iter().copied());
+        if servers.is_empty() {
+            servers = servers_of(&text);
+        }
 
         if **self.host_servers.load() != servers {
             self.host_servers.store(Arc::new(servers));

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,6 +15,7 @@ use shoal_proto::id::{NetworkId, ServiceId, TaskId};
 use shoal_proto::spec::Protocol;
 
 use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
+use super::dns::forward::chosen_servers;
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
 use super::mesh::Refusal;
@@ -325,13 +326,13 @@ impl State {
             return None;
         }
 
-        let servers = dns.iter().filter_map(|addr| addr.parse().ok());
+        let servers = chosen_servers(dns.iter().filter_map(|addr| addr.parse().ok()));
         Some(Resolver {
             zones,
             links: record.options.links.clone(),
             // The container itself asks its own servers, so it reaches only those that it may reach.
-            forward: forward || !dns.is_empty(),
-            servers: servers.map(|addr| SocketAddr::new(addr, 53)).collect(),
+            forward: forward || !servers.is_empty(),
+            servers,
         })
     }
 

@@ -7,6 +7,7 @@ mod firewall;
 mod folders;
 mod habits;
 mod host;
+mod names;
 mod programs;
 mod reboot;
 mod released;

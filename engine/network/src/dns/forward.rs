@@ -12,6 +12,7 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
 use super::answer::Transport;
+use crate::rules::sandbox::NAME_SERVER;
 
 /// Time limit for the answer of one name server. It is dockerd's, and leaves the next server one of the five
 /// seconds that most clients wait.
@@ -131,6 +132,14 @@ async fn by_stream(query: &[u8], server: SocketAddr, origin: Origin<'_>) -> io::
     let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
     stream.read_exact(&mut answer).await?;
     Ok(answer)
+}
+
+/// Returns the name servers for the addresses of `--dns`, without the embedded server, which would ask itself.
+pub fn chosen_servers(addrs: impl IntoIterator<Item = IpAddr>) -> Vec<SocketAddr> {
+    let others = addrs
+        .into_iter()
+        .filter(|addr| addr.to_canonical() != NAME_SERVER);
+    others.map(|addr| SocketAddr::new(addr, 53)).collect()
 }
 
 /// Returns the name servers in the text of a `resolv.conf`.
