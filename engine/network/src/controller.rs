@@ -485,13 +485,9 @@ impl NetworkController {
         self.run(|core| Ok(core.resync())).await.unwrap_or_default()
     }
 
-    /// Returns a warning about the host's firewall for `docker info`.
-    pub fn firewall_warning(&self) -> Option<&'static str> {
-        let are_left = self
-            .core
-            .has_docker_leftovers
-            .load(std::sync::atomic::Ordering::Relaxed);
-        are_left.then_some(crate::firewalls::LEFTOVERS)
+    /// Returns the warnings about the host's firewall for `docker info`.
+    pub fn firewall_warnings(&self) -> Vec<&'static str> {
+        self.core.firewall_warnings()
     }
 
     /// Returns the result of the last comparison with the kernel.

@@ -74,6 +74,8 @@ pub(super) struct Core {
     pub has_met_firewalls: AtomicBool,
     /// Chains of other programs that the log has named as opened for containers.
     pub opened_chains: Mutex<BTreeSet<String>>,
+    /// Whether the chain `DOCKER-USER` leaves out the routing mesh.
+    pub mesh_guard: Mutex<firewalls::mesh_guard::MeshGuard>,
     pub state: Mutex<State>,
     /// Overlay networks that exist in the kernel.
     pub overlays: Mutex<BTreeMap<NetworkId, Overlay>>,
@@ -176,6 +178,7 @@ impl Core {
             firewalld: Mutex::default(),
             has_met_firewalls: AtomicBool::new(false),
             opened_chains: Mutex::default(),
+            mesh_guard: Mutex::default(),
             overlays: Mutex::default(),
             applying: Mutex::default(),
             defining: Mutex::default(),

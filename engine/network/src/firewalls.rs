@@ -1,5 +1,8 @@
 //! Lets the packets of containers pass the firewalls of other programs: nftables, `iptables-legacy` and firewalld.
 
+pub(super) mod mesh_guard;
+mod refusals;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -18,7 +21,7 @@ use super::state::lock;
 const FIREWALLD_TABLE: &str = "firewalld";
 
 /// Warning about a saved copy of Docker's rules, as `iptables-persistent` loads it.
-pub(super) const LEFTOVERS: &str = "The firewall has rules of a Docker that does not run. They can expose containers \
+const LEFTOVERS: &str = "The firewall has rules of a Docker that does not run. They can expose containers \
     or cut them off: remove them, also from the saved rules (see \"Moving from Docker and Swarm\")";
 
 /// Returns whether the thread's network namespace, to which `socket` belongs, has Docker's rules for published ports.
@@ -27,6 +30,25 @@ pub(super) fn has_docker_rules(socket: &mut NetlinkSocket) -> bool {
 }
 
 impl Core {
+    /// Returns the warnings that the last checks of the firewalls have left.
+    pub(super) fn firewall_warnings(&self) -> Vec<&'static str> {
+        let leftovers = self
+            .has_docker_leftovers
+            .load(Ordering::Relaxed)
+            .then_some(LEFTOVERS);
+        let open_mesh = lock(&self.mesh_guard)
+            .is_missing
+            .then_some(mesh_guard::WARNING);
+        leftovers.into_iter().chain(open_mesh).collect()
+    }
+
+    fn has_ingress_network(&self) -> bool {
+        lock(&self.state)
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
+    }
+
     /// Checks whether Docker's rules are still there without its bridge. Logs this if the check `is_first`.
     pub(super) fn check_docker_leftovers(&self, is_first: bool) -> Result<usize> {
         if !self.has_docker_leftovers.load(Ordering::Relaxed) {
@@ -51,11 +73,7 @@ impl Core {
             .map(|(_, bridge)| bridge.link.clone())
             .collect();
 
-        if lock(&self.state)
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
-        {
+        if self.has_ingress_network() {
             links.insert(self.ingress_link());
         }
 

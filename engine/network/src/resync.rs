@@ -80,6 +80,7 @@ impl Core {
             "rules of Docker",
             self.check_docker_leftovers(findings.is_first),
         );
+        findings.note("DOCKER-USER", self.check_mesh_guard().map(|()| 0));
         findings.note("sandboxes", self.verify_sandboxes());
         if self.cluster_dirty.swap(false, Ordering::AcqRel) {
             let cluster = lock(&self.state).cluster.clone();

@@ -93,7 +93,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         default_address_pools: address_pools(options),
         warnings: None,
     };
-    info.warnings = warnings(&info, options, inner.networks.firewall_warning());
+    info.warnings = warnings(&info, options, inner.networks.firewall_warnings());
     info
 }
 
@@ -112,7 +112,7 @@ fn address_pools(options: &EngineOptions) -> Vec<AddressPoolInfo> {
 fn warnings(
     info: &EngineInfo,
     options: &EngineOptions,
-    firewall: Option<&str>,
+    firewall: Vec<&str>,
 ) -> Option<Vec<String>> {
     let local = &options.local_networks;
     let missing = [

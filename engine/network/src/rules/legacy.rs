@@ -58,7 +58,7 @@ pub(crate) fn clear(owner: &str) -> io::Result<()> {
 }
 
 /// Returns the rules of the table `filter`. A missing table is created only if `creates` is set.
-fn read(creates: bool) -> io::Result<Option<String>> {
+pub(crate) fn read(creates: bool) -> io::Result<Option<String>> {
     if !creates && !has_table("filter") {
         return Ok(None);
     }
@@ -221,7 +221,7 @@ fn rules_in<'a>(saved: &'a str, chain: &'a str) -> impl Iterator<Item = &'a str>
 }
 
 /// Returns the words of a rule. Quotes keep words together, as in comments.
-fn words(rule: &str) -> Vec<&str> {
+pub(crate) fn words(rule: &str) -> Vec<&str> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let ends_word = |letter| {
         is_quoted ^= letter == '"' && !is_escaped;
@@ -272,7 +272,7 @@ fn own_rule(rule: &str, owner: &str) -> Option<(&'static str, String)> {
     is_ours.then(|| (direction, link.to_owned()))
 }
 
-fn run<T: AsRef<str>>(name: &str, arguments: &[T]) -> io::Result<String> {
+pub(crate) fn run<T: AsRef<str>>(name: &str, arguments: &[T]) -> io::Result<String> {
     let missing = || io::Error::other(format!("cannot find the program {name}: install it"));
     // `command_of_others` would copy the daemon's memory tables at each comparison.
     let output = process::command(&process::find_program(name).ok_or_else(missing)?)

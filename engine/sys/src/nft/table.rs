@@ -148,7 +148,7 @@ impl Table {
     }
 
     /// Returns a number that changes with each transaction of another program.
-    pub(super) fn other_transactions(&mut self) -> Result<u32, NetlinkError> {
+    pub fn other_transactions(&mut self) -> Result<u32, NetlinkError> {
         Ok(self.read_generation()?.wrapping_sub(self.own_transactions))
     }
 

@@ -264,3 +264,42 @@ fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Re
     })?;
     Ok(())
 }
+
+#[test]
+fn a_guard_that_leaves_out_the_mesh_gets_a_warning() -> anyhow::Result<()> {
+    if !live() {
+        return Ok(());
+    }
+    let host = Host::new("aliases")?;
+    let daemon = host.start("a", &[])?;
+    daemon.load_image()?;
+    daemon.line("swarm init --advertise-addr 127.0.0.1")?;
+    daemon.line(
+        "service create -d --no-resolve-image -p 8080:80 --stop-signal KILL IMAGE sleep 999",
+    )?;
+
+    let warning = "but not 247.0.0.0/8";
+    host.run(&["iptables-legacy", "-w", "-N", "DOCKER-USER"])?;
+    host.run(&["iptables-nft", "-w", "-N", "DOCKER-USER"])?;
+    for (change, expected) in [
+        ("nft -A DOCKER-USER -d 172.16.0.0/12", true),
+        ("nft -D DOCKER-USER -d 172.16.0.0/12", false),
+        ("legacy -A DOCKER-USER -d 172.16.0.0/12", true),
+        ("legacy -A DOCKER-USER -d 247.0.0.0/8", false),
+    ] {
+        host.run(&["sh", "-c", &format!("iptables-{change} -w -j DROP")])?
+            .ok()?;
+        until(20, change, || {
+            let shown = daemon.line("info -f {{.Warnings}}")?;
+            ensure!(shown.contains(warning) == expected, "{shown}");
+            Ok(())
+        })?;
+    }
+    ensure!(
+        daemon.log().matches(warning).count() == 2,
+        "{}",
+        daemon.log()
+    );
+    daemon.line("swarm leave --force")?;
+    daemon.stop()
+}
