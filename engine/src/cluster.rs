@@ -239,6 +239,15 @@ impl Engine {
         !lost.is_empty()
     }
 
+    /// Disconnects running containers from all networks of the cluster that this node has left. They later restart
+    /// without these networks.
+    pub async fn leave_cluster_networks(&self) {
+        self.leave_lost_places(&BTreeSet::new()).await;
+        for container in self.inner().containers.all() {
+            network::forget_cluster(self.inner(), &container).await;
+        }
+    }
+
     /// Requests new addresses for the containers that [`Self::leave_lost_places`] has disconnected, also in an
     /// earlier daemon, and connects them again in the background. For example, a cluster that was restored from a
     /// backup does not know later addresses.

@@ -1,6 +1,6 @@
 //! Connects the node with the real host and its engine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -135,7 +135,7 @@ async fn follow_labels(engine: Engine, agent: AgentHandle) {
 }
 
 async fn remove_tasks(engine: &Engine) {
-    engine.leave_lost_places(&BTreeSet::new()).await;
+    engine.leave_cluster_networks().await;
     let tasks = engine.list_task_containers().into_iter();
     let removals = tasks.map(async |container| {
         if let Err(failure) = super::executor::stop_and_remove(engine, &container.id).await {

@@ -18,7 +18,7 @@ use shoal_runtime::capabilities;
 pub(super) use assigned::{fill, recall, settle_connection};
 use assigned::{store, store_ports};
 pub(crate) use attachment::{
-    hold, join_step, joins_cluster, lost, lost_networks, regain, rename_attachments,
+    forget_cluster, hold, join_step, joins_cluster, lost, lost_networks, regain, rename_attachments,
 };
 pub(crate) use connection::{connect, disconnect};
 use names::primary;

@@ -7,6 +7,7 @@ mod firewall;
 mod folders;
 mod habits;
 mod host;
+mod leave;
 mod names;
 mod programs;
 mod reboot;

@@ -11,6 +11,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::super::files;
 use super::super::instance::Container;
+use super::super::lifecycle::Phase;
 use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
 use super::names::{SHORT_ID, gone, is_local, is_prefix, note_overlay, overlay_id};
@@ -247,8 +248,7 @@ async fn obtain(
     let request = request(record, asked, &settings)?;
     let aliases = request.aliases.clone();
     let cluster = inner.cluster.networks().await;
-    let cluster =
-        cluster.ok_or_else(|| Failure::not_found(format!("network {asked} not found")))?;
+    let cluster = cluster.ok_or_else(|| outside_cluster(record, asked))?;
     let attached = match (cluster.attach(request).await, overlay_id(record, asked)) {
         (Err(failure), Some(id)) if failure.kind == ErrorKind::NotFound => {
             Err(gone(record, asked, id))
@@ -269,6 +269,17 @@ async fn obtain(
         sysctls: link.sysctls,
     };
     Ok((attached, attachment))
+}
+
+/// Returns the failure for a network that is not local, on a node without a cluster.
+fn outside_cluster(record: &Record, name: &str) -> Failure {
+    if !record.places.contains_key(name) {
+        return Failure::not_found(format!("network {name} not found"));
+    }
+    Failure::not_found(format!(
+        "network {name} not found: join its cluster again, or run 'docker network disconnect {name} {}'",
+        record.name
+    ))
 }
 
 /// Creates the endpoints of an attachment in a container's sandbox.
@@ -457,6 +468,32 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
     store_ports(inner, container);
     files::rewrite_hosts(inner, container);
     container.store().await;
+}
+
+/// Removes the cluster's networks from the record of a standalone container that has [`lost`] them for good.
+/// As in dockerd, a stopped container keeps its networks, because the node may join again before the next start.
+pub(crate) async fn forget_cluster(inner: &Arc<Inner>, container: &Arc<Container>) {
+    let places = {
+        let mut record = container.record();
+        let lives = record.state.phase.has_process() || record.state.phase == Phase::Restarting;
+        if !lives || record.internal.task.is_some() || record.places.is_empty() {
+            return;
+        }
+        let places = std::mem::take(&mut record.places);
+        record.networks.retain(|name, _| !places.contains_key(name));
+        places
+    };
+
+    container.store().await;
+    for (name, place) in places {
+        tell(
+            inner,
+            "disconnect",
+            &place.network.to_string(),
+            &name,
+            &container.id,
+        );
+    }
 }
 
 /// Returns the names of the networks that a running standalone container has [`lost`].
