@@ -652,7 +652,7 @@ impl VolumeStore {
         let open = || {
             // Open the data directory by its path. If a file system is mounted there, this opens
             // the root directory of the mounted file system.
-            Directory::open(&self.inner.data_path(name))?.open_any(subpath, true)
+            Directory::open(&self.inner.data_path(name))?.open_subpath(subpath)
         };
         open().map_err(|error: io::Error| {
             let message = format!(
@@ -660,15 +660,11 @@ impl VolumeStore {
                 subpath.display().to_string(),
                 chain(&error)
             );
-            let missing = error.kind() == io::ErrorKind::NotFound;
-            Failure::new(
-                if missing {
-                    ErrorKind::NotFound
-                } else {
-                    ErrorKind::Internal
-                },
-                message,
-            )
+            match error.kind() {
+                io::ErrorKind::NotFound => Failure::not_found(message),
+                io::ErrorKind::InvalidInput => Failure::invalid(message),
+                _ => Failure::new(ErrorKind::Internal, message),
+            }
         })
     }
 }

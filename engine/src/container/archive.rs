@@ -185,7 +185,7 @@ pub(crate) async fn extract(
             return Err(Failure::invalid("extraction point is not a directory"));
         }
         files.check_mounted(&target)?;
-        check_writable(&record, path.absolute(), &target)?;
+        check_writable(&files, &record, path.absolute(), &target)?;
         let owner = if options.copy_uid_gid {
             owner(files.root(), &record)?
         } else {
@@ -205,7 +205,12 @@ pub(crate) async fn extract(
 
 /// Fails if `target` is read-only. As in dockerd, a path in a volume is writable if the volume is,
 /// and any other path is writable if the root file system is.
-fn check_writable(record: &Record, asked: &Path, target: &Path) -> Result<(), Failure> {
+fn check_writable(
+    files: &ContainerFiles,
+    record: &Record,
+    asked: &Path,
+    target: &Path,
+) -> Result<(), Failure> {
     let mounted = record
         .mounts
         .iter()
@@ -217,15 +222,18 @@ fn check_writable(record: &Record, asked: &Path, target: &Path) -> Result<(), Fa
         .flatten()
         .map(|(path, _)| path);
     let mut tmpfs = tmpfs.chain(mounted.map(|mount| &mount.destination));
-    if record.state.phase.has_process() && tmpfs.any(|path| target.starts_with(path)) {
+    if record.state.phase.has_process() && tmpfs.any(|path| target.starts_with(files.locate(path)))
+    {
         return Ok(());
     }
     let volumes = super::mounts::uncovered(&record.mounts, &record.host_config)
         .filter(|mount| mount.kind != MountKind::Tmpfs);
 
-    let holding = volumes.filter(|mount| target.starts_with(&mount.destination));
-    match holding.max_by_key(|mount| mount.destination.len()) {
-        Some(mount) if !mount.writable => {
+    let holding = volumes
+        .map(|mount| (files.locate(&mount.destination), mount))
+        .filter(|(path, _)| target.starts_with(path));
+    match holding.max_by_key(|(path, _)| path.components().count()) {
+        Some((_, mount)) if !mount.writable => {
             Err(Failure::invalid("mounted volume is marked read-only"))
         }
         None if record.state.phase.has_process() && target.starts_with("/dev") => {

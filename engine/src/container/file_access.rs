@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::MountAttrFlags;
-use shoal_engine_sys::fs::{Directory, metadata};
+use shoal_engine_sys::fs::{Directory, ProcLinks, metadata};
 use shoal_engine_sys::mount_tree::{self, MountTree, Part};
 use shoal_engine_sys::namespace::{self, MountChange};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -63,9 +63,18 @@ impl ContainerFiles {
         self.tree.root()
     }
 
+    /// Returns the absolute `path` with its links resolved. A mount at `/var/run/app`, for example, lies at
+    /// `/run/app` in most images. A path that leads nowhere, as through a loop of links, stays as it is.
+    pub(crate) fn locate(&self, path: impl AsRef<Path>) -> PathBuf {
+        let path = path.as_ref();
+        let settled = self.root().settle(path, ProcLinks::AsText);
+        Path::new("/").join(settled.as_deref().unwrap_or(path))
+    }
+
     /// Fails if the tree has something else at the absolute `path` than the container sees there.
     pub(crate) fn check_mounted(&self, path: &Path) -> Result<(), Failure> {
-        match self.lost.iter().find(|lost| path.starts_with(lost)) {
+        let holds = |lost: &&PathBuf| path.starts_with(lost) || path.starts_with(self.locate(lost));
+        match self.lost.iter().find(holds) {
             Some(lost) => Err(Failure::conflict(format!(
                 "the source of the mount at {} was deleted on the host: create it again, and restart the container",
                 lost.display()
@@ -392,7 +401,7 @@ fn image_tree(inner: &Inner, mount: &RootfsMount, subpath: &str) -> std::io::Res
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = Directory::from(rustix::fs::openat(&whole, ".", flags, Mode::empty())?);
-    mount_tree::clone_mount(root.open_any(Path::new(subpath), true)?.as_fd(), false)
+    mount_tree::clone_mount(root.open_subpath(Path::new(subpath))?.as_fd(), false)
 }
 
 fn directory_mount(path: &Path) -> std::io::Result<OwnedFd> {

@@ -287,6 +287,20 @@ impl Directory {
         resolve(self.as_fd(), path, OFlags::PATH | link)
     }
 
+    /// Opens the part of this directory that a mount selects, as [`Self::open_any`] does. Fails with `InvalidInput`
+    /// if links lead back to this directory, because the mount would then show all other parts, too.
+    pub fn open_subpath(&self, path: &Path) -> io::Result<OwnedFd> {
+        let handle = self.open_any(path, true)?;
+        let identity = |fd| rustix::fs::fstat(fd).map(|stat| (stat.st_dev, stat.st_ino));
+        if path.file_name().is_some() && identity(handle.as_fd())? == identity(self.as_fd())? {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the subpath is a link to the root of its source: replace the link, or mount without a subpath",
+            ));
+        }
+        Ok(handle)
+    }
+
     /// Opens a regular file for reading. Fails for other kinds of files without opening them,
     /// because opening a device or pipe can have side effects.
     pub fn open_file(&self, path: &Path) -> io::Result<File> {

@@ -8,6 +8,7 @@ mod folders;
 mod habits;
 mod host;
 mod leave;
+mod links;
 mod names;
 mod programs;
 mod reboot;

@@ -490,7 +490,7 @@ pub(super) fn bind_tree(
             None => clone_tree(source, recursive)?,
         },
         Some(subpath) => {
-            let directory = Directory::open(source)?.open_any(subpath, true)?;
+            let directory = Directory::open(source)?.open_subpath(subpath)?;
             clone_below(&directory, recursive)?
         }
     };
