@@ -59,7 +59,11 @@ pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
 pub(crate) fn ulimits(defaults: &ContainerDefaults, host: &HostConfig) -> Option<Vec<Ulimit>> {
     let mut all = host.ulimits.clone();
     for limit in &defaults.ulimits {
-        if !all.iter().flatten().any(|own| own.name == limit.name) {
+        if !all
+            .iter()
+            .flatten()
+            .any(|own| own.name.eq_ignore_ascii_case(&limit.name))
+        {
             all.get_or_insert_default().push(limit.clone());
         }
     }
@@ -171,7 +175,7 @@ mod tests {
         };
         let mut host = HostConfig {
             log_config: log("json-file", &[("max-file", "7")]),
-            ulimits: Some(vec![ulimit("nofile", 20)]),
+            ulimits: Some(vec![ulimit("noFile", 20)]),
             ipc_mode: "host".to_owned(),
             ..HostConfig::default()
         };
@@ -180,10 +184,10 @@ mod tests {
             host.log_config,
             log("json-file", &[("max-size", "1m"), ("max-file", "7")])
         );
-        assert_eq!(host.ulimits, Some(vec![ulimit("nofile", 20)]));
+        assert_eq!(host.ulimits, Some(vec![ulimit("noFile", 20)]));
         assert_eq!(
             ulimits(&defaults, &host),
-            Some(vec![ulimit("nofile", 20), ulimit("core", 0)])
+            Some(vec![ulimit("noFile", 20), ulimit("core", 0)])
         );
         assert_eq!((host.ipc_mode.as_str(), host.shm_size), ("host", 1 << 20));
 

@@ -13,7 +13,8 @@ pub(crate) fn ulimit(text: &str) -> Result<Value, String> {
     };
 
     let (name, limits) = text.split_once('=').ok_or_else(|| invalid("no value"))?;
-    if !Ulimit::NAMES.contains(&name) {
+    let name = name.to_ascii_lowercase();
+    if !Ulimit::NAMES.contains(&name.as_str()) {
         return Err(invalid("unknown name"));
     }
 
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn ulimits() {
         assert_eq!(
-            ulimit("nofile=1024:2048"),
+            ulimit("noFile=1024:2048"),
             Ok(json!({"Name": "nofile", "Soft": 1024, "Hard": 2048}))
         );
         assert_eq!(

@@ -326,8 +326,8 @@ impl UpdateArgs {
             body,
             &format!("{CONTAINER}.Ulimits"),
             self.ulimit_add.clone(),
-            &self.ulimit_rm,
-            &field("Name"),
+            &Vec::from_iter(self.ulimit_rm.iter().map(|name| name.to_ascii_lowercase())),
+            &|limit| field("Name")(limit).to_ascii_lowercase(),
         );
         if !(resolved.networks.is_empty() && resolved.removed_networks.is_empty()) {
             move_networks(body);

@@ -251,7 +251,7 @@ fn capabilities(names: &[String]) -> Result<(), Failure> {
 fn ulimits(ulimits: &[Ulimit]) -> Result<(), Failure> {
     for limit in ulimits {
         let name = &limit.name;
-        if !Ulimit::NAMES.contains(&name.as_str()) {
+        if !Ulimit::NAMES.contains(&name.to_ascii_lowercase().as_str()) {
             return Err(Failure::invalid(format!("invalid ulimit type: {name}")));
         }
         if limit.soft < -1 || limit.hard < -1 {
@@ -499,6 +499,7 @@ mod tests {
             }])
         };
         assert!(limit("nofile", 1024, 2048).is_ok());
+        assert!(limit("noFile", 1024, 2048).is_ok());
         assert!(limit("nofile", 1024, -1).is_ok());
         assert!(limit("nofile", -1, 1024).is_err());
         assert!(limit("nofile", 2, 1).is_err());
