@@ -114,7 +114,8 @@ pub(crate) fn owner(text: &str, base: i64) -> pb::ChownOpt {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     pb::ChownOpt {
         user: Some(option(user)),
-        group: text.contains(':').then(|| option(group)),
+        // BuildKit gives `app:` the group of root, which nobody has asked for. chown(1) takes the user's own.
+        group: (!group.is_empty()).then(|| option(group)),
     }
 }
 

@@ -97,6 +97,7 @@ const TABLE: [(&str, &[&str]); 57] = [
     ("COPY a /x", &["copy /a /x follow"]),
     ("COPY --chmod=u+x a /x", &["mode=u+x"]),
     ("COPY --chown=app:staff a /x", &["owner=app@0:staff@0"]),
+    ("COPY --chown=app: a /x", &["owner=app@0:-"]),
     ("COPY --exclude=*.log a /x", &["exclude=*.log"]),
     (
         "COPY --from=full /a /x",
