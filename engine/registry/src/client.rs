@@ -373,6 +373,15 @@ impl Repository {
         let media_type = media_type.unwrap_or_default().trim().to_owned();
         let is_known =
             [MANIFEST, INDEX, DOCKER_MANIFEST, DOCKER_INDEX].contains(&media_type.as_str());
+        // Plain file servers announce any type for a valid manifest, so the content decides.
+        if !is_known && !bytes.trim_ascii_start().starts_with(b"{") {
+            let text = format!(
+                "{} has sent content of type {media_type:?} in place of a manifest: check the registry's address, \
+                 and whether a proxy or a login page answers for it",
+                self.endpoint.host()
+            );
+            return Err(Failure::invalid(text).into());
+        }
 
         let digest = Digest::of(&bytes);
         if let Some(expected) = expected.filter(|expected| **expected != digest) {

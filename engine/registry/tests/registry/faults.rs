@@ -405,3 +405,19 @@ async fn the_remains_of_a_failed_pull_count_until_they_are_pruned() {
     assert_eq!(deleted[0].deleted, Some(digest.to_string()));
     assert_eq!(node.images.layers_usage().bytes, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_web_page_in_place_of_a_manifest_is_named_by_its_type() {
+    let server = Server::start().await;
+    let page =
+        Reply::new(200, "<html>Log in</html>").header("content-type", "text/html; charset=utf-8");
+    server.on_request(move |_| Some(page.clone()));
+    let node = Node::new();
+    for name in ["app:1".to_owned(), format!("app@sha256:{}", "1".repeat(64))] {
+        let error = node.pull(&server.name(&name)).await.unwrap_err();
+        assert!(
+            error.contains("\"text/html\" in place of a manifest"),
+            "{error}"
+        );
+    }
+}
