@@ -154,11 +154,15 @@ impl Auth {
             Some(Challenge::Bearer { .. }) if !self.account.token.is_empty() => {
                 format!("Bearer {}", self.account.token)
             }
-            Some(Challenge::Bearer { realm, service }) => {
+            Some(Challenge::Bearer {
+                realm,
+                service,
+                scope,
+            }) => {
                 let key = Key {
                     realm,
                     service,
-                    scopes: scopes.to_vec(),
+                    scopes: crate::scope::at(endpoint, scopes, &scope),
                     account: self.account.clone(),
                 };
                 // A login has no scope. It has to find out whether the password is still valid.
@@ -212,7 +216,7 @@ impl Auth {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let Some(Challenge::Bearer { realm, service }) = challenge else {
+        let Some(Challenge::Bearer { realm, service, .. }) = challenge else {
             return Ok(String::new());
         };
         let key = Key {

@@ -14,6 +14,8 @@ pub(crate) enum Challenge {
         realm: String,
         /// Name by which the token service knows the registry; empty if it needs none.
         service: String,
+        /// Rights that the refused request needs; empty if the registry does not name them.
+        scope: String,
     },
 }
 
@@ -34,6 +36,7 @@ impl Challenge {
                         return Some(Self::Bearer {
                             realm: value("realm"),
                             service: value("service"),
+                            scope: value("scope"),
                         });
                     }
                     "basic" => found = Some(Self::Basic),
@@ -126,10 +129,11 @@ mod tests {
 
     #[test]
     fn challenges_are_read_as_registries_write_them() {
-        let bearer = |realm: &str, service: &str| {
+        let bearer = |realm: &str, service: &str, scope: &str| {
             Some(Challenge::Bearer {
                 realm: realm.to_owned(),
                 service: service.to_owned(),
+                scope: scope.to_owned(),
             })
         };
         for (lines, expected) in [
@@ -137,16 +141,20 @@ mod tests {
                 vec![
                     r#"Bearer realm="https://auth.docker.io/token",service="registry.docker.io",scope="repository:a/b:pull,push""#,
                 ],
-                bearer("https://auth.docker.io/token", "registry.docker.io"),
+                bearer(
+                    "https://auth.docker.io/token",
+                    "registry.docker.io",
+                    "repository:a/b:pull,push",
+                ),
             ),
             (vec![r#"Basic realm="a, b""#], Some(Challenge::Basic)),
             (
                 vec![r#"Basic realm="x", Bearer realm="https://t/""#],
-                bearer("https://t/", ""),
+                bearer("https://t/", "", ""),
             ),
             (
                 vec!["BASIC", r#"bearer  Realm = "https://t/" , service=s"#],
-                bearer("https://t/", "s"),
+                bearer("https://t/", "s", ""),
             ),
             (vec![r#"Bearer error="invalid_token""#], None),
             (vec!["Negotiate"], None),
@@ -166,7 +174,7 @@ mod tests {
         fn quoted_values_come_back(value in "[ -~]{1,40}") {
             let quoted = value.replace('\\', "\\\\").replace('"', "\\\"");
             let found = of(&[&format!("Bearer realm=\"{quoted}\",service=\"s\"")]);
-            let expected = Challenge::Bearer { realm: value, service: "s".to_owned() };
+            let expected = Challenge::Bearer { realm: value, service: "s".to_owned(), scope: String::new() };
             prop_assert_eq!(found, Some(expected));
         }
     }

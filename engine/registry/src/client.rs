@@ -25,6 +25,7 @@ use crate::body::next_chunk;
 use crate::challenge::Challenge;
 use crate::endpoint::{Endpoint, Role, host_of};
 use crate::error::{RegistryError, read_error};
+use crate::scope::repository_at;
 
 /// Time to wait for the beginning of an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,7 +140,8 @@ impl Repository {
         if let Some((key, value)) = &self.endpoint.parameter {
             url.query_pairs_mut().append_pair(key, value);
         }
-        let scopes = vec![format!("repository:{}:{actions}", self.path)];
+        let name = repository_at(&self.endpoint, &self.path);
+        let scopes = vec![format!("repository:{name}:{actions}")];
         Ok(Call {
             method,
             ..Call::get(url, scopes)
@@ -495,10 +497,11 @@ impl Repository {
         // The caller repeats the whole upload, but without the mount.
         call.is_single = mount.is_none();
         if let Some(source) = mount {
+            let source = repository_at(&self.endpoint, source);
             call.url
                 .query_pairs_mut()
                 .append_pair("mount", &digest.to_string())
-                .append_pair("from", source);
+                .append_pair("from", &source);
             call.scopes.push(format!("repository:{source}:pull"));
         }
         let response = self.send(call).await?;

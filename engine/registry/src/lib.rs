@@ -54,6 +54,7 @@ mod receive;
 pub mod registry;
 pub mod remote;
 mod restore;
+mod scope;
 mod scrub;
 pub mod search;
 mod tls;

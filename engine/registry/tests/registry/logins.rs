@@ -256,6 +256,39 @@ async fn a_mirror_exchanges_its_own_password_for_a_token() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_with_a_path_gets_tokens_for_its_own_name_of_the_repository() {
+    for (challenged, expected) in [
+        ("", "hub%2Fapp"),
+        ("repository:hub/app:pull", "hub%2Fapp"),
+        ("repository:user/image:pull", "hub%2Fapp"),
+        ("repository:rewritten/app:pull,push", "rewritten%2Fapp"),
+    ] {
+        let registry = Server::start().await;
+        let mirror = Server::start().await;
+        mirror.image("hub/app", "1", "amd64", &[layer("a", b"1")]);
+        let challenge = format!("Bearer realm=\"/token\",scope=\"{challenged}\"");
+        mirror.on_request(
+            move |seen| match (&*seen.path, seen.header("authorization")) {
+                ("/token", _) => Some(Reply::new(200, r#"{"token":"good"}"#)),
+                (_, "Bearer good") => None,
+                _ => Some(Reply::error(401, "UNAUTHORIZED").header("www-authenticate", &challenge)),
+            },
+        );
+        let hosts = format!(
+            "[host.'http://{}/v2/hub']\noverride_path = true",
+            mirror.address
+        );
+        let (node, _folder) = node_with_hosts(&registry.address, &hosts);
+        node.pull(&registry.name("app:1")).await.unwrap();
+
+        let seen = mirror.seen();
+        let pairs = to_tokens(&seen)[0].query.split('&');
+        let scopes = Vec::from_iter(pairs.filter_map(|pair| pair.strip_prefix("scope=")));
+        assert_eq!(scopes, [format!("repository%3A{expected}%3Apull")]);
+    }
+}
+
 /// Returns a node with this `hosts.toml` for a registry, and the folder that has the file.
 fn node_with_hosts(registry: &str, hosts: &str) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
