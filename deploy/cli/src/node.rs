@@ -25,6 +25,7 @@ const LISTING: Listing = Listing {
         ("EngineVersion", "ENGINE VERSION"),
         ("TLSStatus", "TLS STATUS"),
         ("Level", "LEVEL"),
+        ("Suspect", "SUSPECT"),
         ("Problems", "PROBLEMS"),
     ],
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t\
@@ -326,6 +327,11 @@ fn node_row(node: &Value, info: &Value) -> Row {
         ("Level", level.unwrap_or_default()),
         ("Problems", problems(node).join("; ")),
     ]);
+    let is_suspect = node
+        .items("Problems")
+        .iter()
+        .any(|problem| problem.text("Kind") == "suspect");
+    row.insert("Suspect".to_owned(), is_suspect.into());
     row.insert(
         "Self".to_owned(),
         json!(node.text("ID") == info.text("Swarm.NodeID")),
@@ -385,6 +391,9 @@ impl UpdateArgs {
             labels.extend(pair::map(&self.label_add));
         }
 
+        if spec.text("Availability") == "drain" {
+            tasks::data::warn_of_drain(context, &node).await?;
+        }
         update(context, &node, spec).await?;
         output::line(&self.node)
     }

@@ -29,9 +29,7 @@ fn data_path_port(store: &Store) -> u16 {
 
 /// Returns whether a missing answer of the node to a probe means that the data path is faulty.
 pub(crate) fn answers_probes(node: &Node) -> bool {
-    node.status.state == NodeState::Ready
-        && !node.status.restarting
-        && node.supports(Feature::HostNetworks)
+    node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)
 }
 
 /// Returns the networks to which any host has a route.

@@ -12,7 +12,7 @@ use crate::store::Store;
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `blocked`, `mtu` or `port`.
+    /// Name for scripts: `suspect`, `blocked`, `mtu` or `port`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -23,6 +23,13 @@ pub struct Problem {
 /// Returns the present problems of a node. The last report of an absent node does not count.
 pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
     let mut problems = Vec::new();
+    if node.status.is_suspect() {
+        problems.push(Problem {
+            kind: "suspect",
+            message: format!("suspect: {}", node.status.message),
+            service: None,
+        });
+    }
     if let Some(host) = report(node).filter(|_| answers_probes(node)) {
         problems.extend(of_paths(store, host));
         problems.extend(of_ports(store, host));
