@@ -1,14 +1,26 @@
 //! Questions about images that nodes load from each other.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use shoal_kit::call_format::FormatChannel;
+use shoal_proto::codec;
+use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::image::{ImageAssignments, ImageReport};
+use shoal_proto::level::Feature;
+use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::{
-    AllowsImageRequest, AllowsImageResponse, FindImageRequest, RegistryLoginRequest,
+    AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest, FindImageResponse,
+    RegistryLoginRequest, WatchImagesRequest,
 };
+use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use crate::agent::AgentHandle;
+
+/// Pause before a manager is asked again for the images to keep.
+const PAUSE: Duration = Duration::from_secs(5);
 
 /// A node that has an image, or is loading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,14 +35,7 @@ impl AgentHandle {
     /// Returns the nodes that can send an image that a task on this node needs, in the order in which
     /// to ask them. The list is empty if no manager answers in time.
     pub async fn image_senders(&self, image: &str) -> Vec<ImageSender> {
-        let request = FindImageRequest {
-            image: image.to_owned(),
-        };
-        let answer = self.ask_manager(|mut manager| {
-            let request = request.clone();
-            async move { manager.find_image(request).await }
-        });
-        let senders = match answer.await {
+        let senders = match self.find_image(image).await {
             Ok(answer) => answer.senders,
             // Managers of older releases do not know the request.
             Err(status) => {
@@ -47,6 +52,63 @@ impl AgentHandle {
             })
         });
         senders.collect()
+    }
+
+    async fn find_image(&self, image: &str) -> Result<FindImageResponse, Status> {
+        let answer = self.ask_manager(|mut manager| {
+            let image = image.to_owned();
+            async move { manager.find_image(FindImageRequest { image }).await }
+        });
+        answer.await
+    }
+
+    /// Returns the name with a digest under which nodes keep the image of a task. Returns `None` if they keep no
+    /// copies, or no manager answers in time.
+    pub async fn kept_name(&self, image: &str) -> Option<String> {
+        self.find_image(image).await.ok()?.kept_as
+    }
+
+    /// Passes this node's image assignments to `latest` until the agent stops.
+    pub async fn watch_images(&self, latest: &watch::Sender<Option<ImageAssignments>>) {
+        let mut session = self.session();
+        let mut current = self.current_manager();
+        while session
+            .wait_for(|info| Feature::ClusterImages.is_in(info.level))
+            .await
+            .is_ok()
+        {
+            let manager = current.borrow_and_update().clone();
+            let following = async {
+                if let Some(manager) = manager
+                    && let Err(status) = follow(manager, latest).await
+                {
+                    tracing::debug!(
+                        reason = status.message(),
+                        "cannot ask for the images to keep"
+                    );
+                }
+                tokio::time::sleep(PAUSE).await;
+            };
+            tokio::select! {
+                () = following => {}
+                changed = current.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Reports on images of this node.
+    ///
+    /// # Errors
+    /// Fails if no manager stores the reports in time.
+    pub async fn report_images(&self, reports: &[ImageReport]) -> Result<(), Failure> {
+        let answer = self.ask_manager(|mut manager| {
+            let body = codec::encode(&reports).into();
+            async move { manager.report_images(ControlMessage { body }).await }
+        });
+        answer
+            .await
+            .map(drop)
+            .map_err(|status| Failure::unavailable(status.message()))
     }
 
     /// Returns new credentials for the image of a task, as the header `X-Registry-Auth`. Returns `None` if no
@@ -87,6 +149,22 @@ impl AgentHandle {
         }
         permission(answer)
     }
+}
+
+async fn follow(
+    mut manager: DispatcherClient<FormatChannel>,
+    latest: &watch::Sender<Option<ImageAssignments>>,
+) -> Result<(), Status> {
+    let mut stream = manager
+        .watch_images(WatchImagesRequest {})
+        .await?
+        .into_inner();
+    while let Some(message) = stream.message().await? {
+        let assignments =
+            codec::decode(&message.body).map_err(|error| Status::internal(error.to_string()))?;
+        latest.send_replace(Some(assignments));
+    }
+    Ok(())
 }
 
 /// Reads the answer to the question whether a node may load an image.

@@ -3,6 +3,7 @@
 
 mod backups;
 mod container_spec;
+mod copies;
 mod dump;
 mod exchange;
 mod executor;

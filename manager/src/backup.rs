@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::{Material, NodeIdentity, generate_request};
+use shoal_manager_core::images::{self, NeededImage};
 use shoal_manager_core::store::{Restore, RestoreError, Store};
 use shoal_proto::codec::{self, DecodeError};
 use shoal_proto::error::{Failure, chain};
@@ -175,6 +176,11 @@ impl Backup {
         drop(sender);
         let read = reading.await.map_err(|error| Failure::internal(&error))?;
         Ok(read?)
+    }
+
+    /// Returns the images that a restore needs, and that are in no registry.
+    pub fn needed_images(&self) -> Vec<NeededImage> {
+        images::needed(&self.store)
     }
 
     /// Returns the UDP port of the cluster's overlay networks.

@@ -94,7 +94,9 @@ fn reply_to_mark(id: u128, reply: &Reply) -> RequestMark {
 
 fn mark_to_reply(mark: &RequestMark) -> Reply {
     match mark.object {
-        None | Some(ObjectKey::Task(_)) => Reply::Done,
+        None | Some(ObjectKey::Task(_) | ObjectKey::Tag(_) | ObjectKey::KeptImage(_)) => {
+            Reply::Done
+        }
         Some(ObjectKey::Service(id)) => Reply::Service(id, mark.warnings.clone()),
         Some(ObjectKey::Network(id)) => Reply::Network(id),
         Some(ObjectKey::Attachment(id)) => Reply::Attachment(id),

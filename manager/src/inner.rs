@@ -28,6 +28,7 @@ use tonic::{Request, Status};
 use crate::ca::AuthorityCache;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
+use crate::copies::Copies;
 use crate::dispatcher::Dispatcher;
 use crate::level::RewriteFiles;
 use crate::logins::FindLogin;
@@ -131,6 +132,7 @@ pub(crate) struct Inner {
     pub(crate) authorities: AuthorityCache,
     pub(crate) dispatcher: Dispatcher,
     pub(crate) spread: Spread,
+    pub(crate) copies: Copies,
     pub(crate) stop: CancellationToken,
     pub(crate) health: watch::Sender<Health>,
     /// The reason why this manager is no member of its cluster any more; see `revive::fence`.
@@ -158,6 +160,7 @@ impl Inner {
             authorities: AuthorityCache::default(),
             dispatcher: Dispatcher::default(),
             spread: Spread::default(),
+            copies: Copies::default(),
             stop: CancellationToken::new(),
             health: watch::Sender::new(Health::default()),
             retired: watch::Sender::new(None),

@@ -350,6 +350,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     }
     tasks.spawn(Arc::clone(inner).run_confirmations());
     tasks.spawn(Arc::clone(inner).run_announcements());
+    tasks.spawn(Arc::clone(inner).run_copies());
     tasks.spawn(Arc::clone(inner).run_own_certificate());
     tasks.spawn(sweep::run(Arc::clone(inner)));
     tasks.spawn(fence::run(Arc::clone(inner)));

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use shoal_manager_core::images::may_load;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeState;
 use shoal_proto::wire::{
@@ -114,7 +115,7 @@ fn senders(earlier: &[NodeId], holders: &[NodeId]) -> (Vec<NodeId>, usize) {
 }
 
 impl Inner {
-    /// Returns the nodes that can send an image to `node`, which needs it for a task.
+    /// Returns the nodes that can send an image to `node`, which needs it for a task or keeps a copy.
     pub(crate) async fn find_image(
         &self,
         node: NodeId,
@@ -147,6 +148,7 @@ impl Inner {
             .filter(|name| *name == image || digest.is_some_and(|digest| name.ends_with(digest)));
         let image = needed
             .min_by_key(|name| *name != image)
+            .or_else(|| may_load(&store, node, image).then_some(image))
             .ok_or_else(|| Status::permission_denied("no task on this node needs this image"))?;
 
         let tree = self.spread.tree(image);
@@ -166,11 +168,12 @@ impl Inner {
         });
         Ok(FindImageResponse {
             senders: senders.collect(),
+            kept_as: store.kept_image(image).and_then(|kept| kept.exact_name()),
         })
     }
 
-    /// Returns whether `node` may load an image from other nodes: it belongs to the cluster, and one of
-    /// its tasks needs the image. `images` are the references by which tasks name the image.
+    /// Returns whether `node` may load an image from other nodes: it belongs to the cluster, and keeps the
+    /// image or has a task with it. `images` are the references by which tasks name the image.
     pub(crate) async fn allows_image(
         &self,
         node: NodeId,
@@ -182,7 +185,8 @@ impl Inner {
         let store = self.store();
         let mut tasks = store.tasks_of_node(node);
         let is_needed = tasks.any(|task| images.contains(&task.spec.container.image));
-        Ok(is_needed && store.node(node).is_some())
+        let is_kept = images.iter().any(|image| may_load(&store, node, image));
+        Ok(is_kept || is_needed && store.node(node).is_some())
     }
 
     /// Returns the nodes that have an image. Asks the cluster if the last answers are too old.

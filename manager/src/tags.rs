@@ -1,18 +1,24 @@
-//! Decides what a tag means in the cluster if no registry does.
+//! Gathers the facts from which `shoal_manager_core::tags` decides what a tag means.
 //!
 //! ## Design notes
 //! - The manager on which the tag was given last decides, so the answer is the same through every manager.
-//! - The older tags of the other managers are retired then. If the newest one is pruned later, they do not bring
-//!   an old image back.
+//! - The result is stored. If the newest tag is pruned later, the older ones do not bring an old image back. Below
+//!   level 3, the other managers retire their tags instead.
 //! - Workers are not asked. A worker could otherwise have its own image run on all nodes, with the secrets of
 //!   the service.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use shoal_manager_core::tags::{
+    Deployed, Facts, Question, Resolution, TagSearch, decide, exchanges_images,
+};
+use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
+use shoal_proto::image::{DigestSource, ImageDescriptor, ImagePlatform};
+use shoal_proto::level::Feature;
+use shoal_proto::object::Service;
 use shoal_proto::wire::{RetireTagRequest, TagOrigin, TagRequest, TaggedImage};
 use tonic::Code;
 
@@ -35,21 +41,27 @@ pub trait LocalTags: Send + Sync {
     fn describe<'a>(&'a self, tag: &'a str) -> BoxFuture<'a, Result<TaggedImage, Failure>>;
 }
 
-/// What the managers know of a tag.
-#[derive(Debug, Clone, PartialEq)]
-pub struct TagSearch {
-    /// The manager on which the tag was given last; `None` if no manager has the tag.
-    pub latest: Option<(NodeId, TagOrigin)>,
-    /// Whether all managers have answered.
-    pub is_complete: bool,
-}
-
-/// Returns the node on which a tag was given last. Among copies, the newest image wins.
-fn latest(holders: impl Iterator<Item = (NodeId, TagOrigin)>) -> Option<(NodeId, TagOrigin)> {
-    holders.max_by_key(|(node, origin)| {
-        let recency = origin.age_millis.map(Reverse);
-        (recency, origin.is_own, origin.created, *node)
-    })
+fn descriptor(image: TaggedImage) -> ImageDescriptor {
+    let mut platforms = vec![ImagePlatform {
+        os: image.os,
+        architecture: image.architecture,
+        variant: image.variant,
+    }];
+    for text in &image.other_platforms {
+        let mut parts = text.split('/');
+        let mut next = || parts.next().unwrap_or_default().to_owned();
+        platforms.push(ImagePlatform {
+            os: next(),
+            architecture: next(),
+            variant: next(),
+        });
+    }
+    ImageDescriptor {
+        digest: image.digest,
+        media_type: image.media_type,
+        size: image.size,
+        platforms,
+    }
 }
 
 impl Inner {
@@ -73,8 +85,21 @@ impl Inner {
         }
     }
 
-    /// Retires a tag on these managers. One that does not answer is told after the next search.
-    async fn retire_tag(&self, nodes: &[NodeId], request: RetireTagRequest) {
+    /// Retires a tag on all managers but the one where it was given last.
+    async fn retire_older(&self, tag: &str, search: &TagSearch) {
+        let answers = search.answers.iter();
+        let ages = answers.filter_map(|(node, origin)| Some((*node, (*origin)?.age_millis?)));
+        let winner = search.latest().map(|latest| latest.node);
+        let (newest, older): (Vec<_>, Vec<_>) = ages.partition(|(node, _)| Some(*node) == winner);
+        let Some(&(_, age_millis)) = newest.first() else {
+            return;
+        };
+
+        let nodes = Vec::from_iter(older.into_iter().map(|(node, _)| node));
+        let request = RetireTagRequest {
+            tag: tag.to_owned(),
+            age_millis,
+        };
         if nodes.contains(&self.node_id()) {
             self.retire_tag_here(&request).await;
         }
@@ -102,8 +127,84 @@ impl Inner {
 }
 
 impl ManagerHandle {
-    /// Asks all managers for a tag, and retires it on all but the one where it was given last.
+    /// Returns the image that a tag means for `service`, or else for any service. `None` means that the tag stays
+    /// without a digest. `search` saves asking the managers again.
+    pub async fn resolve_tag(
+        &self,
+        question: &Question,
+        search: Option<TagSearch>,
+        service: Option<&Service>,
+    ) -> Result<Option<Resolution>, Failure> {
+        let store = self.local();
+        let is_alone = store.nodes().len() == 1;
+        if !is_alone && !exchanges_images(&store) {
+            return Ok(None);
+        }
+
+        let name = &question.tag.full;
+        let search = match search {
+            Some(made) => made,
+            None => self.find_tag(name).await,
+        };
+        let deployed = match service {
+            Some(service) => Deployed::of(&store, service, &question.tag),
+            None => Deployed::latest(&store, &question.tag),
+        };
+        let is_deployed_own = match &deployed {
+            Some(deployed) if deployed.source == DigestSource::ClusterTag => true,
+            Some(deployed) if search.is_complete => {
+                let exact = format!("{name}@{}", deployed.digest);
+                self.find_tag(&exact).await.has_own_image()
+            }
+            _ => false,
+        };
+        let latest = search.latest();
+        let tagged = match latest.filter(|_| !is_alone || deployed.is_some()) {
+            Some(latest) => Some(self.adopt_tag(latest.node, name, &search).await),
+            None => None,
+        };
+        let facts = Facts {
+            is_alone,
+            is_complete: search.is_complete,
+            latest,
+            tagged,
+            is_for_service: service.is_some(),
+            deployed,
+            is_deployed_own,
+        };
+        decide(question, &facts)
+    }
+
+    /// Returns the image of the latest tag, which is that of `node`, and stores it as the cluster's.
+    async fn adopt_tag(
+        &self,
+        node: NodeId,
+        name: &str,
+        search: &TagSearch,
+    ) -> Result<ImageDescriptor, Failure> {
+        if let Some(stored) = &search.stored
+            && !search.answers.contains_key(&node)
+        {
+            return Ok(stored.image.clone());
+        }
+
+        let image = descriptor(self.describe_tag(node, name).await?);
+        if !self.local().allows(Feature::ClusterImages) {
+            self.inner.retire_older(name, search).await;
+        } else if let Some(tag) = search.to_store(name, &image)
+            && let Err(failure) = self.control(ControlRequest::StoreTag(Box::new(tag))).await
+        {
+            // The answer is right all the same, and the next search stores the tag.
+            tracing::warn!(tag = name, %failure, "cannot store a tag");
+        }
+        Ok(image)
+    }
+
+    /// Asks all managers for a tag.
     pub async fn find_tag(&self, tag: &str) -> TagSearch {
+        // The stored stamps must not be newer than the answers.
+        let store = self.local();
+        let now = self.now();
         let own = (self.node_id(), self.inner.origin_of_tag(tag));
         let others = self.inner.other_managers().into_iter();
         let answers = others.map(|(node, client)| async move {
@@ -119,25 +220,20 @@ impl ManagerHandle {
         });
         let answers = join_all(answers).await;
         let is_complete = answers.iter().all(Option::is_some);
-        let answers = answers.into_iter().flatten().chain([own]);
-        let holders = answers.filter_map(|(node, origin)| Some((node, origin?)));
-        let holders: Vec<_> = holders.collect();
-        let latest = latest(holders.iter().copied());
-
-        if let Some((winner, origin)) = latest
-            && let Some(age_millis) = origin.age_millis
-        {
-            let older = holders
-                .iter()
-                .filter(|(node, origin)| *node != winner && origin.age_millis.is_some());
-            let older: Vec<_> = older.map(|(node, _)| *node).collect();
-            let tag = tag.to_owned();
-            let request = RetireTagRequest { tag, age_millis };
-            self.inner.retire_tag(&older, request).await;
-        }
+        let stored = store.tag(tag).map(|stored| (**stored).clone());
+        let mut digests = store
+            .kept_images()
+            .filter(|kept| kept.copies.len() > 1)
+            .filter_map(|kept| kept.digest.as_ref());
+        let has_copies = stored
+            .as_ref()
+            .is_some_and(|stored| digests.any(|digest| *digest == stored.image.digest));
         TagSearch {
-            latest,
+            answers: answers.into_iter().flatten().chain([own]).collect(),
             is_complete,
+            now,
+            stored,
+            has_copies,
         }
     }
 
@@ -145,7 +241,7 @@ impl ManagerHandle {
     ///
     /// # Errors
     /// Fails if that manager cannot be reached, or no longer has the tag.
-    pub async fn describe_tag(&self, node: NodeId, tag: &str) -> Result<TaggedImage, Failure> {
+    async fn describe_tag(&self, node: NodeId, tag: &str) -> Result<TaggedImage, Failure> {
         if node == self.node_id() {
             return self.inner.describe_tag_here(tag).await;
         }
@@ -162,29 +258,5 @@ impl ManagerHandle {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) => Err(failed(status.message())),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_tag_that_was_given_last_wins_over_newer_images_and_copies() {
-        let holder = |node, age_millis, created| {
-            let origin = TagOrigin {
-                age_millis,
-                is_own: age_millis.is_some(),
-                created,
-            };
-            (NodeId::from_bits(node), origin)
-        };
-        let rollback = holder(1, Some(5), 10);
-        let build = holder(2, Some(900), 20);
-        let copy = holder(3, None, 30);
-        let old_copy = holder(4, None, 5);
-        assert_eq!(latest([build, rollback, copy].into_iter()), Some(rollback));
-        assert_eq!(latest([copy, build].into_iter()), Some(build));
-        assert_eq!(latest([copy, old_copy].into_iter()), Some(copy));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use crate::image::{ImageReport, Tag};
 use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Secret, Service,
     TaskStatus,
@@ -87,6 +88,13 @@ pub enum ControlRequest {
         /// Node of the containers. Attachments of other nodes are ignored.
         node: NodeId,
         ids: Vec<AttachmentId>,
+    },
+    /// Stores the image that a manager has found for a tag. Not part of the user API.
+    StoreTag(Box<Tag>),
+    /// Reports of a node about its images. Not part of the user API.
+    ReportImages {
+        node: NodeId,
+        reports: Vec<ImageReport>,
     },
     /// Status reports from agents, collected by a dispatcher. Not part of the user API.
     Report(Vec<Report>),

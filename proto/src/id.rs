@@ -148,6 +148,8 @@ ids! {
     ServiceId,
     /// Id of a task.
     TaskId,
+    /// Id of a tag or of a kept image. It follows from the name.
+    ImageNameId,
     /// Id of a cluster network.
     NetworkId,
     /// Id of the connection between a plain container and a cluster network.

@@ -16,6 +16,7 @@ pub mod flaw;
 pub mod go_template;
 pub mod host_network;
 pub mod id;
+pub mod image;
 pub mod level;
 pub mod object;
 pub mod packed;

@@ -163,6 +163,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/swarm/unlockkey" => cluster::unlock_key),
         route!(POST "/swarm/unlock" => cluster::unlock),
         route!(POST "/swarm/backup" => swarm::back_up),
+        route!(GET "/shoal/v1/images" => swarm::needed_images),
         route!(POST "/swarm/restore" => swarm::restore),
         route!(GET "/nodes" => nodes::list),
         route!(GET "/nodes/{id}" => nodes::inspect),

@@ -105,7 +105,9 @@ async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> any
     tokio::task::spawn_blocking(move || {
         let file = options.folder.join(name(&node, now));
         write(&backup, &options.passphrase_file, &file)?;
-        tracing::info!(file = %file.display(), "backed up the cluster");
+        let needs_images =
+            Vec::from_iter(backup.needed_images().into_iter().map(|image| image.name));
+        tracing::info!(file = %file.display(), ?needs_images, "backed up the cluster");
 
         // The number of old backups counts without the new one.
         let too_many = (known.len() + 1).saturating_sub(options.keep.max(1));

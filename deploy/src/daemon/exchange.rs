@@ -1,7 +1,7 @@
 //! Sends images to the other nodes of the cluster.
 //!
 //! A certificate alone gives no right to an image: before this node sends one, it asks a manager whether
-//! the other node belongs to the cluster and has a task with the image.
+//! the other node belongs to the cluster and keeps the image or has a task with it.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};

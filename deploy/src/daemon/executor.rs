@@ -243,6 +243,7 @@ impl Executor for EngineExecutor {
     }
 
     fn controller(&self, task: Arc<Task>, dependencies: Dependencies) -> TaskController {
+        self.shared.pulls.used.note(&task.spec.container.image);
         TaskController {
             shared: Arc::clone(&self.shared),
             task,
@@ -264,6 +265,7 @@ impl Executor for EngineExecutor {
     }
 
     fn offer_image(&self, image: &str) -> bool {
+        self.shared.pulls.used.note(image);
         self.shared.engine.registry().offer(image)
     }
 

@@ -19,6 +19,7 @@ use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 
+use super::copies::Copies;
 use super::exchange;
 use super::executor::EngineExecutor;
 use super::host_network::HostWatch;
@@ -70,6 +71,13 @@ impl Machine for RealMachine {
         let AgentStart { tracker, stop, .. } = start;
         let labels = follow_labels(engine.clone(), handle.clone());
         tracker.spawn(agent.run(stop.clone()));
+        let copies = Copies::new(
+            engine.clone(),
+            executor.pulls(),
+            handle.clone(),
+            start.identity.node_id(),
+        );
+        tracker.spawn(stop.clone().run_until_cancelled_owned(copies.run()));
         tracker.spawn(exchange::run(
             start.listen_ip,
             start.identity,

@@ -20,6 +20,8 @@ use shoal_proto::host_network::IMAGE_PORT;
 use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
 
+use super::copies::UsedImages;
+
 /// Time in which a registry must tell the digest of an image that this node or other nodes have.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a registry that did not answer is not asked about images that this node has.
@@ -38,6 +40,7 @@ pub(crate) struct Pulls {
     running: Mutex<HashMap<(String, RegistryAuth), WeakShared<Pull>>>,
     /// Registries that did not answer, and when.
     silent: Mutex<HashMap<String, Instant>>,
+    pub(super) used: UsedImages,
 }
 
 impl Pulls {
@@ -48,6 +51,7 @@ impl Pulls {
             agent: OnceLock::new(),
             running: Mutex::default(),
             silent: Mutex::default(),
+            used: UsedImages::default(),
         }
     }
 
@@ -77,7 +81,7 @@ impl Pulls {
             Err(missing) if is_id || missing.kind != ErrorKind::NotFound => return Err(missing),
             Err(missing) => Some(missing),
         };
-        let Err(failure) = self.shared(image, auth, Self::obtain).await else {
+        let Err(failure) = self.shared(image, auth, Self::obtain_or_restore).await else {
             return Ok(());
         };
         match missing {
@@ -180,7 +184,52 @@ impl Pulls {
         pull
     }
 
-    async fn obtain(self: Arc<Self>, image: String, auth: RegistryAuth) -> Result<(), Failure> {
+    /// Returns whether a task waits for an image with this name.
+    pub(super) fn is_pulling(&self, image: &str) -> bool {
+        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        running
+            .iter()
+            .any(|((name, _), pull)| name == image && pull.upgrade().is_some())
+    }
+
+    /// Loads an image with a digest from other nodes, unless this node has it. Asks no registry.
+    pub(super) async fn copy(&self, image: &str) -> Result<(), Failure> {
+        let registry = self.engine.registry();
+        if self.check(image).is_ok() || registry.recognise(image).await && self.is_ready(image) {
+            return Ok(());
+        }
+        let search = registry.search_for_task(image);
+        let peers = self.peers(image).await;
+        if peers.is_empty() {
+            return Err(Failure::not_found("no reachable node has the image"));
+        }
+        self.pull_from(peers, image, &Credentials::default())
+            .await?;
+        if let Some(search) = search {
+            search.finish();
+        }
+        Ok(())
+    }
+
+    /// Obtains an image. If neither a node nor a registry has its tag, gives the tag to the copy that nodes keep.
+    async fn obtain_or_restore(
+        self: Arc<Self>,
+        image: String,
+        auth: RegistryAuth,
+    ) -> Result<(), Failure> {
+        let obtained = self.obtain(image.clone(), auth).await;
+        if obtained.is_err()
+            && !image.contains('@')
+            && let Some(agent) = self.agent.get()
+            && let Some(exact) = agent.kept_name(&image).await
+            && self.copy(&exact).await.is_ok()
+        {
+            return self.add_tag_of(&exact).await;
+        }
+        obtained
+    }
+
+    async fn obtain(&self, image: String, auth: RegistryAuth) -> Result<(), Failure> {
         let registry = self.engine.registry();
         if registry.recognise(&image).await && self.is_ready(&image) {
             return Ok(());
@@ -262,8 +311,13 @@ impl Pulls {
         if name == image {
             return Ok(());
         }
+        self.add_tag_of(&name).await
+    }
+
+    /// Lets the tag in `NAME:TAG@DIGEST` mean the image with that digest.
+    async fn add_tag_of(&self, name: &str) -> Result<(), Failure> {
         let images = self.engine.images().clone();
-        let exact = Reference::parse(&name).map_err(|error| Failure::invalid(error.to_string()))?;
+        let exact = Reference::parse(name).map_err(|error| Failure::invalid(error.to_string()))?;
         let tag = tokio::task::spawn_blocking(move || images.add_tag_of(&exact));
         tag.await.map_err(|error| Failure::internal(&error))?
     }
@@ -294,7 +348,7 @@ impl Pulls {
     }
 
     /// Fails unless this node has an image with the files of all its layers.
-    fn check(&self, image: &str) -> Result<(), Failure> {
+    pub(super) fn check(&self, image: &str) -> Result<(), Failure> {
         let found = self.engine.images().resolve(image)?;
         let layers = self.engine.images().layers();
         if found.layers.iter().any(|layer| layers.is_lost(layer)) {

@@ -22,6 +22,7 @@ impl LocalTags for EngineTags {
             age_millis: age.map(|age| age.as_millis().try_into().unwrap_or(u64::MAX)),
             is_own: images.is_own(&reference) || images.is_pinned(&reference),
             created: image.created.0,
+            stamp: images.time_of_tag(&reference).map_or(0, |time| time.0),
         })
     }
 

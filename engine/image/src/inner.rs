@@ -38,6 +38,8 @@ pub(super) struct Inner {
     pub(super) users: RwLock<Option<Arc<dyn ImageUsers>>>,
     pub(super) observer: RwLock<Option<Arc<dyn ImageObserver>>>,
     pub(super) spared: Spared,
+    /// Names of the images that a prune leaves.
+    pub(super) protected: ArcSwap<Vec<String>>,
 }
 
 impl Inner {

@@ -81,6 +81,7 @@ pub(super) fn open(
         keep_packed: AtomicBool::new(true),
         syncing: AtomicBool::new(false),
         kept: Mutex::new(kept),
+        protected: ArcSwap::default(),
         users: RwLock::default(),
         observer: RwLock::default(),
         spared,

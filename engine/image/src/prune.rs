@@ -15,6 +15,15 @@ use super::show::matches_reference;
 use super::types::{ImageEvent, ImageRemoveOptions};
 use shoal_model::{Filters, ImageDeleteItem, ImagesPruneReport};
 
+const FILTERS: [&str; 6] = [
+    "dangling",
+    "label",
+    "label!",
+    "until",
+    "reference",
+    "unused-for",
+];
+
 /// Result of removing images.
 pub(super) struct Removed {
     pub(super) items: Vec<ImageDeleteItem>,
@@ -121,16 +130,16 @@ fn release_layers(inner: &Inner, layers: &[Digest], removed: &mut Removed) {
     }
 }
 
+/// Returns the IDs of the images that no prune removes.
+fn protected(inner: &Inner, catalog: &Catalog) -> BTreeSet<Digest> {
+    let names = inner.protected.load();
+    let found = names.iter().filter_map(|name| catalog.find(name).ok());
+    found.map(|image| image.id()).collect()
+}
+
 /// Implements `docker image prune`.
 pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneReport, Failure> {
-    filters.check(&[
-        "dangling",
-        "label",
-        "label!",
-        "until",
-        "reference",
-        "unused-for",
-    ])?;
+    filters.check(&FILTERS)?;
     // Images without a name have no reference to compare.
     let by_name = filters.contains("reference");
     let dangling_only = filters.boolean("dangling")?.unwrap_or(!by_name);
@@ -139,10 +148,12 @@ pub(super) fn prune(inner: &Inner, filters: &Filters) -> Result<ImagesPruneRepor
     let unused_since = filters.instant("unused-for", now)?;
     let catalog = inner.catalog.load_full();
 
+    let protected = protected(inner, &catalog);
     let is_spared = |id: &Digest| {
         catalog.images.get(id).is_some_and(|image| {
             let labels = image.record.config.labels.clone().unwrap_or_default();
             until.is_some_and(|until| !image.is_made_by(until))
+                || protected.contains(id)
                 || unused_since.is_some_and(|since| image.last_use() > since)
                 || !filters.prunes_labels(&labels)
                 // Nobody knows its labels.

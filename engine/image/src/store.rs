@@ -12,6 +12,7 @@ use shoal_model::{
     ImageSummary, ImagesPruneReport, ProgressMessage,
 };
 use shoal_proto::error::Failure;
+use shoal_proto::time::Timestamp;
 
 use crate::compress::{LayerForm, OnLayer};
 use crate::content::{ContentPin, ContentStore, Pause};
@@ -309,8 +310,17 @@ impl ImageStore {
     /// Returns the time since a tag got its image on this node. Returns `None` if the tag was copied from
     /// another node, is retired, or an older release has stored it.
     pub fn age_of_tag(&self, tag: &Reference) -> Option<Duration> {
-        let given = *self.inner.catalog.load().given.get(tag)?;
-        Some(self.inner.options.clock.now().since(given))
+        Some(self.inner.options.clock.now().since(self.time_of_tag(tag)?))
+    }
+
+    /// Returns the time at which a tag got its image, if [`Self::age_of_tag`] knows it.
+    pub fn time_of_tag(&self, tag: &Reference) -> Option<Timestamp> {
+        self.inner.catalog.load().given.get(tag).copied()
+    }
+
+    /// Sets the names of the images that a prune leaves although no container uses them.
+    pub fn protect(&self, names: Vec<String>) {
+        self.inner.protected.store(Arc::new(names));
     }
 
     /// Forgets the age of a tag that is at least `age` old, because another node has given the tag to a newer

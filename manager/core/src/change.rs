@@ -15,8 +15,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
-    AttachmentId, ClusterId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
+    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
 };
+use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
     Attachment, Cluster, Config, Endpoint, ManagerMember, Meta, Network, NetworkAttachment, Node,
     NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
@@ -36,6 +37,8 @@ pub enum Object {
     Config(Arc<Config>),
     /// The connection of a plain container (not a task) to a cluster network.
     Attachment(Arc<Attachment>),
+    Tag(Arc<Tag>),
+    KeptImage(Arc<KeptImage>),
 }
 
 impl Object {
@@ -49,6 +52,8 @@ impl Object {
             Self::Secret(secret) => ObjectKey::Secret(secret.id),
             Self::Config(config) => ObjectKey::Config(config.id),
             Self::Attachment(attachment) => ObjectKey::Attachment(attachment.id),
+            Self::Tag(tag) => ObjectKey::Tag(ImageNameId::of(&tag.name)),
+            Self::KeptImage(kept) => ObjectKey::KeptImage(ImageNameId::of(&kept.image.name)),
         }
     }
 
@@ -62,6 +67,8 @@ impl Object {
             Self::Secret(secret) => &secret.meta,
             Self::Config(config) => &config.meta,
             Self::Attachment(attachment) => &attachment.meta,
+            Self::Tag(tag) => &tag.meta,
+            Self::KeptImage(kept) => &kept.meta,
         }
     }
 }
@@ -81,7 +88,7 @@ macro_rules! into_object {
     )*};
 }
 into_object!(
-    Cluster, Node, Service, Task, Network, Secret, Config, Attachment
+    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -94,6 +101,8 @@ pub enum ObjectKey {
     Secret(SecretId),
     Config(ConfigId),
     Attachment(AttachmentId),
+    Tag(ImageNameId),
+    KeptImage(ImageNameId),
 }
 
 impl ObjectKey {
@@ -108,6 +117,8 @@ impl ObjectKey {
             Self::Secret(_) => "secret",
             Self::Config(_) => "config",
             Self::Attachment(_) => "attachment",
+            Self::Tag(_) => "tag",
+            Self::KeptImage(_) => "image",
         }
     }
 }
@@ -123,6 +134,8 @@ impl std::fmt::Display for ObjectKey {
             Self::Secret(id) => write!(f, "secret {id}"),
             Self::Config(id) => write!(f, "config {id}"),
             Self::Attachment(id) => write!(f, "attachment {id}"),
+            Self::Tag(id) => write!(f, "tag {id}"),
+            Self::KeptImage(id) => write!(f, "image {id}"),
         }
     }
 }

@@ -12,6 +12,7 @@
 
 mod attachment;
 mod cluster;
+mod image;
 mod node;
 mod outage;
 mod report;
@@ -156,6 +157,8 @@ pub fn plan_request(
         }
         ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),
+        ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
+        ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
         ControlRequest::Attach { node, wish } => attachment::attach(store, *node, wish, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
         ControlRequest::Report(reports) => Ok(report::changes(store, reports, context.now)),

@@ -26,6 +26,7 @@ pub mod dispatch;
 mod draft;
 mod enforcer;
 pub mod hosts;
+pub mod images;
 mod orchestrator;
 pub mod plan;
 mod reaper;
@@ -37,6 +38,7 @@ mod scenario;
 mod scheduler;
 mod slot;
 pub mod store;
+pub mod tags;
 #[cfg(test)]
 mod testing;
 pub mod timeline;

@@ -15,6 +15,7 @@
 mod address;
 mod apply;
 mod homes;
+mod images;
 mod index;
 mod log;
 pub mod newer;
@@ -27,7 +28,10 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+use shoal_proto::id::{
+    AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
+};
+use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::Protocol;
 
@@ -63,6 +67,8 @@ pub struct Store {
     attachments: OrdMap<AttachmentId, Arc<Attachment>>,
     /// By service and slot.
     homes: OrdMap<(ServiceId, u64), Home>,
+    tags: OrdMap<ImageNameId, Arc<Tag>>,
+    kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
     index: Index,
     log: ChangeLog,
 }
@@ -424,6 +430,8 @@ impl Store {
             ObjectKey::Secret(id) => self.secrets.get(&id).cloned().map(Object::Secret),
             ObjectKey::Config(id) => self.configs.get(&id).cloned().map(Object::Config),
             ObjectKey::Attachment(id) => self.attachments.get(&id).cloned().map(Object::Attachment),
+            ObjectKey::Tag(id) => self.tags.get(&id).cloned().map(Object::Tag),
+            ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
         }
     }
 

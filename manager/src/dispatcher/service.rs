@@ -16,7 +16,8 @@ use shoal_proto::wire::dispatcher_server::Dispatcher as DispatcherRpc;
 use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
-    RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse,
+    RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
+    WatchImagesRequest,
 };
 use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
@@ -24,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::ca::service::removed;
+use crate::copies::AssignmentStream;
 use crate::dispatcher::session::{self, Session};
 use crate::dispatcher::{OUTBOUND, SessionHandle, standing};
 use crate::inner::Inner;
@@ -221,6 +223,25 @@ impl DispatcherRpc for DispatcherService {
         let node = node.map_err(|_| Status::invalid_argument("invalid node id"))?;
         let allowed = self.0.allows_image(node, &request.images).await?;
         Ok(Response::new(AllowsImageResponse { allowed }))
+    }
+
+    type WatchImagesStream = AssignmentStream;
+
+    async fn watch_images(
+        &self,
+        request: Request<WatchImagesRequest>,
+    ) -> Result<Response<AssignmentStream>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        Ok(Response::new(self.0.watch_images(node)))
+    }
+
+    async fn report_images(
+        &self,
+        request: Request<ControlMessage>,
+    ) -> Result<Response<ReportImagesResponse>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        self.0.report_images(node, &request.get_ref().body).await?;
+        Ok(Response::new(ReportImagesResponse {}))
     }
 
     async fn registry_login(

@@ -10,6 +10,7 @@ use super::Labels;
 use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
+use crate::image::DigestSource;
 use crate::platform::go_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -21,6 +22,9 @@ pub struct ServiceSpec {
     pub labels: Labels,
     /// Spec of each task, shared with all tasks created from it.
     pub task: Arc<TaskSpec>,
+    /// Origin of the digest in the task's image. The API sets it, and does not show it.
+    #[serde(skip_serializing_if = "DigestSource::is_unknown")]
+    pub digest_source: DigestSource,
     pub mode: ServiceMode,
     /// Settings for updates; `None` selects the defaults of [`UpdateConfig`].
     pub update: Option<UpdateConfig>,
@@ -34,8 +38,8 @@ pub struct ServiceSpec {
     /// API 1.25. The networks are stored in the template, but the API shows them where the user
     /// gave them.
     pub networks_beside: bool,
-    /// Whether the request contained only one of the limits and the reservations. The API then shows only
-    /// that one, because Terraform would take the other for a change.
+    /// Whether release 57f86ad shows only one of the limits and the reservations. Later releases show both, and
+    /// keep the field only so that the stores of all managers are equal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lone_amount: bool,
 }

@@ -273,6 +273,9 @@ fn a_trial_build_does_not_replace_the_image_of_a_registry() -> anyhow::Result<()
     )?;
     has_pushed_image()?;
 
+    lab.ok("m1", "service update -d --force app")?;
+    has_pushed_image()?;
+
     // A registry that wants a login tells no more than a silent one.
     drop(registry);
     let users = format!("{}/users", lab.dir());

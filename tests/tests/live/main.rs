@@ -17,6 +17,7 @@ mod calm;
 mod chaos;
 mod compose;
 mod conform;
+mod copies;
 mod daemon;
 mod damaged;
 mod debug;

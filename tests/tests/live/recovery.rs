@@ -11,7 +11,7 @@ use shoal_tests::wait::until;
 use crate::service::{PAGE, converged, fetch};
 
 /// Runs a command of `shoal` for the daemon of `host`.
-fn shoal(lab: &Lab, host: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
+pub(super) fn shoal(lab: &Lab, host: &str, args: &[&str]) -> anyhow::Result<CommandOutput> {
     let socket = lab.socket(host);
     let mut all = vec!["-H", &socket];
     all.extend(args);
@@ -136,12 +136,12 @@ fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
     ensure!(checked.contains("is complete"), "{checked}");
 
     let address = lab.address("m1")?;
-    restore(
+    let restored = restore(
         "m1",
         &[with_key[0], with_key[1], "--advertise-addr", &address],
-    )?
-    .ok()
-    .context("restore")?;
+    )?;
+    ensure!(restored.err.contains("join tokens"), "{}", restored.err);
+    restored.ok().context("restore")?;
     scales(&lab, "m1", 2)?;
     until_shown(&lab, "m1", "w1", "Ready,")?;
     lab.shoal(&["start", "m2"])?.ok()?;

@@ -10,7 +10,9 @@ use serde_json::{Value, json as value};
 use shoal_engine::image::platform::Platform;
 use shoal_engine::image::reference::Reference;
 use shoal_engine::registry::{Credentials, Distribution};
+use shoal_manager_core::tags::{Question, TagName, TagSearch, exchanges_images, is_denied};
 use shoal_proto::error::Failure;
+use shoal_proto::image::ImageDescriptor;
 use shoal_proto::object::Service;
 
 use super::images::credentials;
@@ -18,7 +20,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::{Response, json};
-use crate::tags::{Question, decide, exchanges_images, has_own_image, is_denied, is_plain};
+use crate::tags::{Answer, tag_and_digest, tag_name};
 
 /// Time that a registry and its mirrors have for an answer. A deployment waits so long for each service.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -53,8 +55,8 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
 /// Answers with the image that a service gets for a name: that of its registry, or else that of the cluster.
 async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Response, ApiError> {
     let reference = Reference::parse(name).ok().map(Reference::for_lookup);
-    if let Some(exact) = reference.as_ref().filter(|name| name.digest().is_some()) {
-        context.tag_answers.forget(exact);
+    if let Some((tag, digest)) = tag_and_digest(name) {
+        note_fixed(context, tag, digest.to_owned());
     }
     let images = context.engine.images();
     let own = reference.as_ref().filter(|name| images.is_own(name));
@@ -64,12 +66,18 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
     };
     let mut is_anonymous = login == no_login;
     // Nobody pushes a name without a registry and an owner, so Docker Hub need not be asked for it.
+    let is_plain = |name: &Reference| tag_name(name).is_plain();
     let plain = reference.as_ref().filter(|name| is_plain(name));
-    let search = match (plain, context.node.manager().filter(exchanges_images)) {
+    let exchanging = context
+        .node
+        .manager()
+        .filter(|manager| exchanges_images(&manager.local()));
+    let search = match (plain, exchanging) {
         (Some(name), Some(manager)) => Some(manager.find_tag(&name.to_string()).await),
         _ => None,
     };
-    let is_hidden = own.is_some_and(is_plain) || search.as_ref().is_some_and(has_own_image);
+    let is_hidden =
+        own.is_some_and(is_plain) || search.as_ref().is_some_and(TagSearch::has_own_image);
     let refusal = if is_hidden {
         None
     } else {
@@ -86,7 +94,7 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
         match found {
             Ok(found) => {
                 if let Some(name) = &reference {
-                    context.tag_answers.forget(name);
+                    note_fixed(context, tag_name(name), found.descriptor.digest.to_string());
                 }
                 return json(&described(&found));
             }
@@ -100,25 +108,30 @@ async fn resolve(context: &Context, name: &str, login: Credentials) -> Result<Re
         && let Some(manager) = context.node.manager()
     {
         let question = Question {
-            tag: reference.clone(),
+            tag: tag_name(reference),
             refusal: refusal.clone(),
             is_anonymous,
         };
-        if let Some(found) = decide(&manager, &question, search, None).await? {
-            let body = answer(
-                &found.media_type,
-                &found.digest,
-                found.size,
-                &found.platforms,
-            );
-            context.tag_answers.note(question, found, manager.now());
+        if let Some(found) = manager.resolve_tag(&question, search, None).await? {
+            let body = answer(&found.image);
+            context
+                .tag_answers
+                .note(Answer::Cluster(question, Box::new(found)), manager.now());
             return json(&body);
         }
     }
     match refusal.filter(|_| own.is_none()) {
         Some(failure) => Err(failure.into()),
         // Without a digest in the answer, the CLI leaves the reference unchanged and does not warn.
-        None => json(&answer("", "", 0, &[])),
+        None => json(&answer(&ImageDescriptor::default())),
+    }
+}
+
+fn note_fixed(context: &Context, tag: TagName, digest: String) {
+    if let Some(manager) = context.node.manager() {
+        context
+            .tag_answers
+            .note(Answer::Fixed { tag, digest }, manager.now());
     }
 }
 
@@ -158,7 +171,14 @@ fn stored_logins(context: &Context, name: &Reference) -> Vec<Credentials> {
         .collect()
 }
 
-fn answer(media_type: &str, digest: &str, size: u64, platforms: &[Platform]) -> Value {
-    let descriptor = value!({ "mediaType": media_type, "digest": digest, "size": size });
-    value!({ "Descriptor": descriptor, "Platforms": platforms })
+fn answer(image: &ImageDescriptor) -> Value {
+    let platforms = image.platforms.iter().cloned().map(|platform| Platform {
+        os: platform.os,
+        architecture: platform.architecture,
+        variant: platform.variant,
+        ..Platform::default()
+    });
+    let descriptor =
+        value!({ "mediaType": image.media_type, "digest": image.digest, "size": image.size });
+    value!({ "Descriptor": descriptor, "Platforms": Vec::from_iter(platforms) })
 }

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `POST /swarm/backup` | | the encrypted backup |
 //! | `POST /swarm/restore` | the backup as the body, `advertiseAddr`, `listenAddr`, `dataPathAddr`, `force` | the id of the node |
-//! | `POST /swarm/restore?check=1` | the backup as the body | `Cluster`, `Node` and `CreatedAt` of the backup |
+//! | `POST /swarm/restore?check=1` | the backup as the body | `Cluster`, `Node`, `CreatedAt` and `Images` of the backup |
+//! | `GET /shoal/v1/images` | | `Image`, `Services` and `Nodes` for each image of a service that is in no registry |
 //!
 //! The header `X-Shoal-Passphrase` contains the passphrase in base64.
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_manager::backup::{Backup, Passphrase};
+use shoal_manager_core::images::{self, NeededImage};
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_proto::error::Failure;
 use shoal_proto::object::Cluster as ClusterObject;
@@ -63,6 +65,23 @@ pub(super) async fn back_up(context: Arc<Context>, request: Request) -> Answer {
     ))
 }
 
+fn images_json(images: &[NeededImage]) -> serde_json::Value {
+    let shown = |image: &NeededImage| {
+        serde_json::json!({
+            "Image": image.name,
+            "Services": image.services,
+            "Nodes": image.nodes,
+        })
+    };
+    images.iter().map(shown).collect()
+}
+
+pub(super) async fn needed_images(context: Arc<Context>, _: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    images::check_level(&cluster)?;
+    json(&images_json(&images::needed(&cluster)))
+}
+
 pub(super) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     let passphrase = passphrase(&request)?
         .ok_or_else(|| ApiError::invalid("the passphrase of the backup is missing"))?;
@@ -90,6 +109,7 @@ pub(super) async fn restore(context: Arc<Context>, request: Request) -> Answer {
             "Cluster": backup.info.cluster.to_string(),
             "Node": backup.info.node.to_string(),
             "CreatedAt": backup.info.created_at.to_string(),
+            "Images": images_json(&backup.needed_images()),
         }));
     }
 

@@ -132,6 +132,23 @@ fn a_shown_spec_converts_back_to_the_same_spec() {
 }
 
 #[test]
+fn limits_and_reservations_are_both_shown() {
+    for (given, other) in [("Limits", "Reservations"), ("Reservations", "Limits")] {
+        let mut sent: Value = serde_json::from_str(PLAIN).expect("fixture");
+        sent["TaskTemplate"]["Resources"] =
+            serde_json::json!({ given: { "MemoryBytes": 1 << 30 } });
+        let mut spec = convert(&sent.to_string()).expect("spec");
+        // Release 57f86ad has stored this mark.
+        spec.lone_amount = true;
+        let shown = serde_json::to_value(convert::service_spec_json(&spec)).expect("json");
+        assert_eq!(
+            shown["TaskTemplate"]["Resources"][other],
+            serde_json::json!({})
+        );
+    }
+}
+
+#[test]
 fn nothing_is_filled_in_unless_asked() {
     let spec = convert(PLAIN).expect("spec");
     assert_eq!(

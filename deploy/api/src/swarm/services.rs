@@ -187,7 +187,7 @@ fn free_name(context: &Context, store: &Store) -> String {
     }
 }
 
-/// Checks the digest that a command line has got from this daemon, and returns the warning for it.
+/// Settles the digest of a spec, and returns the warning for it. Only command lines get digests from the cluster.
 async fn settle_image(
     context: &Context,
     cluster: &Cluster,
@@ -195,11 +195,10 @@ async fn settle_image(
     spec: &mut ServiceSpec,
     service: Option<&Service>,
 ) -> Result<Option<String>, ApiError> {
-    if !is_of_cli {
-        return Ok(None);
-    }
-    let answers = &context.tag_answers;
-    Ok(answers.settle(cluster.manager(), spec, service).await?)
+    let manager = cluster.manager();
+    let answers = is_of_cli.then_some(&context.tag_answers);
+    let answer = answers.and_then(|all| all.take(&spec.task.container.image, manager.now()));
+    Ok(crate::tags::settle(manager, answer, spec, service).await?)
 }
 
 /// Adds this daemon's warning to those of the leader. Returns `None` if there are none.

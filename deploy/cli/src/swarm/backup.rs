@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use serde_json::Value;
 
 use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
@@ -21,7 +22,8 @@ const PASSPHRASE: &str = "x-shoal-passphrase";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The backup contains services, networks, secrets, configs, nodes and the keys of the swarm. It is
-encrypted with the first line of the passphrase file.
+encrypted with the first line of the passphrase file. It contains no images: the command names those that are in
+no registry.
 
 Example:
   shoal swarm backup --passphrase-file key.txt swarm.backup"
@@ -47,7 +49,37 @@ impl BackupArgs {
             .post("/swarm/backup")
             .header(PASSPHRASE, passphrase);
         let file = (self.file != "-").then(|| Path::new(&self.file));
-        save_to(request, file, "back up", Keep::Synced).await
+        save_to(request, file, "back up", Keep::Synced).await?;
+
+        // The backup is complete even if the daemon is too old for this question.
+        match context.client.get("/shoal/v1/images").json().await {
+            Ok(images) => name_images(&images),
+            Err(error) => output::note(format!(
+                "Cannot name the images that a restore needs: {error}"
+            )),
+        }
+        Ok(())
+    }
+}
+
+/// Prints the images that a restore needs. Standard output may carry the backup, so the list goes to standard error.
+fn name_images(images: &Value) {
+    let Some(images) = images.as_array().filter(|all| !all.is_empty()) else {
+        return;
+    };
+    output::note(
+        "A restore needs these images, which are neither in the backup nor in a registry. Save them with `shoal save`:",
+    );
+    for image in images {
+        let services = image.texts("Services").join(", ");
+        let nodes = match image.texts("Nodes").as_slice() {
+            [] => "no confirmed copy".to_owned(),
+            nodes => format!("on {}", nodes.join(", ")),
+        };
+        output::note(format!(
+            "  {} (for {services}; {nodes})",
+            image.text("Image")
+        ));
     }
 }
 
@@ -109,6 +141,7 @@ impl RestoreArgs {
             .query("dataPathAddr", &self.data_path_addr);
         let answer = request.tar(content(file).await?).json().await?;
         if self.check {
+            name_images(answer.at("Images"));
             return output::line(format!(
                 "The backup of swarm {} from {} is complete.",
                 answer.text("Cluster"),
@@ -119,7 +152,12 @@ impl RestoreArgs {
         let node = answer.as_str().unwrap_or_default();
         output::line(format!(
             "Swarm restored: current node ({node}) is now its only manager."
-        ))
+        ))?;
+        output::note(
+            "The join tokens of the backup are valid again, even if you have rotated them since. To replace them, run \
+             `shoal swarm join-token --rotate worker` and `shoal swarm join-token --rotate manager`.",
+        );
+        Ok(())
     }
 }
 

@@ -141,7 +141,8 @@ pub(super) fn update(
     validate::service_update(service, spec, store)?;
     let (spec, warnings) = storable(store, spec);
     let mut updated = Service::clone(service);
-    // The form in which the API shows the spec is no change.
+    // These notes of the API are no change of the spec.
+    updated.spec.digest_source = spec.digest_source;
     updated.spec.lone_amount = spec.lone_amount;
     let is_repeated = updated.spec == spec;
     if changes_tasks(&service.spec, &spec) {

@@ -130,6 +130,9 @@ impl Store {
                 .attachments
                 .get(&id)
                 .map(|attachment| attachment.meta.version),
+            ObjectKey::Tag(_) | ObjectKey::KeptImage(_) => {
+                self.get(key).map(|object| object.meta().version)
+            }
         }
     }
 
@@ -218,6 +221,8 @@ impl Store {
                 self.record(before.map(Object::Config), Some(Object::Config(after)));
             }
             Object::Attachment(attachment) => self.put_attachment(now, attachment)?,
+            Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
+            Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
         }
 
         Ok(true)
@@ -591,6 +596,8 @@ impl Store {
                 }
                 None => return Ok(false),
             },
+            ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
+            ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
             ObjectKey::Attachment(id) => match self.attachments.remove(&id) {
                 Some(attachment) => {
                     self.index.attachment_changed(Some(&attachment), None)?;
@@ -619,7 +626,7 @@ impl Store {
         Ok(Some(service))
     }
 
-    fn meta(&self, now: Timestamp, before: Option<&Meta>) -> Meta {
+    pub(super) fn meta(&self, now: Timestamp, before: Option<&Meta>) -> Meta {
         Meta {
             version: self.version,
             created_at: before.map_or(now, |meta| meta.created_at),
@@ -627,7 +634,7 @@ impl Store {
         }
     }
 
-    fn record(&mut self, before: Option<Object>, after: Option<Object>) {
+    pub(super) fn record(&mut self, before: Option<Object>, after: Option<Object>) {
         self.log.push(Event {
             version: self.version,
             before,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec::{self, DecodeError};
-use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
+use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
@@ -222,6 +222,8 @@ impl Store {
         objects.extend(self.secrets.values().cloned().map(Object::Secret));
         objects.extend(self.configs.values().cloned().map(Object::Config));
         objects.extend(self.services.values().cloned().map(Object::Service));
+        objects.extend(self.tags().cloned().map(Object::Tag));
+        objects.extend(self.kept_images().cloned().map(Object::KeptImage));
         objects
     }
 
@@ -485,6 +487,13 @@ impl Store {
             Object::Config(config) => {
                 self.index.config_changed(None, Some(&config))?;
                 self.configs.insert(config.id, config);
+            }
+            Object::Tag(tag) => {
+                self.tags.insert(ImageNameId::of(&tag.name), tag);
+            }
+            Object::KeptImage(kept) => {
+                self.kept_images
+                    .insert(ImageNameId::of(&kept.image.name), kept);
             }
             Object::Attachment(attachment) => {
                 self.index.attachment_changed(None, Some(&attachment))?;

@@ -24,11 +24,7 @@ pub(crate) fn service_spec(
     if networks_beside {
         template.networks = spec.networks;
     }
-    let resources = template.resources.as_ref();
-    let lone_amount =
-        resources.is_some_and(|given| given.limits.is_some() != given.reservations.is_some());
     let converted = ServiceSpec {
-        volume_affinity: None,
         name: spec.name,
         labels: spec.labels,
         task: Arc::new(task::task_spec(template, resolve)?),
@@ -43,7 +39,7 @@ pub(crate) fn service_spec(
             .transpose()?,
         endpoint: endpoint_spec(&spec.endpoint_spec.unwrap_or_default())?,
         networks_beside,
-        lone_amount,
+        ..ServiceSpec::default()
     };
     Ok(converted.with_extensions()?)
 }
@@ -220,16 +216,6 @@ fn when(instant: Timestamp) -> Option<String> {
 
 pub(crate) fn service_spec_json(spec: &ServiceSpec) -> model::ServiceSpec {
     let mut task_template = task::task_spec_json(&spec.task);
-    if let Some(resources) = task_template
-        .resources
-        .as_mut()
-        .filter(|_| spec.lone_amount)
-    {
-        let is_empty = |amount: &mut model::Resources| *amount == model::Resources::default();
-        if resources.reservations.take_if(is_empty).is_none() {
-            resources.limits.take_if(is_empty);
-        }
-    }
     let networks = if spec.networks_beside {
         std::mem::take(&mut task_template.networks)
     } else {

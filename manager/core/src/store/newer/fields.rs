@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::image::DigestSource;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
@@ -50,6 +51,8 @@ impl Restrict for Change {
 impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
+            // Requests for these objects are refused below their level.
+            Self::Tag(_) | Self::KeptImage(_) => {}
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
@@ -96,6 +99,9 @@ impl Restrict for Service {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         self.update_status.restrict(level);
+        if !Feature::ClusterImages.is_in(level) {
+            self.spec.digest_source = DigestSource::Unknown;
+        }
         if !Feature::ServiceDetails.is_in(level) {
             self.spec.lone_amount = false;
             self.image_since = Timestamp::ZERO;

@@ -2,37 +2,40 @@
 
 use std::sync::Arc;
 
-use shoal_engine::image::platform::Platform;
-use shoal_engine::image::reference::Reference;
-use shoal_manager_core::store::Store;
+use shoal_proto::image::{DigestSource, ImagePlatform};
 use shoal_proto::object::{NodeState, Service, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
+use super::TagName;
+use crate::store::Store;
+
 /// The image that a service runs under a tag.
-pub(super) struct Deployed {
-    pub(super) digest: String,
-    pub(super) platforms: Vec<Platform>,
+#[derive(Debug, Clone, Default)]
+pub struct Deployed {
+    pub digest: String,
+    pub source: DigestSource,
+    pub platforms: Vec<ImagePlatform>,
     /// When the service got this image.
-    pub(super) since: Timestamp,
+    pub since: Timestamp,
     /// Whether no task has the image, and the last node that tried could not get it.
-    pub(super) is_missing: bool,
+    pub is_missing: bool,
     /// Whether the image is missing, and the service has no task with another one either.
-    pub(super) is_lost: bool,
+    pub is_lost: bool,
 }
 
 impl Deployed {
     /// Returns the image of the service that got the tag last. A lost image counts only if all are lost.
-    pub(super) fn latest(store: &Store, tag: &Reference) -> Option<Self> {
+    pub fn latest(store: &Store, tag: &TagName) -> Option<Self> {
         let all = store.services().filter_map(|one| Self::of(store, one, tag));
         all.max_by_key(|deployed| (!deployed.is_lost, deployed.since))
     }
 
     /// Returns the image of the spec, or else that of tasks which a failed update has left running.
-    pub(super) fn of(store: &Store, service: &Service, tag: &Reference) -> Option<Self> {
+    pub fn of(store: &Store, service: &Service, tag: &TagName) -> Option<Self> {
         let tasks = || store.tasks_of_service(service.id);
         let current = &service.spec.task;
-        let (spec, digest) = match digest_of(&current.container.image, tag) {
+        let (spec, digest) = match tag.digest_in(&current.container.image) {
             Some(digest) => (current, digest),
             None => {
                 let others =
@@ -40,16 +43,20 @@ impl Deployed {
                 let running = others
                     .filter(|one| one.desired_state <= TaskState::Running && has_image(store, one));
                 let tagged = running
-                    .filter_map(|one| Some((one, digest_of(&one.spec.container.image, tag)?)));
+                    .filter_map(|one| Some((one, tag.digest_in(&one.spec.container.image)?)));
                 let (task, digest) = tagged.max_by_key(|(one, _)| one.meta.created_at)?;
                 (&task.spec, digest)
             }
         };
-        let platforms = spec.placement.platforms.iter().map(|platform| Platform {
-            os: platform.os.clone(),
-            architecture: platform.architecture.clone(),
-            ..Platform::default()
-        });
+        let platforms = spec
+            .placement
+            .platforms
+            .iter()
+            .map(|platform| ImagePlatform {
+                os: platform.os.clone(),
+                architecture: platform.architecture.clone(),
+                ..ImagePlatform::default()
+            });
         let same = tasks().filter(|one| one.spec.container.image == spec.container.image);
         let same: Vec<&Arc<Task>> = same.collect();
         // Without a stored time, the oldest task tells.
@@ -66,6 +73,7 @@ impl Deployed {
         let is_missing = has_failed && !same.iter().any(|one| has_image(store, one));
         Some(Self {
             digest: digest.to_owned(),
+            source: super::source_in(service, &spec.container.image).unwrap_or_default(),
             platforms: platforms.collect(),
             since,
             is_missing,
@@ -79,10 +87,4 @@ fn has_image(store: &Store, task: &Task) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
     let is_there = node.is_some_and(|node| node.status.state != NodeState::Down);
     is_there && (TaskState::Ready..=TaskState::Running).contains(&task.status.state)
-}
-
-/// Returns the digest of `image` if it has the form `TAG@DIGEST`.
-pub(super) fn digest_of<'a>(image: &'a str, tag: &Reference) -> Option<&'a str> {
-    let (name, digest) = image.split_once('@')?;
-    (Reference::parse(name).ok()? == *tag).then_some(digest)
 }

@@ -1,0 +1,155 @@
+//! Reports the images of services that this node has built or loaded, and keeps the copies that the managers
+//! assign to it.
+
+mod keeper;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use shoal_agent::AgentHandle;
+use shoal_engine::Engine;
+use shoal_engine::image::reference::Reference;
+use shoal_proto::id::NodeId;
+use shoal_proto::image::{ImageAssignments, ImageReport, KeptImage, OwnImage};
+use tokio::sync::{Notify, watch};
+
+use self::keeper::Keeper;
+use super::pulls::Pulls;
+
+/// Shortest time between two reports of own images.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// `None` until a manager has sent assignments.
+type Assignments = watch::Receiver<Option<ImageAssignments>>;
+
+/// Names of images that services use, and that this node has yet to look for among its own.
+#[derive(Debug, Default)]
+pub(super) struct UsedImages {
+    names: Mutex<BTreeSet<String>>,
+    added: Notify,
+}
+
+impl UsedImages {
+    pub(super) fn note(&self, name: &str) {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        names.insert(name.to_owned());
+        self.added.notify_one();
+    }
+
+    async fn take(&self) -> BTreeSet<String> {
+        self.added.notified().await;
+        std::mem::take(&mut self.names.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+pub(super) struct Copies {
+    engine: Engine,
+    pulls: Arc<Pulls>,
+    agent: AgentHandle,
+    node: NodeId,
+}
+
+/// Returns the name without its digest.
+fn tag_of(name: &str) -> Option<Reference> {
+    Reference::parse(name.split('@').next()?)
+        .ok()
+        .map(Reference::or_latest)
+}
+
+impl Copies {
+    pub(super) const fn new(
+        engine: Engine,
+        pulls: Arc<Pulls>,
+        agent: AgentHandle,
+        node: NodeId,
+    ) -> Self {
+        Self {
+            engine,
+            pulls,
+            agent,
+            node,
+        }
+    }
+
+    /// Runs until the agent stops. The parts run side by side, because loading a copy takes long.
+    pub(super) async fn run(self) {
+        let (latest, assignments) = watch::channel(None);
+        tokio::select! {
+            () = self.agent.watch_images(&latest) => {}
+            () = self.follow(assignments.clone()) => {}
+            () = self.report_own(assignments.clone()) => {}
+            () = Keeper::new(&self).run(assignments) => {}
+        }
+    }
+
+    /// Protects the kept images from prunes, and notes the images to check.
+    async fn follow(&self, mut assignments: Assignments) {
+        let mut checked = BTreeSet::new();
+        while assignments.changed().await.is_ok() {
+            let assigned = assignments.borrow_and_update().clone().unwrap_or_default();
+            let names = assigned.keep.iter().map(|kept| kept.image.name.clone());
+            let exact = assigned.keep.iter().filter_map(KeptImage::exact_name);
+            self.engine.images().protect(
+                BTreeSet::from_iter(names.chain(exact))
+                    .into_iter()
+                    .collect(),
+            );
+            for name in assigned.check.difference(&checked) {
+                self.pulls.used.note(name);
+            }
+            checked = assigned.check;
+        }
+    }
+
+    async fn report_own(&self, mut assignments: Assignments) {
+        // Managers that send assignments also take reports.
+        if assignments.changed().await.is_err() {
+            return;
+        }
+        let used = &self.pulls.used;
+        loop {
+            let names = used.take().await;
+            let own = names.iter().filter_map(|name| self.own_image(name));
+            let reports = Vec::from_iter(own.map(ImageReport::Own));
+            if !self.report(&reports).await {
+                names.iter().for_each(|name| used.note(name));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns whether the managers have got the reports.
+    async fn report(&self, reports: &[ImageReport]) -> bool {
+        if reports.is_empty() {
+            return true;
+        }
+        let sent = self.agent.report_images(reports).await;
+        sent.inspect_err(|failure| tracing::debug!(%failure, "cannot report images"))
+            .is_ok()
+    }
+
+    /// Returns the image with this name if it was built or loaded here, and no registry is known to have it.
+    fn own_image(&self, name: &str) -> Option<OwnImage> {
+        let images = self.engine.images();
+        let found = images.resolve(name).ok()?;
+        let tag = tag_of(name)?;
+        let has_own_tag = images.is_own(&tag)
+            && images
+                .id_of(&tag.to_string())
+                .is_ok_and(|id| id == found.id);
+        let is_own = has_own_tag || images.is_pinned(&Reference::parse(name).ok()?.for_lookup());
+        is_own.then(|| OwnImage {
+            name: name.to_owned(),
+            id: found.id.to_string(),
+            created: found.created,
+        })
+    }
+}
+
+/// A node that has left its cluster keeps nothing for it.
+impl Drop for Copies {
+    fn drop(&mut self) {
+        self.engine.images().protect(Vec::new());
+    }
+}

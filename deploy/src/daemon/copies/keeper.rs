@@ -1,0 +1,185 @@
+//! Loads the copies that this node keeps, one at a time, and deletes them when they are no longer needed.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use shoal_engine::image::ImageRemoveOptions;
+use shoal_engine::image::reference::Reference;
+use shoal_proto::error::Failure;
+use shoal_proto::image::{CopyState, ImageAssignments, ImageReport, KeptImage};
+use tokio::time::Instant;
+
+use super::{Assignments, Copies, tag_of};
+
+/// Interval at which the node checks that it still has its copies.
+const RECHECK: Duration = Duration::from_secs(10);
+/// Longest pause after a failed attempt. Each attempt makes the leader ask all nodes.
+const RETRY_LIMIT: Duration = Duration::from_secs(300);
+/// Time for which a released copy stays, because a removed service is often created again.
+const RELEASED_LIFE: Duration = Duration::from_secs(3600);
+
+pub(super) struct Keeper<'a> {
+    copies: &'a Copies,
+    /// By the ID of the image: the time of the last failure, and the pause after it.
+    failures: HashMap<String, (Instant, Duration)>,
+    /// Exact names of the copies that this daemon has loaded, each with the last time at which it was assigned.
+    loaded: HashMap<String, Instant>,
+}
+
+impl<'a> Keeper<'a> {
+    pub(super) fn new(copies: &'a Copies) -> Self {
+        Self {
+            copies,
+            failures: HashMap::new(),
+            loaded: HashMap::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut assignments: Assignments) {
+        loop {
+            let assigned = assignments.borrow_and_update().clone().unwrap_or_default();
+            for kept in &assigned.keep {
+                // A lost report is repeated, because the assignment then still differs from the facts.
+                let report = self.keep(kept, assigned.is_alone).await;
+                self.copies.report(report.as_slice()).await;
+            }
+            self.release(&assigned).await;
+
+            let has_work = !assigned.keep.is_empty() || !self.loaded.is_empty();
+            tokio::select! {
+                changed = assignments.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(RECHECK), if has_work => {}
+            }
+        }
+    }
+
+    /// Does the next step for an image. Returns `None` if the managers know its result.
+    async fn keep(&mut self, kept: &KeptImage, is_alone: bool) -> Option<ImageReport> {
+        let image = &kept.image;
+        let failed = self.failures.get(&image.id).copied();
+        let is_paused = failed.is_some_and(|(at, pause)| at.elapsed() < pause);
+        let state = if is_paused {
+            CopyState::Failed
+        } else if self.copies.pulls.is_pulling(&image.name) {
+            return None;
+        } else {
+            match self.advance(kept, is_alone).await {
+                Ok(Some(report)) => return Some(report),
+                Ok(None) => {
+                    self.failures.remove(&image.id);
+                    CopyState::Present
+                }
+                Err(failure) => {
+                    if failed.is_none() {
+                        tracing::warn!(image = image.name, %failure, "cannot keep a copy of an image; trying again");
+                    }
+                    let pause = failed.map_or(RECHECK / 2, |(_, pause)| RETRY_LIMIT.min(pause * 2));
+                    self.failures
+                        .insert(image.id.clone(), (Instant::now(), pause));
+                    CopyState::Failed
+                }
+            }
+        };
+        let is_known = kept.copies.get(&self.copies.node) == Some(&state);
+        (!is_known).then(|| ImageReport::Copy(image.clone(), state))
+    }
+
+    /// Packs or loads an image. Returns the news of a source about its tag; `None` if the copy is simply present.
+    async fn advance(
+        &mut self,
+        kept: &KeptImage,
+        is_alone: bool,
+    ) -> Result<Option<ImageReport>, Failure> {
+        let Copies {
+            engine,
+            pulls,
+            node,
+            ..
+        } = self.copies;
+        let image = &kept.image;
+        if !image.name.contains('@') {
+            let is_source = kept.source == *node;
+            let is_given =
+                tag_of(&image.name).is_some_and(|tag| engine.images().time_of_tag(&tag).is_some());
+            match self.copies.own_image(&image.name) {
+                Some(own) if own == *image && (is_alone || kept.digest.is_some()) => {
+                    return pulls.check(&image.name).map(|()| None);
+                }
+                Some(own) if own == *image => {
+                    let packed = engine.registry().describe_own(&image.name).await?;
+                    return Ok(Some(ImageReport::Packed(
+                        own,
+                        packed.descriptor.digest.to_string(),
+                    )));
+                }
+                Some(own) if kept.digest.is_none() => return Ok(Some(ImageReport::Own(own))),
+                None if is_source && is_given => {
+                    return Ok(Some(ImageReport::InRegistry(image.clone())));
+                }
+                _ => {}
+            }
+        }
+
+        let exact = kept
+            .exact_name()
+            .ok_or_else(|| Failure::not_found("the image was removed"))?;
+        let is_new = engine.images().id_of(&image.id).is_err();
+        pulls.copy(&exact).await?;
+        self.pin(&exact).await?;
+        if is_new {
+            self.loaded.insert(exact, Instant::now());
+        }
+        Ok(None)
+    }
+
+    /// Keeps the digest of an own image valid when a later build takes its tag.
+    async fn pin(&self, exact: &str) -> Result<(), Failure> {
+        let digest = Reference::parse(exact)
+            .ok()
+            .and_then(|name| name.digest().copied());
+        let (Some(tag), Some(digest), Some(_)) =
+            (tag_of(exact), digest, self.copies.own_image(exact))
+        else {
+            return Ok(());
+        };
+        let images = self.copies.engine.images().clone();
+        let pinning = tokio::task::spawn_blocking(move || images.pin_digest(&tag, digest));
+        pinning.await.map_err(|error| Failure::internal(&error))?
+    }
+
+    /// Deletes old copies, so that deployments do not fill the disk. Images with a tag or a container stay.
+    async fn release(&mut self, assigned: &ImageAssignments) {
+        self.failures
+            .retain(|id, _| assigned.keep.iter().any(|kept| kept.image.id == *id));
+        // Another service may name the same digest with another tag.
+        let digests = HashSet::<&str>::from_iter(
+            assigned
+                .keep
+                .iter()
+                .filter_map(|kept| kept.digest.as_deref()),
+        );
+        for (name, assigned_at) in &mut self.loaded {
+            if name
+                .split_once('@')
+                .is_some_and(|(_, digest)| digests.contains(digest))
+            {
+                *assigned_at = Instant::now();
+            }
+        }
+
+        let images = self.copies.engine.images();
+        let expired = Vec::from_iter(
+            self.loaded
+                .extract_if(|_, assigned_at| assigned_at.elapsed() > RELEASED_LIFE),
+        );
+        for (image, _) in expired {
+            if images
+                .inspect(&image)
+                .is_ok_and(|found| found.repo_tags.is_empty())
+                && let Err(failure) = images.remove(&image, ImageRemoveOptions::default()).await
+            {
+                tracing::debug!(image, %failure, "leaving a released copy to the next prune");
+            }
+        }
+    }
+}

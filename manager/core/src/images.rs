@@ -1,0 +1,119 @@
+//! Keeps copies of the images that services need and that are in no registry.
+//!
+//! ## Design notes
+//! - Only a node knows that it has built or loaded an image, so each kept image begins with a [`report`].
+//! - Copies are stored by digest, also if the service has none. A copy under a tag would hide later builds.
+
+pub mod plan;
+pub mod report;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+use shoal_proto::image::{CopyState, DigestSource, KeptImage};
+use shoal_proto::level::Feature;
+use shoal_proto::object::NodeState;
+use shoal_proto::spec::{NodeRole, ServiceSpec};
+
+use crate::store::Store;
+
+/// Fails unless all managers know tags and kept images.
+pub fn check_level(store: &Store) -> Result<(), Failure> {
+    if store.allows(Feature::ClusterImages) {
+        return Ok(());
+    }
+    Err(Failure::conflict(
+        "the cluster does not track images until all managers are upgraded",
+    ))
+}
+
+/// Returns the images of all services and of their rollbacks, each with the specs that name it.
+pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {
+    let mut images = BTreeMap::<_, Vec<_>>::new();
+    for service in store.services().filter(|service| !service.pending_delete) {
+        for spec in std::iter::once(&service.spec).chain(service.previous_spec.as_deref()) {
+            images
+                .entry(spec.task.container.image.as_str())
+                .or_default()
+                .push(spec);
+        }
+    }
+    images
+}
+
+fn is_ready(store: &Store, node: NodeId) -> bool {
+    store
+        .node(node)
+        .is_some_and(|node| node.status.state == NodeState::Ready)
+}
+
+/// Returns the ready nodes that have confirmed their copy.
+fn holders(store: &Store, kept: &KeptImage) -> Vec<NodeId> {
+    let present = kept
+        .copies
+        .iter()
+        .filter(|(_, state)| **state == CopyState::Present);
+    present
+        .map(|(node, _)| *node)
+        .filter(|node| is_ready(store, *node))
+        .collect()
+}
+
+/// Returns whether a node may load the kept image `exact_name` from other nodes.
+pub fn may_load(store: &Store, node: NodeId, exact_name: &str) -> bool {
+    let (Some((name, _)), Some(known)) = (exact_name.split_once('@'), store.node(node)) else {
+        return false;
+    };
+    let named = [exact_name, name]
+        .into_iter()
+        .filter_map(|name| store.kept_image(name));
+    named
+        .filter(|kept| kept.exact_name().as_deref() == Some(exact_name))
+        .any(|kept| {
+            // A worker must not get a private image by claiming to have it.
+            let is_trusted = kept.source != node || known.spec.role == NodeRole::Manager;
+            let mut tasks = store.tasks_of_node(node);
+            is_trusted && kept.copies.contains_key(&node)
+                || tasks.any(|task| task.spec.container.image == kept.image.name)
+        })
+}
+
+/// An image that a restored cluster can get from no registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NeededImage {
+    pub name: String,
+    pub services: Vec<String>,
+    /// Host names of the ready nodes that keep the image.
+    pub nodes: Vec<String>,
+}
+
+/// Returns the images of services and of their rollbacks that are in no registry.
+pub fn needed(store: &Store) -> Vec<NeededImage> {
+    let mut needed = Vec::new();
+    for (name, specs) in in_use(store) {
+        let kept = store.kept_image(name);
+        if kept.is_none()
+            && specs
+                .iter()
+                .all(|spec| spec.digest_source != DigestSource::ClusterTag)
+        {
+            continue;
+        }
+
+        let mut services = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
+        services.sort();
+        services.dedup();
+        let nodes = kept.into_iter().flat_map(|kept| holders(store, kept));
+        let mut nodes = Vec::from_iter(nodes.map(|node| store.node_name(node)));
+        nodes.sort();
+        needed.push(NeededImage {
+            name: name.to_owned(),
+            services,
+            nodes,
+        });
+    }
+    needed
+}

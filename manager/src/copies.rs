@@ -1,0 +1,137 @@
+//! Tells nodes which images they keep, and takes their reports. See `shoal_manager_core::images`.
+//!
+//! ## Design notes
+//! These messages have calls of their own beside the session, so they never delay a heartbeat or a task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use shoal_manager_core::images::{self, plan::plan, report};
+use shoal_manager_core::store::Store;
+use shoal_proto::codec;
+use shoal_proto::control::ControlRequest;
+use shoal_proto::id::NodeId;
+use shoal_proto::image::{ImageAssignments, ImageReport, KeptImage};
+use shoal_proto::wire::ControlMessage;
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::inner::{Inner, unavailable};
+use crate::raft::types::BatchBody;
+
+/// Shortest time between two plans.
+const PAUSE: Duration = Duration::from_millis(500);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+type ByNode = BTreeMap<NodeId, ImageAssignments>;
+pub(crate) type AssignmentStream = BoxStream<'static, Result<ControlMessage, Status>>;
+
+/// The image assignments of the nodes that have any; `None` until they are computed.
+#[derive(Debug, Default)]
+pub(crate) struct Copies(watch::Sender<Option<ByNode>>);
+
+fn assignments(store: &Store, managers: impl Iterator<Item = NodeId>) -> ByNode {
+    let mut all = ByNode::new();
+    for kept in store.kept_images() {
+        for node in kept.copies.keys() {
+            all.entry(*node)
+                .or_default()
+                .keep
+                .push(KeptImage::clone(kept));
+        }
+    }
+
+    let mut unknown = images::in_use(store);
+    unknown.retain(|name, _| store.kept_image(name).is_none());
+    for node in managers {
+        let own = all.entry(node).or_default();
+        own.check = unknown.keys().map(ToString::to_string).collect();
+        own.is_alone = store.nodes().len() == 1;
+    }
+    all
+}
+
+impl Inner {
+    /// Follows the store until the manager stops.
+    pub(crate) async fn run_copies(self: Arc<Self>) {
+        let mut states = self.raft.cell().subscribe();
+        let following = async {
+            loop {
+                let is_settled = self.plan_copies().await;
+                self.publish_copies();
+                tokio::time::sleep(PAUSE).await;
+                if is_settled && states.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        self.stop.run_until_cancelled(following).await;
+    }
+
+    /// Commits a plan if this manager leads. Returns whether there was nothing to do.
+    async fn plan_copies(&self) -> bool {
+        let Some(fence) = self.raft.leading() else {
+            return !self.raft.view().leads;
+        };
+        let time = self.now();
+        let changes = plan(&self.store(), time);
+        if changes.is_empty() {
+            return true;
+        }
+
+        let body = BatchBody {
+            time,
+            fence,
+            request: None,
+            changes,
+        };
+        if let Err(error) = self.raft.propose(body, COMMIT_TIMEOUT).await {
+            tracing::debug!(%error, "cannot assign copies of images");
+        }
+        false
+    }
+
+    fn publish_copies(&self) {
+        let members = self.raft.view().members();
+        let managers = members.values().map(|member| member.node_id);
+        let all = Some(assignments(&self.store(), managers));
+        if *self.copies.0.borrow() != all {
+            self.copies.0.send_replace(all);
+        }
+    }
+
+    /// Returns the assignments of a node, now and after each change.
+    pub(crate) fn watch_images(&self, node: NodeId) -> AssignmentStream {
+        let own =
+            move |all: &Option<ByNode>| Some(all.as_ref()?.get(&node).cloned().unwrap_or_default());
+        let start = (self.copies.0.subscribe(), None);
+        let changes = futures::stream::unfold(start, move |(mut all, sent)| async move {
+            let next = own(&*all.wait_for(|all| own(all) != sent).await.ok()?)?;
+            let body = codec::encode(&next).into();
+            Some((Ok(ControlMessage { body }), (all, Some(next))))
+        });
+        changes
+            .take_until(self.stop.clone().cancelled_owned())
+            .boxed()
+    }
+
+    pub(crate) async fn report_images(&self, node: NodeId, body: &[u8]) -> Result<(), Status> {
+        let reports: Vec<ImageReport> =
+            codec::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // If an image was loaded on all nodes, all report it. The leader needs only the first report.
+        self.is_current()
+            .await
+            .map_err(|failure| unavailable(&failure))?;
+        images::check_level(&self.store()).map_err(|failure| unavailable(&failure))?;
+        if !report::changes(&self.store(), node, &reports).is_empty() {
+            let stored = self
+                .control(ControlRequest::ReportImages { node, reports })
+                .await;
+            stored.map_err(|failure| unavailable(&failure))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! Images that are in no registry: the cluster's tags, and the copies that nodes keep.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{ImageNameId, NodeId};
+use crate::object::Meta;
+use crate::time::Timestamp;
+
+impl ImageNameId {
+    /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
+    pub fn of(name: &str) -> Self {
+        const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+        const PRIME: u128 = 1 << 88 | 0x13b;
+        let add = |hash: u128, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME);
+        Self::from_bits(name.bytes().fold(BASIS, add))
+    }
+}
+
+/// The origin of the digest in the image of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DigestSource {
+    /// The image has no digest, or its origin was not stored.
+    #[default]
+    Unknown,
+    /// A tag of the cluster. A forced update resolves the tag again.
+    ClusterTag,
+    /// A registry or the user.
+    Fixed,
+}
+
+impl DigestSource {
+    pub fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImagePlatform {
+    pub os: String,
+    pub architecture: String,
+    pub variant: String,
+}
+
+/// Describes the manifest or index of an image.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageDescriptor {
+    pub digest: String,
+    pub media_type: String,
+    pub size: u64,
+    pub platforms: Vec<ImagePlatform>,
+}
+
+/// The image that a tag meant when the cluster last resolved it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tag {
+    pub meta: Meta,
+    /// Full name, with registry and tag.
+    pub name: String,
+    pub image: ImageDescriptor,
+    /// Manager on which the image got the tag.
+    pub node: NodeId,
+    pub given_at: Timestamp,
+    /// Whether the image was built or loaded, and no registry was known to have it.
+    pub is_own: bool,
+    /// The stamp of the tag on each manager that answered; 0 if the manager had not given the tag. Another stamp
+    /// proves that the manager has given the tag since.
+    pub stamps: BTreeMap<NodeId, i64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyState {
+    Loading,
+    Present,
+    /// The node could not get the image, and tries again.
+    Failed,
+}
+
+/// An image of a service that was built or loaded on a node, and that no registry is known to have.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnImage {
+    /// Reference of the image, as in the service.
+    pub name: String,
+    /// Digest of the image's configuration.
+    pub id: String,
+    /// Time when the image was built.
+    pub created: Timestamp,
+}
+
+/// An image of which several nodes keep a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptImage {
+    pub meta: Meta,
+    pub image: OwnImage,
+    /// Node that has reported the image.
+    pub source: NodeId,
+    /// Digest of the manifest; `None` if the name has none, and the source has not packed the image yet.
+    pub digest: Option<String>,
+    pub copies: BTreeMap<NodeId, CopyState>,
+}
+
+impl KeptImage {
+    /// Returns the name with the digest, under which nodes load their copies.
+    pub fn exact_name(&self) -> Option<String> {
+        let name = self.image.name.split('@').next()?;
+        Some(format!("{name}@{}", self.digest.as_ref()?))
+    }
+}
+
+/// The work that a manager gives a node for images.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageAssignments {
+    pub keep: Vec<KeptImage>,
+    /// Images of services that the node reports if they are its own. Only managers learn these names.
+    pub check: BTreeSet<String>,
+    /// Whether the cluster has a single node, which need not pack its images.
+    pub is_alone: bool,
+}
+
+/// A report of a node about one of its images.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageReport {
+    /// The node has built or loaded the image.
+    Own(OwnImage),
+    /// The source has packed the image, whose manifest has this digest.
+    Packed(OwnImage, String),
+    /// The source has pushed or pulled the tag, so a registry has it.
+    InRegistry(OwnImage),
+    Copy(OwnImage, CopyState),
+}
+
+impl ImageReport {
+    pub const fn image(&self) -> &OwnImage {
+        match self {
+            Self::Own(image)
+            | Self::Packed(image, _)
+            | Self::InRegistry(image)
+            | Self::Copy(image, _) => image,
+        }
+    }
+}
