@@ -152,4 +152,6 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
 }
 
 #[cfg(test)]
+mod bytes;
+#[cfg(test)]
 mod tests;

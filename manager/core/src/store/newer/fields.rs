@@ -99,11 +99,7 @@ impl Restrict for Service {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         self.update_status.restrict(level);
-        if !Feature::ClusterImages.is_in(level) {
-            self.spec.digest_source = DigestSource::Unknown;
-        }
         if !Feature::ServiceDetails.is_in(level) {
-            self.spec.lone_amount = false;
             self.image_since = Timestamp::ZERO;
             self.previous_image_since = Timestamp::ZERO;
         }
@@ -114,6 +110,12 @@ impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         if !Feature::VolumeAffinity.is_in(level) {
             self.volume_affinity = None;
+        }
+        if !Feature::ClusterImages.is_in(level) {
+            self.digest_source = DigestSource::Unknown;
+        }
+        if !Feature::ServiceDetails.is_in(level) {
+            self.lone_amount = false;
         }
     }
 }

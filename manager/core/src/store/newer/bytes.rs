@@ -1,0 +1,115 @@
+//! Fixes the bytes of each object at each level. The samples set every field that some level lacks.
+//!
+//! `SHOAL_BLESS=1` writes the file of the present level. Those of released levels never change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_proto::cause::Cause;
+use shoal_proto::codec;
+use shoal_proto::image::{DigestSource, KeptImage, Tag};
+use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
+use shoal_proto::object::{
+    Attachment, Cluster, Config, Network, NetworkAllocation, Node, NodeDescription, Recovery,
+    Secret, Service, Task, UpdateStatus,
+};
+use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::time::Timestamp;
+
+use super::Restrict;
+use crate::change::Object;
+
+fn cluster() -> Object {
+    let mut cluster = Cluster::default();
+    cluster.spec.node_down_after = Some(Duration::from_secs(5));
+    cluster.recovery = Some(Recovery::default());
+    cluster.into()
+}
+
+fn node() -> Object {
+    let mut node = Node::default();
+    node.status.silent = true;
+    node.description = Some(NodeDescription {
+        exchanges_images: true,
+        level: 2,
+        host_network: Some(Arc::default()),
+        ..NodeDescription::default()
+    });
+    node.into()
+}
+
+fn service() -> Object {
+    let mut service = Service::default();
+    service.spec.volume_affinity = Some(VolumeAffinity::Required);
+    service.spec.digest_source = DigestSource::ClusterTag;
+    service.spec.lone_amount = true;
+    service.previous_spec = Some(Arc::new(service.spec.clone()));
+    service.image_since = Timestamp(2);
+    service.previous_image_since = Timestamp(1);
+    service.update_status = Some(UpdateStatus {
+        rollback_reason: "a crash".into(),
+        ..UpdateStatus::default()
+    });
+    service.into()
+}
+
+fn task() -> Object {
+    let mut task = Task::default();
+    task.status.cause = Some(Cause::Unhealthy);
+    task.status.cause_since = Timestamp(1);
+    task.status.has_shared_volumes = true;
+    task.data_left_on = Some("n1".into());
+    task.into()
+}
+
+fn network() -> Object {
+    let mut network = Network::default();
+    network.spec.mtu_is_of_path = true;
+    network.allocation = Some(NetworkAllocation {
+        subnet: "10.0.1.0/24".parse().unwrap(),
+        gateway: [10, 0, 1, 1].into(),
+        vni: 4097,
+        path_mtu: Some(1500),
+    });
+    network.into()
+}
+
+/// Returns one line for each object.
+fn encoded(level: u32) -> String {
+    let mut objects = vec![
+        cluster(),
+        node(),
+        service(),
+        task(),
+        network(),
+        Secret::default().into(),
+        Config::default().into(),
+        Attachment::default().into(),
+    ];
+    if Feature::ClusterImages.is_in(level) {
+        objects.extend([Tag::default().into(), KeptImage::default().into()]);
+    }
+
+    let mut lines = String::new();
+    for mut object in objects {
+        object.restrict(level);
+        lines += &format!("{}\n", codec::encode(&object).escape_ascii());
+    }
+    lines
+}
+
+#[test]
+fn each_level_keeps_the_bytes_of_its_objects() {
+    for level in FIRST_LEVEL..=LEVEL {
+        let path = format!("{}/tests/levels/{level}.txt", env!("CARGO_MANIFEST_DIR"));
+        let is_open = level == LEVEL || !std::path::Path::new(&path).exists();
+        if is_open && std::env::var_os("SHOAL_BLESS").is_some() {
+            std::fs::write(&path, encoded(level)).unwrap();
+        }
+        assert_eq!(
+            encoded(level),
+            std::fs::read_to_string(&path).unwrap(),
+            "{path}"
+        );
+    }
+}
