@@ -549,7 +549,7 @@ async fn listen(
         let mut updates = Vec::new();
         match message {
             Some(FromManager::Part(_) | FromManager::Heartbeat(_)) => {
-                panic!("this agent has not asked for {message:?}")
+                panic!("not asked for")
             }
             Some(FromManager::Session(session)) => state.lock().unwrap().session = Some(session),
             Some(FromManager::StatusesAccepted(number)) => state.lock().unwrap().accepted = number,

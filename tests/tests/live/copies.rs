@@ -51,6 +51,7 @@ fn until_kept(lab: &Lab, lost: Option<&str>) -> anyhow::Result<()> {
         );
         Ok(())
     })
+    .map(drop)
 }
 
 #[test]

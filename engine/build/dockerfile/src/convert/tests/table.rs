@@ -74,7 +74,7 @@ const REFERENCE: [(&str, &[&str]); 23] = [
 ];
 
 /// Lines behind `FROM base`, and texts that the result must have.
-const TABLE: [(&str, &[&str]); 57] = [
+const TABLE: [(&str, &[&str]); 58] = [
     ("ADD a /x/", &["copy /a /x/ follow contents unpack"]),
     (
         "ADD --checksum=sha256:24454f830cdb571e2c4ad15481119c43b3cafd48dd869a9b2945d1036d1dc68d https://a.example/b /x",
