@@ -1,6 +1,7 @@
 //! Files of the network controller. Local networks are stored permanently. Sandboxes and the
 //! cluster's networks are stored until the machine restarts.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use shoal_proto::codec;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::spec::Protocol;
 
 use super::definition::LocalNetwork;
 use super::error::{NetworkError, Result};
@@ -232,6 +234,26 @@ impl Disk {
         let path = self.cluster_file();
         write_file(&path, &codec::encode(state), false)
             .map_err(NetworkError::io(format!("write {}", path.display())))
+    }
+
+    fn taken_ports_file(&self) -> PathBuf {
+        self.lasting.join("taken-ports.json")
+    }
+
+    /// Loads the ports of the routing mesh that the last daemon left to other programs.
+    pub(super) fn load_taken_ports(&self) -> Result<BTreeSet<(Protocol, u16)>> {
+        let path = self.taken_ports_file();
+        if path.exists() {
+            read_json(path)
+        } else {
+            Ok(BTreeSet::new())
+        }
+    }
+
+    pub(super) fn save_taken_ports(&self, ports: &BTreeSet<(Protocol, u16)>) -> Result<()> {
+        let path = self.taken_ports_file();
+        let write = || write_file(&path, &serde_json::to_vec(ports)?, true);
+        write().map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
     /// Removes `<exec_root>/network`.

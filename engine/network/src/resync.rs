@@ -340,6 +340,7 @@ impl Core {
     }
 
     fn take_over_names(&self) {
+        self.recall_taken_ports();
         let cluster = self.disk.load_cluster();
         let mut state = lock(&self.state);
         let ids: Vec<_> = state.networks.keys().cloned().collect();
@@ -347,7 +348,11 @@ impl Core {
         let Some(cluster) = cluster else { return };
         let published = cluster.published.values().flat_map(|record| &record.ports);
         for port in published.filter(|port| port.published != 0) {
-            if state.ports.record_mesh(port.protocol, port.published) {
+            if !state
+                .taken_before
+                .contains_key(&(port.protocol, port.published))
+                && state.ports.record_mesh(port.protocol, port.published)
+            {
                 state.mesh.insert((port.protocol, port.published));
             }
         }

@@ -129,6 +129,8 @@ pub(super) struct State {
     pub mesh: BTreeSet<(Protocol, u16)>,
     /// Ports of the routing mesh that another program or a container of this node uses.
     pub refused_mesh: BTreeMap<(Protocol, u16), Refusal>,
+    /// Ports that other programs had before this daemon started, until the mesh asks for them.
+    pub taken_before: BTreeMap<(Protocol, u16), Refusal>,
     /// State of the cluster's networks; `None` until the agent first sends it.
     pub cluster: Option<Arc<ClusterNetworkState>>,
     /// Backends of the services on each overlay network. Computed from `cluster` by

@@ -168,9 +168,19 @@ fn programs_of_the_host_keep_their_ports() -> anyhow::Result<()> {
     lab.shoal(&["start", "m1"])?.ok()?;
     ports_are_shared()?;
 
+    // At a boot, the daemon may start before the programs.
+    lab.shoal(&["kill", "m1"])?.ok()?;
+    drop(programs.remove(0));
+    lab.shoal(&["start", "m1"])?.ok()?;
+    await_problems(&lab, &["81/tcp of service web", "82/tcp", "83/tcp"])?;
+    until(10, "the program gets its port again", || {
+        Ok(host.enter(|| TcpListener::bind(("0.0.0.0", 81)).map(drop))??)
+    })?;
+
     drop(programs);
-    await_problems(&lab, &[])?;
-    until(10, "the service gets the port", || serves(81))?;
+    let on_all = || fetch(&lab, "m1", "http://198.51.100.1:83/hostname").map(drop);
+    until(30, "the service gets a released port", on_all)?;
+    ensure!(serves(81).is_err(), "the port was not kept for its program");
     drop(host);
     lab.down()
 }

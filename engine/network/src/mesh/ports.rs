@@ -20,6 +20,8 @@ use crate::state::{State, lock};
 
 /// Time for which a released port stays free, so that its program can restart.
 const RESTART: Duration = Duration::from_secs(10);
+/// The same after a start of the daemon. At a boot, the program may start much later.
+const BOOT: Duration = Duration::from_secs(300);
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 /// An address of every host that only sockets for all addresses occupy.
 const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 255, 255, 254);
@@ -55,6 +57,39 @@ impl Core {
 
     /// Reserves the published ports, and releases those that are no longer published.
     pub(crate) fn reserve_mesh_ports(&self) -> Result<()> {
+        let taken = || BTreeSet::from_iter(lock(&self.state).refused_mesh.keys().copied());
+        let before = taken();
+        self.update_reservations()?;
+        let after = taken();
+        if after != before
+            && let Err(error) = self.disk.save_taken_ports(&after)
+        {
+            tracing::warn!(%error, "cannot record the published ports that other programs have");
+        }
+        Ok(())
+    }
+
+    /// Keeps the ports free that other programs had under the last daemon.
+    pub(crate) fn recall_taken_ports(&self) {
+        let until = Instant::now() + BOOT;
+        let refusal = |port| {
+            (
+                port,
+                Refusal {
+                    spared: vec![Ipv4Net::default()],
+                    until,
+                },
+            )
+        };
+        match self.disk.load_taken_ports() {
+            Ok(ports) => lock(&self.state).taken_before = ports.into_iter().map(refusal).collect(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read which published ports other programs have")
+            }
+        }
+    }
+
+    fn update_reservations(&self) -> Result<()> {
         let mut state = lock(&self.state);
         let wanted = wanted(&state);
         state.refused_mesh.retain(|port, _| wanted.contains(port));
@@ -104,6 +139,8 @@ impl State {
 
     fn reserve_mesh_port(&mut self, protocol: Protocol, port: u16, addresses: &[Ipv4Addr]) {
         let key = (protocol, port);
+        self.refused_mesh
+            .extend(self.taken_before.remove_entry(&key));
         let now = Instant::now();
         let is_kept = self
             .refused_mesh
