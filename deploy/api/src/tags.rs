@@ -88,27 +88,34 @@ async fn resolve_again(
     let Some((tag, digest)) = tag_and_digest(image) else {
         return Ok(None);
     };
-    let follows_tag = match spec.digest_source {
-        DigestSource::ClusterTag => true,
-        DigestSource::Fixed => false,
-        // A manager remembers the digests that it has supplied for its own images.
-        DigestSource::Unknown => manager.find_tag(image).await.has_own_image(),
+    let store = manager.local();
+    let question = Question::without_registry(tag);
+    let name = &question.tag.familiar;
+    let keeping = |reason: &str| {
+        format!("keeping the service's image, because {reason}: use --image {name} for a newer one")
     };
-    if !follows_tag {
-        return Ok(None);
+    match spec.digest_source {
+        DigestSource::Fixed => return Ok(None),
+        // A manager remembers the digests that it has supplied for its own images.
+        DigestSource::Unknown if store.kept_image(image).is_none() => {
+            let search = manager.find_tag(image).await;
+            if !search.has_own_image() {
+                return Ok((!search.is_complete).then(|| keeping("a manager does not answer")));
+            }
+        }
+        DigestSource::Unknown | DigestSource::ClusterTag => {}
     }
 
-    let question = Question::without_registry(tag);
-    let found = manager
-        .resolve_tag(&question, None, Some(service))
-        .await?
-        .unwrap_or_default();
+    let found = manager.resolve_tag(&question, None, Some(service)).await?;
+    if found.is_none() && store.nodes().len() > 1 {
+        return Ok(Some(keeping("its tag cannot be resolved for all nodes")));
+    }
+    let found = found.unwrap_or_default();
     pin(spec, &found.image);
     spec.digest_source = match found.image.digest.is_empty() {
         true => DigestSource::Unknown,
         false => DigestSource::ClusterTag,
     };
-    let name = question.tag.familiar;
     let news = (found.image.digest != digest)
         .then(|| format!("deploying the image that has the tag {name} now"));
     Ok(found.warning.or(news))

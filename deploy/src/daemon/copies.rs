@@ -19,6 +19,8 @@ use super::pulls::Pulls;
 
 /// Shortest time between two reports of own images.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Further pause if the managers did not take a report. They may be overloaded.
+const AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// `None` until a manager has sent assignments.
 type Assignments = watch::Receiver<Option<ImageAssignments>>;
@@ -114,6 +116,7 @@ impl Copies {
             let reports = Vec::from_iter(own.map(ImageReport::Own));
             if !self.report(&reports).await {
                 names.iter().for_each(|name| used.note(name));
+                tokio::time::sleep(AFTER_FAILURE).await;
             }
             tokio::time::sleep(PAUSE).await;
         }

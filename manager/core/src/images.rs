@@ -76,8 +76,9 @@ pub fn may_load(store: &Store, node: NodeId, exact_name: &str) -> bool {
             // A worker must not get a private image by claiming to have it.
             let is_trusted = kept.source != node || known.spec.role == NodeRole::Manager;
             let mut tasks = store.tasks_of_node(node);
-            is_trusted && kept.copies.contains_key(&node)
-                || tasks.any(|task| task.spec.container.image == kept.image.name)
+            is_trusted
+                && (kept.copies.contains_key(&node)
+                    || tasks.any(|task| task.spec.container.image == kept.image.name))
         })
 }
 

@@ -35,7 +35,8 @@ pub fn plan(store: &Store, now: Timestamp) -> Vec<Change> {
     let images = store.kept_images().filter_map(|kept| {
         let name = kept.image.name.as_str();
         let Some(specs) = used.get(name) else {
-            return Some(Change::delete(ObjectKey::KeptImage(ImageNameId::of(name))));
+            let deletion = Change::delete(ObjectKey::KeptImage(ImageNameId::of(name)));
+            return (!stands_in_for_tag(store, kept)).then_some(deletion);
         };
         let mut updated = KeptImage::clone(kept);
         release(store, &mut updated);
@@ -55,7 +56,14 @@ pub fn plan(store: &Store, now: Timestamp) -> Vec<Change> {
     });
 
     let digests = LazyCell::new(|| {
-        BTreeSet::from_iter(used.keys().filter_map(|name| name.split('@').nth(1)))
+        let kept = store
+            .kept_images()
+            .filter_map(|kept| kept.digest.as_deref());
+        BTreeSet::from_iter(
+            used.keys()
+                .filter_map(|name| name.split('@').nth(1))
+                .chain(kept),
+        )
     });
     let old = store
         .tags()
@@ -63,6 +71,14 @@ pub fn plan(store: &Store, now: Timestamp) -> Vec<Change> {
     let unused = old.filter(|tag| !digests.contains(tag.image.digest.as_str()));
     let tags = unused.map(|tag| Change::delete(ObjectKey::Tag(ImageNameId::of(&tag.name))));
     images.take(BATCH).chain(tags.take(BATCH)).collect()
+}
+
+/// Returns whether the copies are all that is left of a tag, because its manager is lost. A removed service is often
+/// created again.
+fn stands_in_for_tag(store: &Store, kept: &KeptImage) -> bool {
+    store
+        .tags()
+        .any(|tag| kept.digest.as_ref() == Some(&tag.image.digest) && !is_ready(store, tag.node))
 }
 
 fn candidates(store: &Store) -> Vec<&Node> {

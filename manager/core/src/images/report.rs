@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_proto::id::{ImageNameId, NodeId};
 use shoal_proto::image::{CopyState, ImageReport, KeptImage, OwnImage};
+use shoal_proto::spec::NodeRole;
 
 use super::{holders, in_use};
 use crate::change::{Change, ObjectKey};
@@ -79,5 +80,13 @@ fn replaces(store: &Store, kept: &KeptImage, node: NodeId, image: &OwnImage) -> 
     let is_newer =
         image.id != kept.image.id && (node == kept.source || image.created > kept.image.created);
     let is_stuck = kept.digest.is_none() && holders(store, kept).is_empty();
-    !image.name.contains('@') && (is_newer || is_stuck)
+    // Another worker may have an unrelated image under the same name.
+    let is_concerned = node == kept.source
+        || store
+            .node(node)
+            .is_some_and(|node| node.spec.role == NodeRole::Manager)
+        || store
+            .tasks_of_node(node)
+            .any(|task| task.spec.container.image == image.name);
+    !image.name.contains('@') && is_concerned && (is_newer || is_stuck)
 }

@@ -109,7 +109,9 @@ fn a_name_without_a_digest_follows_the_newest_build() {
     report(&mut world, 1, packed(1, "no digest"));
     assert_eq!(keepers(&mut world, "app"), [1]);
     report(&mut world, 1, packed(1, "sha256:a"));
+    world.make_manager(2);
     report(&mut world, 2, ImageReport::Own(own("app", 0)));
+    report(&mut world, 3, ImageReport::Own(own("app", 9)));
     assert_eq!(keepers(&mut world, "app"), [1, 2, 3]);
 
     report(&mut world, 2, ImageReport::Own(own("app", 2)));
@@ -145,4 +147,24 @@ fn tags_need_their_level_outlast_snapshots_and_expire_if_unused() {
     let restored = restore.finish().unwrap();
     assert!(restored.tag("a").is_some() && restored.tag("b").is_none());
     assert_eq!(restored.kept_image(APP), world.store.kept_image(APP));
+}
+
+#[test]
+fn the_copies_of_a_lost_managers_tag_outlast_their_service() {
+    let (mut world, id) = deployed(3, APP);
+    all_report(&mut world, CopyState::Present);
+    let mut tag = Tag {
+        name: "app:1".into(),
+        node: NodeId::from_bits(1),
+        ..Tag::default()
+    };
+    tag.image.digest = "sha256:a".into();
+    world
+        .request(ControlRequest::StoreTag(Box::new(tag)))
+        .unwrap();
+    world.lose(1);
+    world.remove(id);
+    assert_eq!(keepers(&mut world, APP), [1, 2, 3]);
+    world.back(1);
+    assert!(keepers(&mut world, APP).is_empty());
 }
