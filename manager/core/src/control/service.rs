@@ -7,14 +7,14 @@ use shoal_proto::extension::{Extended, VOLUME_AFFINITY};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::spec::{RegistryAuth, ServiceSpec};
+use shoal_proto::spec::{RegistryAuth, ServiceSpec, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::allocator::uses_ingress;
 use crate::change::Change;
 use crate::constraint::{platform_fits, platform_names};
-use crate::store::Store;
+use crate::store::{Store, host_ports};
 use crate::validate;
 
 /// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
@@ -24,6 +24,7 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
     warnings.extend(platform_warning(store, &spec));
+    warnings.extend(overlap_warning(&spec));
     warnings.extend(spec.unknown_extensions());
     if !store.allows(Feature::VolumeAffinity) && spec.volume_affinity.take().is_some() {
         warnings.push(format!(
@@ -36,6 +37,19 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
              --with-registry-auth then".to_owned());
     }
     (spec, warnings)
+}
+
+/// Returns a warning if the old task of a slot would keep the new one from its volumes.
+fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
+    let starts_first = spec.update.as_ref()?.order == UpdateOrder::StartFirst;
+    let is_exclusive =
+        spec.task.placement.max_replicas == 1 || host_ports(&spec.endpoint.ports).next().is_some();
+    (starts_first && is_exclusive && spec.follows_volumes()).then(|| {
+        format!(
+            "start-first updates cannot finish, because the node with a task's volumes has no room \
+             for a second task: use the order stop-first, or the label {VOLUME_AFFINITY}=none"
+        )
+    })
 }
 
 /// Returns advice for a new service that could leave its data behind, unless the user has chosen that.

@@ -103,17 +103,25 @@ struct Filled<'a> {
 }
 
 impl<'a> Filled<'a> {
-    fn new((key, tasks): (SlotKey, &'a [Arc<Task>])) -> Self {
+    fn new(store: &Store, (key, tasks): (SlotKey, &'a [Arc<Task>])) -> Self {
         let runnable = tasks.iter().filter(|task| is_runnable(task));
         let best = runnable.max_by_key(|task| task.status.state.min(TaskState::Running));
         Self {
             key,
             tasks,
             node: best.and_then(|task| task.node_id),
-            is_running: best.is_some_and(|task| task.status.state == TaskState::Running),
+            is_running: best.is_some_and(|task| counts_as_running(store, task)),
             rank: 0,
         }
     }
+}
+
+/// A task on a suspect node may be dead, so others are rather kept. A short gap must not decide which data stays in
+/// use, though.
+fn counts_as_running(store: &Store, task: &Task) -> bool {
+    let node = task.node_id.and_then(|id| store.node(id));
+    let is_suspect = node.is_some_and(|node| node.status.is_suspect());
+    task.status.state == TaskState::Running && (!is_suspect || store.home_of(task).is_some())
 }
 
 /// Returns the slots to remove when a service is scaled down. Slots without a running task go first. The others
@@ -124,7 +132,7 @@ fn surplus<'a>(
     filled: impl Iterator<Item = (SlotKey, &'a [Arc<Task>])>,
     replicas: u64,
 ) -> Vec<&'a [Arc<Task>]> {
-    let mut order: Vec<Filled<'_>> = filled.map(Filled::new).collect();
+    let mut order: Vec<Filled<'_>> = filled.map(|slot| Filled::new(store, slot)).collect();
     order.sort_by_key(|slot| !slot.is_running);
     interleave(&mut order, |node| node);
 

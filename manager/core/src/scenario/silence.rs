@@ -67,3 +67,16 @@ fn announced_shutdowns_are_no_outage() {
     world.silence(7..=8, true);
     assert_eq!(down(&world), 8);
 }
+
+#[test]
+fn scaling_down_removes_the_tasks_of_suspect_nodes_first() {
+    for (silent, kept) in [(1, 2), (2, 1)] {
+        let mut world = World::new(2);
+        let web = world.create(replicated("web", 2));
+        world.run();
+        world.silence([silent], false);
+        world.scale(web, 1);
+        world.run();
+        assert_eq!(world.on_nodes(web), [(kept, 1)].into());
+    }
+}

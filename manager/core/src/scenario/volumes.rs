@@ -49,12 +49,12 @@ impl Database {
         Self { world, id }
     }
 
-    /// Returns where the first task runs after so many seconds, or why it waits.
+    /// Returns where the newest task runs after so many seconds, or why it waits.
     fn after(&mut self, seconds: u64) -> String {
         self.world.run();
         self.world.pass(seconds);
         self.world.run();
-        let task = &self.world.runnable(self.id)[0];
+        let task = self.world.runnable(self.id).pop().unwrap();
         let Some(node) = task.node_id else {
             return task.status.error.clone();
         };
@@ -240,4 +240,18 @@ fn only_a_service_without_a_choice_gets_advice() {
         };
         assert_eq!(warnings.len(), count, "{warnings:?}");
     }
+}
+
+#[test]
+fn an_update_that_does_not_fit_the_home_stops_nothing() {
+    let mut db = Database::new(None);
+    let before = db.world.running(db.id);
+    db.world.update(db.id, |spec| {
+        Arc::make_mut(&mut spec.task)
+            .resources
+            .reservations
+            .memory_bytes = 9 << 30
+    });
+    assert!(db.after(60).contains("insufficient memory"));
+    assert_eq!(db.world.running(db.id), before);
 }

@@ -66,7 +66,8 @@ impl Store {
         if is_current && has_run(after) && !before.is_some_and(has_run) {
             self.set_home(after);
         }
-        if after.status.has_shared_volumes
+        if is_current
+            && after.status.has_shared_volumes
             && self
                 .homes
                 .get(&key)

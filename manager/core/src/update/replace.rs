@@ -72,8 +72,11 @@ pub(crate) fn keeps_old_task(
         return false;
     }
 
+    // If the stop would make room at a home, the scheduler has placed the new task there already.
     let needs_room = |task: &&Arc<Task>| {
-        task.status.state < TaskState::Assigned && !task.status.error.is_empty()
+        task.status.state < TaskState::Assigned
+            && !task.status.error.is_empty()
+            && draft.store.home_of(task).is_none()
     };
     let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
     let can_go_on = is_prepared
@@ -140,8 +143,12 @@ pub(super) fn replace(
     let fits = |task: &Arc<Task>| has_platform(draft, service, task.node_id);
     let is_proven =
         is_proven && (!draft.store.allows(Feature::PreparedUpdates) || serving.clone().all(fits));
+    // The new task of a slot with a home has only one node, which may have no room for it.
+    let has_home = serving
+        .clone()
+        .any(|task| draft.store.home_of(task).is_some());
     let kept = match order {
-        UpdateOrder::StopFirst if is_proven => None,
+        UpdateOrder::StopFirst if is_proven && !has_home => None,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => serving
             .max_by_key(|task| (task.meta.created_at, task.id))
             .map(|task| task.id),
