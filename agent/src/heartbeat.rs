@@ -44,12 +44,18 @@ impl Heartbeats {
         stream::select_with_strategy(beats, messages, |(): &mut ()| PollNext::Left)
     }
 
+    /// Begins to watch a manager that has accepted the session. Its release is not known yet.
+    pub(crate) fn watch(&mut self, client: &Client) {
+        self.hear();
+        self.probes = Some(stream::unfold(client.clone(), probe).boxed());
+    }
+
     /// Adopts the manager's settings.
-    pub(crate) fn follow(&mut self, state: &SessionState, client: &Client) {
+    pub(crate) fn follow(&mut self, state: &SessionState) {
         let millis = state.heartbeat_period_ms.clamp(20, 3_600_000);
         self.period.send_replace(Duration::from_millis(millis));
-        if !state.answers_heartbeats && self.probes.is_none() {
-            self.probes = Some(stream::unfold(client.clone(), probe).boxed());
+        if state.answers_heartbeats {
+            self.probes = None;
         }
     }
 

@@ -151,7 +151,7 @@ pub(crate) async fn run<E: Executor>(
     context.reporter.rewind();
     context.current_manager.send_replace(Some(client.clone()));
     let mut subscriptions = Subscriptions::new(Arc::clone(context.executor), client.clone());
-    heartbeats.hear();
+    heartbeats.watch(&client);
     let mut parts = Parts::default();
     let executor = Arc::clone(context.executor);
     let following = description::follow(executor, context.level, hello, sender.clone());
@@ -180,7 +180,7 @@ pub(crate) async fn run<E: Executor>(
                         *context.slack = Duration::from_millis(answer.slack_ms.min(60_000));
                     }
                     Some(FromManager::Session(state)) => {
-                        heartbeats.follow(&state, &client);
+                        heartbeats.follow(&state);
                         context.log_return();
                         context.info.send_replace(SessionInfo::from_state(state));
                     }

@@ -12,8 +12,8 @@
 //!   reports nodes that connected or fell silent. The leader does the same for the nodes of failed
 //!   managers ([`orphans`]).
 //!
-//! Every queue is bounded. A session whose agent reads too slowly is closed, and the agent connects
-//! again.
+//! Every queue is bounded. An agent that reads too slowly skips changes, and gets its complete set
+//! when it has caught up.
 
 mod absence;
 mod allowance;

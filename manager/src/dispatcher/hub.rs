@@ -20,7 +20,7 @@ use tonic::Status;
 
 use crate::ca::service::{due_role, removed};
 use crate::dispatcher::allowance::Allowance;
-use crate::dispatcher::{Outbound, message};
+use crate::dispatcher::{OUTBOUND, Outbound, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
 use crate::raft::types::RaftMember;
@@ -30,6 +30,8 @@ const QUEUE: usize = 4096;
 /// Each pause lasts at least as long as the pass before it, up to this limit, so that the hub leaves
 /// time for other work. The [`Allowance`] can demand more.
 const GAP: Duration = Duration::from_millis(3);
+/// Time that an agent with a full queue has to read it.
+const CATCH_UP: Duration = Duration::from_secs(600);
 
 /// Commands of the sessions to the hub.
 #[derive(Debug)]
@@ -175,6 +177,33 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
     }
 }
 
+/// Attaches a slow agent again when it has read its queue. Its session stays open meanwhile, because the node
+/// would go down while a large set is still on its way.
+async fn catch_up(inner: Arc<Inner>, node: NodeId, attached: Attached) {
+    let Attached {
+        session,
+        outbound,
+        reads_packed,
+        ..
+    } = attached;
+    let room = tokio::time::timeout(CATCH_UP, outbound.reserve_many(OUTBOUND));
+    let has_room = matches!(inner.stop.run_until_cancelled(room).await, Some(Ok(Ok(_))));
+    if has_room && let Some(hub) = inner.dispatcher.hub.get() {
+        let _ = hub
+            .send(Command::Attach {
+                node,
+                session,
+                outbound,
+                reads_packed,
+            })
+            .await;
+    } else if let Some(live) = inner.dispatcher.sessions().current(node, session) {
+        live.close(Status::resource_exhausted(
+            "the agent reads its messages too slowly: it has to connect again",
+        ));
+    }
+}
+
 impl HubTask {
     /// Moves to the current version of the store and sends the changes: first the assignments, then
     /// the session states. Returns the number of messages with assignments.
@@ -282,8 +311,8 @@ impl HubTask {
                         state: state.clone(),
                     },
                 );
-                self.send(node, Message::Session(state));
                 let set = self.hub.attach(node);
+                self.send(node, Message::Session(state));
                 self.send_set(node, &set);
             }
         }
@@ -310,13 +339,10 @@ impl HubTask {
                 self.hub.detach(node);
             }
             Err(TrySendError::Full(_)) => {
-                self.close(
-                    node,
-                    Status::resource_exhausted(
-                        "the agent reads its messages too slowly: it has to \
-                     connect again",
-                    ),
-                );
+                if let Some(attached) = self.attached.remove(&node) {
+                    self.hub.detach(node);
+                    tokio::spawn(catch_up(Arc::clone(&self.inner), node, attached));
+                }
             }
         }
     }

@@ -45,10 +45,12 @@ enum Stored {
     Node {
         level: u32,
     },
+    /// The leader has refused the description, or the manager is stopping.
+    NoNode,
     Statuses,
 }
 
-/// Reports on their way to the store. `None` means that one was refused, or that the manager is stopping.
+/// Reports on their way to the store. `None` means that statuses were refused, or that the manager is stopping.
 type Pending = FuturesUnordered<BoxFuture<'static, Option<Stored>>>;
 
 /// The reason why a session ended.
@@ -134,11 +136,13 @@ impl Session {
             tokio::select! {
                 biased;
                 status = close_reason(&mut closing) => return End::Closed(status),
-                Some(stored) = pending.next() => {
-                    if let Some(Stored::Node { level }) = stored {
-                        self.confirm(level);
+                Some(stored) = pending.next() => match stored {
+                    Some(Stored::Node { level }) => self.confirm(level),
+                    Some(Stored::NoNode) => {
+                        return End::Closed(Status::unavailable("cannot store that the node is ready"));
                     }
-                }
+                    Some(Stored::Statuses) | None => {}
+                },
                 received = inbound.message(), if reading => {
                     let content = match received {
                         Err(status) => return End::Gone(describe(&status)),
@@ -191,6 +195,7 @@ impl Session {
             Some(FromAgent::Hello(hello)) => {
                 self.handle.description =
                     decode_description(&hello.description).map_err(End::Closed)?;
+                self.publish();
                 pending.push(self.store_node());
             }
             Some(FromAgent::Statuses(batch)) => {
@@ -228,8 +233,8 @@ impl Session {
         let level = inner.store().level();
         let report = ready_report(&inner, self.node, &self.handle);
         let storing = async move {
-            submit(&inner, vec![report]).await?.await.ok()?;
-            Some(Stored::Node { level })
+            let stored = submit(&inner, vec![report]).await?.await;
+            Some(stored.map_or(Stored::NoNode, |()| Stored::Node { level }))
         };
         storing.boxed()
     }
@@ -260,6 +265,11 @@ impl Session {
     fn confirm(&mut self, level: u32) {
         self.admission = None;
         self.handle.confirmed_level = Some(level);
+        self.publish();
+    }
+
+    /// Shows the present handle to the rest of the manager.
+    fn publish(&self) {
         let mut sessions = self.inner.dispatcher.sessions();
         if let Some(live) = sessions.current(self.node, self.handle.id) {
             *live = self.handle.clone();
