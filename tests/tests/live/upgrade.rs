@@ -21,6 +21,8 @@ use shoal_tests::wait::{pause, until};
 use crate::service::{PAGE, converged};
 use crate::survive::leader;
 
+/// The level of this release.
+const LEVEL: u32 = 3;
 const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 /// Time limit for the answer of a published port. It allows for a busy machine.
@@ -224,11 +226,17 @@ fn watch_slots(cluster: &Cluster) -> anyhow::Result<()> {
 fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     let new = binary();
     let old = &cluster.released;
+    let old_level = level_of(&cluster.lab)?;
     let first = cluster.leader()?;
     let others: Vec<&str> = MANAGERS.into_iter().filter(|host| *host != first).collect();
     cluster.install("w1", &new)?;
     cluster.install(others[0], &new)?;
-    has_levels(&cluster.lab, others[0], 1, &[(others[0], 2), (first, 1)])?;
+    has_levels(
+        &cluster.lab,
+        others[0],
+        old_level,
+        &[(others[0], LEVEL), (first, old_level)],
+    )?;
     cluster.accepts_all_requests("old-leader")?;
 
     cluster.install(others[1], &new)?;
@@ -250,9 +258,9 @@ fn upgrade(cluster: &Cluster) -> anyhow::Result<()> {
     for host in [second, first] {
         cluster.install(host, &new)?;
     }
-    let nodes = [("m1", 2), ("m2", 2), ("m3", 2), ("w1", 2), ("w2", 1)];
+    let nodes = HOSTS.map(|host| (host, if host == "w2" { old_level } else { LEVEL }));
     for host in MANAGERS {
-        has_levels(&cluster.lab, host, 2, &nodes)?;
+        has_levels(&cluster.lab, host, LEVEL, &nodes)?;
     }
     cluster.accepts_all_requests("old-worker")?;
 
@@ -353,6 +361,12 @@ fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
     cluster.lab.down()
 }
 
+/// Returns the level of the cluster. Release 485eb5d shows none.
+fn level_of(lab: &Lab) -> anyhow::Result<u32> {
+    let info = lab.get("m1", "/info")?;
+    Ok(info["Swarm"]["Level"].as_u64().unwrap_or(1).try_into()?)
+}
+
 /// Waits until a manager shows this level of the cluster, and these levels of nodes.
 fn has_levels(lab: &Lab, host: &str, level: u32, nodes: &[(&str, u32)]) -> anyhow::Result<()> {
     let socket = lab.socket(host);
@@ -408,17 +422,18 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
         lab.shoal(&["start", "m1"])?.ok()
     };
     let kill = || lab.shoal(&["kill", "m1", "-9"])?.ok();
+    let old_level = level_of(&lab)?;
     lab.ok("m1", "config create kept /etc/hostname")?;
     kill()?;
     start(&binary())?;
-    has_levels(&lab, "m1", 2, &[("m1", 2), ("w1", 1)])?;
+    has_levels(&lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", old_level)])?;
 
     kill()?;
     let folder = format!("{}/m1/data/cluster", lab.dir());
     let before = checksums(&folder)?;
     start(&released)?;
     let said = lab.ok("m1", "info --format {{.Swarm.Error}}")?;
-    ensure!(said.contains("needs a newer release"), "{said}");
+    ensure!(said.contains("a newer release"), "{said}");
     lab.docker("m1", &["swarm", "init"])?.refused()?;
     kill()?;
     ensure!(

@@ -81,8 +81,8 @@ fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
         ("container inspect c3 -f {{.State.ExitCode}}", "3"),
         ("logs c3", "out"),
         ("exec c1 cat /data/f", "kept"),
-        ("info", "Level: 2"),
-        ("node ls --format {{.Level}}", "2"),
+        ("info", "Level: 3"),
+        ("node ls --format {{.Level}}", "3"),
         ("service scale -d web=4", "web"),
         ("ps --format {{.Names}}", "web.4"),
     ] {
@@ -109,7 +109,7 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
         let before: Value = serde_json::from_slice(&std::fs::read(host.path("a/api.json"))?)?;
 
         let daemon = host.start("a", &[])?;
-        shows(&daemon, "info", "Level: 2")?;
+        shows(&daemon, "info", "Level: 3")?;
         let cluster = get(&host, "/swarm")?;
         for field in ["ID", "Spec", "JoinTokens"] {
             ensure!(cluster[field] == before["/swarm"][field], "{cluster}");
