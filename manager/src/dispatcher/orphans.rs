@@ -15,7 +15,7 @@ use crate::dispatcher::standing::RETURN;
 use crate::incidents;
 use crate::inner::Inner;
 
-const MESSAGE: &str = "the manager of the node failed, and the node did not connect to another one";
+const MESSAGE: &str = "no manager hears the node, and the last one that did has failed";
 /// Number of heartbeat periods in which an agent notices that its manager has failed, and connects to another one.
 const MOVE: f64 = 3.5;
 /// Time between two checks while all managers answer, and while one does not.

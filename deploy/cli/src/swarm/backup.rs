@@ -22,8 +22,8 @@ const PASSPHRASE: &str = "x-shoal-passphrase";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The backup contains services, networks, secrets, configs, nodes and the keys of the swarm. It is
-encrypted with the first line of the passphrase file. It contains no images: the command names those that are in
-no registry.
+encrypted with the first line of the passphrase file. It contains no images: the command names
+those that are in no registry.
 
 Example:
   shoal swarm backup --passphrase-file key.txt swarm.backup"

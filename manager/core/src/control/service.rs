@@ -26,6 +26,12 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec));
     warnings.extend(spec.unknown_extensions());
+    if spec.task.container.labels.contains_key(VOLUME_AFFINITY) {
+        warnings.push(format!(
+            "{VOLUME_AFFINITY} has no effect on a container: make it a label of the service \
+             (deploy.labels in a stack file)"
+        ));
+    }
     if !store.allows(Feature::VolumeAffinity) && spec.volume_affinity.take().is_some() {
         warnings.push(format!(
             "{VOLUME_AFFINITY} has no effect until all managers are upgraded"

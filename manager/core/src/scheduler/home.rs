@@ -71,7 +71,7 @@ pub(super) fn claims(
                 LOST_NODE_WAIT.as_secs()
             )
         }
-        None => format!("with {VOLUME_AFFINITY}=none the task starts elsewhere without its data"),
+        None => format!("mend that, or give up the data with {VOLUME_AFFINITY}=none"),
     };
     explain_to(
         draft,
