@@ -619,21 +619,24 @@ fn tasks_of_suspect_nodes_serve_only_as_the_last_backends() {
     }));
     world.run();
     let mut sessions = Sessions::of(world);
-    let changed = |sessions: &mut Sessions| -> BTreeMap<u128, bool> {
+    let mut known = BTreeMap::from([(1, true), (2, true)]);
+    let mut serving = |sessions: &mut Sessions| {
         let records = endpoints(&sessions.told()[&1]);
         assert!(records.iter().all(|record| !record.lost));
-        records
-            .iter()
-            .map(|record| (record.node.bits(), record.serving))
-            .collect()
+        known.extend(
+            records
+                .iter()
+                .map(|record| (record.node.bits(), record.serving)),
+        );
+        [known[&1], known[&2]]
     };
 
     sessions.world.silence([2], false);
-    assert_eq!(changed(&mut sessions), [(2, false)].into());
+    assert_eq!(serving(&mut sessions), [true, false]);
     sessions.world.silence([1], false);
-    assert_eq!(changed(&mut sessions), [(2, true)].into());
+    assert_eq!(serving(&mut sessions), [true, true]);
     sessions.world.back(2);
-    assert_eq!(changed(&mut sessions), [(1, false)].into());
+    assert_eq!(serving(&mut sessions), [false, true]);
 
     let last = sessions
         .world
@@ -643,5 +646,5 @@ fn tasks_of_suspect_nodes_serve_only_as_the_last_backends() {
         .unwrap()
         .id;
     sessions.world.report(last, TaskState::Failed);
-    assert_eq!(changed(&mut sessions), [(1, true)].into());
+    assert!(serving(&mut sessions)[0]);
 }

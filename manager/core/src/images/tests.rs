@@ -10,7 +10,7 @@ use super::*;
 use crate::store::Restore;
 use crate::testing::{World, image, replicated};
 
-const APP: &str = "app:1@sha256:a";
+const APP: &str = "app:1@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 fn own(name: &str, version: i64) -> OwnImage {
     OwnImage {
@@ -128,7 +128,7 @@ fn tags_need_their_level_outlast_snapshots_and_expire_if_unused() {
             name: name.to_owned(),
             ..Tag::default()
         };
-        tag.image.digest = format!("sha256:{name}");
+        tag.image.digest = format!("sha256:{}", name.repeat(64));
         ControlRequest::StoreTag(Box::new(tag))
     };
     assert!(World::with_level(1, 2).request(store_tag("a")).is_err());
@@ -158,7 +158,7 @@ fn the_copies_of_a_lost_managers_tag_outlast_their_service() {
         node: NodeId::from_bits(1),
         ..Tag::default()
     };
-    tag.image.digest = "sha256:a".into();
+    tag.image.digest = format!("sha256:{}", "a".repeat(64));
     world
         .request(ControlRequest::StoreTag(Box::new(tag)))
         .unwrap();

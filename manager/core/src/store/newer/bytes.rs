@@ -102,8 +102,7 @@ fn encoded(level: u32) -> String {
 fn each_level_keeps_the_bytes_of_its_objects() {
     for level in FIRST_LEVEL..=LEVEL {
         let path = format!("{}/tests/levels/{level}.txt", env!("CARGO_MANIFEST_DIR"));
-        let is_open = level == LEVEL || !std::path::Path::new(&path).exists();
-        if is_open && std::env::var_os("SHOAL_BLESS").is_some() {
+        if level == LEVEL && std::env::var_os("SHOAL_BLESS").is_some() {
             std::fs::write(&path, encoded(level)).unwrap();
         }
         assert_eq!(
