@@ -540,6 +540,6 @@ fn specs_that_people_write_by_hand_mean_what_they_mean_to_dockerd() {
     let shown = serde_json::to_value(convert::service_spec_json(&spec)).expect("JSON");
     assert_eq!(
         shown["TaskTemplate"]["Resources"],
-        serde_json::json!({"Limits": {"Pids": -1}})
+        serde_json::json!({"Limits": {"Pids": -1}, "Reservations": {}})
     );
 }
