@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
+use shoal_manager_core::reconcile::is_up_to_date;
 use shoal_proto::id::{NodeId, TaskId};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -30,11 +31,12 @@ impl Run {
             host: Some(random.random_range(0..self.plan.hosts())),
             fault: pick(&mut random, &faults),
         };
-        let before = self.census()?;
+        let (tasks, nodes) = self.census()?;
         self.inject(step).await;
         tokio::time::sleep(AFTERMATH).await;
         self.heal("a short gap").await?;
-        if self.census()? != before {
+        let (tasks_after, nodes_after) = self.census()?;
+        if !tasks.is_subset(&tasks_after) || nodes != nodes_after {
             return Err(format!(
                 "short gap: {step:?} took a node down or replaced a task"
             ));
@@ -44,9 +46,10 @@ impl Run {
 
     fn census(&self) -> Result<Census, String> {
         let store = self.leader()?.manager().ok_or("no manager leads")?.local();
+        // The last repair of a service may not have reached its tasks yet.
         let wanted = store
             .tasks()
-            .filter(|task| task.desired_state <= TaskState::Running);
+            .filter(|task| task.desired_state <= TaskState::Running && is_up_to_date(&store, task));
         let nodes = store.nodes().map(|node| (node.id, node.status.since));
         Ok((wanted.map(|task| task.id).collect(), nodes.collect()))
     }
