@@ -537,11 +537,8 @@ async fn listen(
     loop {
         let message = match stream.message().await {
             Ok(Some(message)) => message.message,
-            Ok(None) => {
-                state.lock().unwrap().closed = Some(tonic::Status::ok("closed"));
-                break;
-            }
-            Err(status) => {
+            end => {
+                let status = end.err().unwrap_or_else(|| tonic::Status::ok("closed"));
                 state.lock().unwrap().closed = Some(status);
                 break;
             }
