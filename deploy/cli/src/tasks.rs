@@ -98,13 +98,17 @@ impl Names {
     }
 }
 
+pub(crate) async fn fetch(context: &Context, filters: &Filters) -> anyhow::Result<Value> {
+    context.client.get("/tasks").filters(filters).json().await
+}
+
 /// Fetches the tasks that match the filters and prints them.
 pub(crate) async fn print(
     context: &Context,
     flags: &TaskListFlags,
     filters: &Filters,
 ) -> anyhow::Result<()> {
-    let tasks = context.client.get("/tasks").filters(filters).json().await?;
+    let tasks = fetch(context, filters).await?;
     let names = Names::fetch(context, flags.no_resolve).await?;
     let format = flags.format.as_deref();
     let mut rows = rows(tasks.items(""), &names, flags.no_trunc, context.now());

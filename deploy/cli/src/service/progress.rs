@@ -119,12 +119,7 @@ async fn observe(
     let filters = Filters::default()
         .with("service", service.text("ID"))
         .with("_up-to-date", "true");
-    let tasks = context
-        .client
-        .get("/tasks")
-        .filters(&filters)
-        .json()
-        .await?;
+    let tasks = crate::tasks::fetch(context, &filters).await?;
     let nodes = context.client.fetch("/nodes").await?;
     let state = judge::State::new(service, tasks.items(""), nodes.items(""));
     Ok((state, left_behind(service, tasks.items(""))))

@@ -32,12 +32,7 @@ pub(crate) async fn warn_of_drain(context: &Context, node: &Value) -> anyhow::Re
     let filters = Filters::default()
         .with("node", node.text("ID"))
         .with("desired-state", "running");
-    let tasks = context
-        .client
-        .get("/tasks")
-        .filters(&filters)
-        .json()
-        .await?;
+    let tasks = super::fetch(context, &filters).await?;
     let names = Names::fetch(context, false).await?;
     let host = names.node(node.text("ID"));
     for task in tasks.items("") {
