@@ -1,9 +1,10 @@
 //! The agent as a component: its options, the running service, and the handle for the rest of the
 //! node.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::ca_client::CaError;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -123,10 +124,7 @@ impl AgentHandle {
 
     /// Closes the session and opens a new one with the node's current certificate.
     pub fn reconnect(&self) {
-        self.reconnect
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .cancel();
+        self.reconnect.lock().cancel();
     }
 
     /// Announces that the node leaves the cluster or shuts down, so that the manager does not wait for further
@@ -246,10 +244,7 @@ impl<E: Executor> Agent<E> {
     /// agent.
     fn session_token(&self, shutdown: &CancellationToken) -> CancellationToken {
         let token = shutdown.child_token();
-        *self
-            .reconnect
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = token.clone();
+        *self.reconnect.lock() = token.clone();
         token
     }
 

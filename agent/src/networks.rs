@@ -10,9 +10,10 @@
 //! removed and assigned again counts as new, because its removal may still be in progress.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NetworkId;
@@ -78,12 +79,7 @@ pub(crate) async fn run<E: Executor>(
             () = tokio::time::sleep(retry), if failed => {}
         }
         let generation = *wanted.borrow_and_update();
-        let view = Arc::new(
-            assignments
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .network_view(),
-        );
+        let view = Arc::new(assignments.lock().network_view());
         let applying = tokio::select! {
             () = shutdown.cancelled() => return,
             applying = executor.apply_networks(view) => applying,

@@ -1,8 +1,8 @@
 //! Keeps the latest status of each task until a manager confirms that it has stored the status.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::TaskStatus;
 use tokio::sync::Notify;
@@ -30,16 +30,12 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues the new status of a task. If an older status of the same task is still in the queue,
     /// the new status replaces it. No information is lost, because states only move forward. A
     /// `passing` status is not urgent, because another one will follow soon.
     pub fn report(&self, task: TaskId, status: TaskStatus, passing: bool) {
         {
-            let mut pending = self.lock();
+            let mut pending = self.pending.lock();
             pending.entries.insert(task, Entry { status, batch: 0 });
             pending.urgent |= !passing;
         }
@@ -48,7 +44,7 @@ impl Reporter {
 
     /// Drops the status of a task that the cluster has deleted.
     pub fn forget(&self, task: TaskId) {
-        self.lock().entries.remove(&task);
+        self.pending.lock().entries.remove(&task);
     }
 
     /// Waits until there may be a status to send.
@@ -58,13 +54,13 @@ impl Reporter {
 
     /// Returns whether one of the waiting statuses has to be sent at once.
     pub fn is_urgent(&self) -> bool {
-        self.lock().urgent
+        self.pending.lock().urgent
     }
 
     /// Returns the next batch with at most `limit` statuses, and its number; `None` if there is
     /// nothing to send.
     pub fn next_batch(&self, limit: usize) -> Option<(u64, Vec<(TaskId, TaskStatus)>)> {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         let number = pending.last_batch + 1;
         let updates: Vec<_> = pending
             .entries
@@ -89,7 +85,8 @@ impl Reporter {
 
     /// Removes the statuses of a batch that a manager has stored.
     pub fn accepted(&self, number: u64) {
-        self.lock()
+        self.pending
+            .lock()
             .entries
             .retain(|_, entry| entry.batch == 0 || entry.batch != number);
     }
@@ -97,7 +94,7 @@ impl Reporter {
     /// Queues all unconfirmed statuses again, because a new session starts.
     pub fn rewind(&self) {
         {
-            let mut pending = self.lock();
+            let mut pending = self.pending.lock();
             pending.urgent = true;
             for entry in pending.entries.values_mut() {
                 entry.batch = 0;

@@ -1,8 +1,9 @@
 //! The actor of an assigned task. It executes the operations that [`crate::life`] selects.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -37,10 +38,7 @@ impl Shared {
     }
 
     fn is_wanted(&self, task: TaskId) -> bool {
-        let assignments = self
-            .assignments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let assignments = self.assignments.lock();
         let task = assignments.task(task);
         task.is_some_and(|task| task.desired_state <= TaskState::Running)
     }

@@ -2,9 +2,10 @@
 //! engine.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
@@ -91,25 +92,16 @@ impl<E: Executor> Worker<E> {
 
     /// Returns the newest version of the store that this node has seen.
     pub(crate) fn seen_version(&self) -> u64 {
-        self.assignments().version()
-    }
-
-    fn assignments(&self) -> MutexGuard<'_, Assignments> {
-        self.assignments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.assignments.lock().version()
     }
 
     /// Applies an assignment message: first the networks, then the tasks that may need them. Does
     /// not wait for the engine.
     pub(crate) fn apply(&mut self, message: AssignmentSet) -> Result<(), Unusable> {
-        let changed = self.assignments().apply(message)?;
+        let changed = self.assignments.lock().apply(message)?;
         if changed.networks {
             let generation = *self.networks.borrow() + 1;
-            let assignments = self
-                .assignments
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let assignments = self.assignments.lock();
             self.networks_since
                 .note(generation, &changed.new_networks, |network| {
                     assignments.has_network(network)
@@ -123,7 +115,7 @@ impl<E: Executor> Worker<E> {
         }
 
         for id in &changed.tasks {
-            let task = self.assignments().task(*id).cloned();
+            let task = self.assignments.lock().task(*id).cloned();
             if let Some(task) = task {
                 self.assign(task);
             }
@@ -153,7 +145,7 @@ impl<E: Executor> Worker<E> {
         // task.
         let (sender, receiver) = watch::channel(wanted);
         self.actors.insert(task.id, sender);
-        let dependencies = self.assignments().dependencies(&task);
+        let dependencies = self.assignments.lock().dependencies(&task);
         let controller = self.executor.controller(Arc::clone(&task), dependencies);
         let networks = task.networks.iter().map(|attachment| attachment.network);
         let need = self
@@ -197,7 +189,8 @@ impl<E: Executor> Worker<E> {
     /// newer state reports it again. This is necessary after each complete assignment set.
     fn repeat_statuses(&self, changed: &Changed) {
         for task in self
-            .assignments()
+            .assignments
+            .lock()
             .tasks()
             .filter(|task| !changed.tasks.contains(&task.id))
         {
@@ -214,8 +207,12 @@ impl<E: Executor> Worker<E> {
             return;
         }
 
-        let assigned: std::collections::HashSet<TaskId> =
-            self.assignments().tasks().map(|task| task.id).collect();
+        let assigned: std::collections::HashSet<TaskId> = self
+            .assignments
+            .lock()
+            .tasks()
+            .map(|task| task.id)
+            .collect();
         let executor = Arc::clone(&self.executor);
         let shared = self.shared.clone();
         let sweep = async move {

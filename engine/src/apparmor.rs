@@ -9,8 +9,8 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_model::HostConfig;
 use shoal_proto::error::{Failure, chain};
 
@@ -73,7 +73,7 @@ pub(crate) fn load_for(host: &HostConfig) -> Result<(), Failure> {
 pub(crate) fn load_default() -> Result<(), Failure> {
     static LOADING: Mutex<()> = Mutex::new(());
 
-    let _alone = LOADING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = LOADING.lock();
     if !is_enabled() || is_loaded() {
         return Ok(());
     }

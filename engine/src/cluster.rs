@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_proto::control::AttachmentWish;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
@@ -108,8 +109,8 @@ impl Cluster {
         }
     }
 
-    fn busy(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, usize>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    fn busy(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, usize>> {
+        self.busy.lock()
     }
 
     /// Returns whether this node is in a cluster.

@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 use shoal_engine_sys::user_namespace::UserNamespace;
 use shoal_kit::entropy::Entropy;
@@ -327,13 +328,7 @@ impl Engine {
         self.inner.networks.shutdown().await;
         let images = self.inner.images.clone();
         drop(tokio::task::spawn_blocking(move || images.flush()).await);
-        drop(
-            self.inner
-                .lock
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        drop(self.inner.lock.lock().take());
     }
 
     pub(crate) const fn inner(&self) -> &Arc<Inner> {

@@ -9,10 +9,11 @@
 mod observers;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::{BoxStream, StreamExt};
+use parking_lot::Mutex;
 use shoal_image::reference::Reference;
 use shoal_kit::clock::Clock;
 use shoal_proto::error::Failure;
@@ -111,11 +112,7 @@ impl Events {
         id: &str,
         attributes: BTreeMap<String, String>,
     ) {
-        let mut history = self
-            .inner
-            .history
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.inner.history.lock();
         let event = Arc::new(event(
             scope,
             kind,
@@ -176,11 +173,7 @@ impl Events {
             "volume",
         ])?;
         let (past, live) = {
-            let history = self
-                .inner
-                .history
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let history = self.inner.history.lock();
             let past: Vec<_> = match since {
                 Some(since) => history
                     .iter()

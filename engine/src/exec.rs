@@ -6,9 +6,10 @@
 //! session.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio_util::sync::CancellationToken;
 
@@ -48,15 +49,12 @@ struct ExecState {
 
 impl Exec {
     fn state(&self) -> MutexGuard<'_, ExecState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Ids of the container's created and running execs, which `docker inspect` shows.
     fn shown(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.container
-            .execs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.container.execs.lock()
     }
 
     fn command(&self) -> String {
@@ -71,7 +69,7 @@ impl Exec {
 }
 
 fn table(inner: &Inner) -> MutexGuard<'_, std::collections::HashMap<String, Arc<Exec>>> {
-    inner.execs.lock().unwrap_or_else(PoisonError::into_inner)
+    inner.execs.lock()
 }
 
 pub(crate) fn find(inner: &Inner, id: &str) -> Result<Arc<Exec>, Failure> {

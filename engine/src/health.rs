@@ -8,10 +8,11 @@
 //!   container that is `starting`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
 use tokio_util::sync::CancellationToken;
@@ -193,10 +194,7 @@ impl HealthState {
 }
 
 fn state(container: &Container) -> MutexGuard<'_, HealthState> {
-    container
-        .health
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
+    container.health.lock()
 }
 
 /// Returns the health that `docker inspect` shows; `None` without a health check.

@@ -18,8 +18,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_engine_sys::mount;
@@ -182,8 +183,8 @@ fn no_such_volume(name: &str) -> Failure {
 }
 
 impl Inner {
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<Known>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, Arc<Known>>> {
+        self.known.lock()
     }
 
     fn get(&self, name: &str) -> Result<Arc<Known>, Failure> {
@@ -194,7 +195,7 @@ impl Inner {
     }
 
     fn users(&self, name: &str) -> Vec<String> {
-        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
+        let users = self.users.read();
         // A new container is released only after `users` knows it, so ask in this order.
         let held = self
             .held()
@@ -207,7 +208,7 @@ impl Inner {
     }
 
     fn held(&self) -> MutexGuard<'_, Vec<(String, String)>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     fn data_path(&self, name: &str) -> PathBuf {
@@ -312,11 +313,7 @@ impl VolumeStore {
 
     /// Sets the source of information about containers. Before this call, no volume counts as used.
     pub fn set_users(&self, users: Arc<dyn VolumeUsers>) {
-        *self
-            .inner
-            .users
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(users);
+        *self.inner.users.write() = Some(users);
     }
 
     /// Gives a request without a name a random one, and the label of anonymous volumes.
@@ -568,10 +565,7 @@ impl VolumeStore {
         let Some(source) = &known.source else {
             return Ok(path);
         };
-        let mut mounted_for = known
-            .mounted_for
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut mounted_for = known.mounted_for.lock();
         let mount = |error: io::Error| {
             Failure::new(
                 ErrorKind::Internal,
@@ -604,10 +598,7 @@ impl VolumeStore {
         if known.source.is_none() {
             return Ok(());
         }
-        let mut mounted_for = known
-            .mounted_for
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut mounted_for = known.mounted_for.lock();
         mounted_for.remove(container);
         if mounted_for.is_empty() {
             mount::detach_alone(&self.inner.data_path(name))
@@ -626,10 +617,7 @@ impl VolumeStore {
             .map(|(name, known)| (name.clone(), Arc::clone(known)))
             .collect();
         for (name, known) in all.into_iter().filter(|(_, known)| known.source.is_some()) {
-            let mounted_for = known
-                .mounted_for
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mounted_for = known.mounted_for.lock();
             if mounted_for.is_empty()
                 && let Err(error) = mount::detach_alone(&self.inner.data_path(&name))
             {

@@ -10,9 +10,10 @@ mod own;
 pub(crate) mod service;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -214,7 +215,7 @@ pub(crate) struct AuthorityCache(Mutex<Option<Arc<Authority>>>);
 
 impl AuthorityCache {
     pub(crate) fn get(&self, root: &RootCa) -> Result<Arc<Authority>, CaError> {
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.0.lock();
         if let Some(authority) = cached
             .as_ref()
             .filter(|known| known.certificate_pem == root.certificate_pem)

@@ -31,8 +31,9 @@ pub(crate) mod sweep;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeDescription;
 use shoal_proto::wire::ManagerMessage;
@@ -139,13 +140,13 @@ pub(crate) struct Dispatcher {
 
 impl Dispatcher {
     pub(crate) fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     /// Returns the state that decides whether this manager may hold sessions and declare nodes as
     /// down.
     pub(crate) fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standing.lock()
     }
 
     pub(crate) fn new_session_id(&self) -> u64 {

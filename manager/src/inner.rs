@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
@@ -187,10 +188,7 @@ impl Inner {
     /// Returns the current time. It stands still while the clock makes up for a small step back. After
     /// a large one, the clock was wrong before, and the time follows it.
     pub(crate) fn now(&self) -> Timestamp {
-        let mut last = self
-            .last_time
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_time.lock();
         let now = self.options.clock.now();
         if last.since(now) > TOLERANCE && !Flaw::TimeStaysAhead.is_planted() {
             *last = now;

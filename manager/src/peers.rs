@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::call_format::{CallFormat, FormatChannel};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialError, DialOptions};
@@ -152,7 +153,7 @@ impl Peers {
     /// Records whether a manager has answered. The log says once that a manager is away, and once that it
     /// is back.
     pub(crate) fn note(&self, node: NodeId, addr: SocketAddr, problem: Option<&impl Display>) {
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.lock();
         if !silences.note(node, problem.is_none(), Instant::now()) {
             return;
         }
@@ -164,13 +165,9 @@ impl Peers {
         }
     }
 
-    fn moves(&self) -> MutexGuard<'_, Moves> {
-        self.moves.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the present address of a manager. `recorded` is its address in the raft group.
     pub(crate) fn moved(&self, node: NodeId, recorded: SocketAddr, now: SocketAddr) {
-        if self.moves().note(node, recorded, now) {
+        if self.moves.lock().note(node, recorded, now) {
             let manager = self.name(node);
             tracing::info!(manager, former = %recorded, addr = %now, "a manager has another address");
         }
@@ -178,7 +175,7 @@ impl Peers {
 
     /// Returns the present address of the manager that has `addr` in the raft group.
     pub(crate) fn present_addr(&self, node: NodeId, addr: SocketAddr) -> SocketAddr {
-        self.moves().resolve(node, addr)
+        self.moves.lock().resolve(node, addr)
     }
 
     /// Returns a client for the manager of `node`, which has the address `addr` in the raft group.
@@ -199,7 +196,7 @@ impl Peers {
         lane: Lane,
     ) -> Result<PeerClient, DialError> {
         let generation = *self.identity.generations().borrow();
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if channels.0 != generation {
             channels.0 = generation;
             channels.1.clear();
@@ -231,15 +228,11 @@ impl Peers {
 
     /// Drops the connections to a removed manager.
     pub(crate) fn forget(&self, node: NodeId) {
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.lock();
         silences.0.remove(&node);
         drop(silences);
-        self.moves().0.remove(&node);
-        self.channels
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .1
-            .retain(|key, _| key.node != node);
+        self.moves.lock().0.remove(&node);
+        self.channels.lock().1.retain(|key, _| key.node != node);
     }
 }
 

@@ -20,10 +20,11 @@
 //!   the nodes that have the whole image.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use shoal_manager_core::images::may_load;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::NodeState;
@@ -61,7 +62,7 @@ struct Tree {
 impl Spread {
     /// Returns the tree of an image, and notes that a node has asked for the image.
     fn tree(&self, image: &str) -> Arc<Tree> {
-        let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trees = self.0.lock();
         trees.retain(|_, (asked, _)| asked.elapsed() < TREE_LIFE);
         let (asked, tree) = trees
             .entry(image.to_owned())
@@ -74,7 +75,7 @@ impl Spread {
 impl Tree {
     /// Returns the nodes that asked before `node`. Adds the node if it is new.
     fn earlier(&self, node: NodeId) -> Vec<NodeId> {
-        let mut askers = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut askers = self.askers.lock();
         let earlier: Vec<_> = askers
             .iter()
             .take_while(|id| **id != node)

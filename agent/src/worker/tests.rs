@@ -1,9 +1,9 @@
 //! Tests of the worker and its actors with a simulated engine and paused time.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::clock::ManualClock;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey};
@@ -35,28 +35,21 @@ struct Pretended {
 
 impl Pretended {
     fn remove(&self, task: TaskId) -> Result<(), Failure> {
-        let mut failures = self.removal_failures.lock().expect("failures");
+        let mut failures = self.removal_failures.lock();
         if *failures > 0 {
             *failures -= 1;
             return Err(Failure::unavailable("busy"));
         }
-        self.containers.lock().expect("containers").remove(&task);
+        self.containers.lock().remove(&task);
         Ok(())
     }
 
     fn holds(&self, task: TaskId) -> Option<Observed> {
-        self.containers
-            .lock()
-            .expect("containers")
-            .get(&task)
-            .cloned()
+        self.containers.lock().get(&task).cloned()
     }
 
     fn set(&self, task: TaskId, observed: Observed) {
-        self.containers
-            .lock()
-            .expect("containers")
-            .insert(task, observed);
+        self.containers.lock().insert(task, observed);
     }
 }
 
@@ -80,7 +73,7 @@ impl Controller for PretendedController {
         Ok(self.engine.holds(self.task).unwrap_or(Observed::Absent))
     }
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {
-        let preparation = *self.engine.preparation.lock().expect("preparation");
+        let preparation = *self.engine.preparation.lock();
         tokio::time::sleep(preparation).await;
         self.engine
             .set(self.task, Observed::Created(self.status(None)));
@@ -92,13 +85,7 @@ impl Controller for PretendedController {
         Ok(self.status(None))
     }
     async fn wait(&mut self) -> Result<End, Failure> {
-        let code = self
-            .engine
-            .exits
-            .lock()
-            .expect("exits")
-            .get(&self.task)
-            .copied();
+        let code = self.engine.exits.lock().get(&self.task).copied();
         match code {
             Some(code) => Ok(End::Exited(Exit {
                 container: self.status(Some(code)),
@@ -156,14 +143,7 @@ impl Executor for Engine {
         }
     }
     async fn known_tasks(&self) -> Result<Vec<TaskId>, Failure> {
-        Ok(self
-            .0
-            .containers
-            .lock()
-            .expect("containers")
-            .keys()
-            .copied()
-            .collect())
+        Ok(self.0.containers.lock().keys().copied().collect())
     }
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
         self.0.remove(task)
@@ -262,7 +242,7 @@ async fn an_assigned_task_runs_and_a_forgotten_one_is_removed() {
         bench.engine.holds(ONE),
         Some(Observed::Running(_))
     ));
-    *bench.engine.removal_failures.lock().expect("failures") = 3;
+    *bench.engine.removal_failures.lock() = 3;
     bench.send(false, vec![], vec![AssignmentKey::Task(ONE)]);
     let gone = async {
         while bench.engine.holds(ONE).is_some() {
@@ -325,7 +305,7 @@ async fn the_container_of_a_finished_task_is_stopped_whoever_started_it() {
 #[tokio::test(start_paused = true)]
 async fn an_exit_is_reported_with_its_status() {
     let mut bench = Bench::new();
-    bench.engine.exits.lock().expect("exits").insert(ONE, 3);
+    bench.engine.exits.lock().insert(ONE, 3);
     bench.send(
         true,
         vec![task(TaskState::Assigned, TaskState::Running)],
@@ -345,7 +325,7 @@ async fn after_a_restart_what_runs_is_adopted_and_what_is_unknown_goes() {
     };
     bench.engine.set(ONE, Observed::Running(running.clone()));
     bench.engine.set(stale, Observed::Running(running));
-    *bench.engine.removal_failures.lock().expect("failures") = 2;
+    *bench.engine.removal_failures.lock() = 2;
     bench.send(
         true,
         vec![task(TaskState::Starting, TaskState::Running)],
@@ -449,7 +429,7 @@ async fn only_tasks_on_a_network_wait_for_it() {
 #[tokio::test(start_paused = true)]
 async fn a_stopped_agent_creates_no_container_later() {
     let mut bench = Bench::new();
-    *bench.engine.preparation.lock().expect("preparation") = Duration::from_secs(30);
+    *bench.engine.preparation.lock() = Duration::from_secs(30);
     let assigned = task(TaskState::Assigned, TaskState::Running);
     bench.send(true, vec![assigned], vec![]);
     bench.reported(ONE, TaskState::Preparing).await;

@@ -6,10 +6,11 @@
 //! [`Observer`](shoal_engine::events::Observer). Other clients get their events at once.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::events::{Delivery, EventStream};
 use shoal_engine::model::Filters;
 use shoal_proto::time::Timestamp;
@@ -45,7 +46,7 @@ impl Drop for Open {
 
 impl Outputs {
     fn all(&self) -> MutexGuard<'_, BTreeMap<Key, CancellationToken>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts `output` as a stream of `container` until it ends or is dropped.

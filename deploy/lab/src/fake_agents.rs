@@ -3,10 +3,11 @@
 //! simulated.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
     Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
@@ -165,20 +166,11 @@ impl Executor for FakeExecutor {
     }
 
     async fn known_tasks(&self) -> Result<Vec<TaskId>, Failure> {
-        Ok(self
-            .containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .keys()
-            .copied()
-            .collect())
+        Ok(self.containers.lock().keys().copied().collect())
     }
 
     async fn remove_leftover(&self, task: TaskId) -> Result<(), Failure> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&task);
+        self.containers.lock().remove(&task);
         Ok(())
     }
 
@@ -195,10 +187,7 @@ struct FakeController {
 
 impl FakeController {
     fn set(&self, running: bool) {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(self.task, running);
+        self.containers.lock().insert(self.task, running);
     }
 
     fn status(&self, exit_code: Option<i32>) -> ContainerStatus {
@@ -213,12 +202,7 @@ impl FakeController {
 
 impl Controller for FakeController {
     async fn observe(&mut self) -> Result<Observed, Failure> {
-        let known = self
-            .containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&self.task)
-            .copied();
+        let known = self.containers.lock().get(&self.task).copied();
         Ok(match known {
             None => Observed::Absent,
             Some(true) => Observed::Running(self.status(None)),
@@ -248,10 +232,7 @@ impl Controller for FakeController {
     }
 
     async fn remove(&mut self) -> Result<(), Failure> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&self.task);
+        self.containers.lock().remove(&self.task);
         Ok(())
     }
 

@@ -5,9 +5,10 @@ mod moving;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_agent::{AgentHandle, AgentOptions, SessionInfo};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
@@ -402,10 +403,7 @@ fn leave_warning(reachable: usize, managers: usize) -> String {
 
 impl Core {
     fn file(&self) -> NodeFile {
-        self.file
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.file.lock().clone()
     }
 
     fn managers(&self) -> Vec<String> {
@@ -432,7 +430,7 @@ impl Core {
     /// Stores the managers' addresses for the next start of the daemon.
     fn remember_managers(&self, managers: &[String]) {
         let changed = {
-            let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = self.file.lock();
             let changed = !managers.is_empty() && file.managers != managers;
             if changed {
                 file.managers = managers.to_vec();

@@ -15,11 +15,12 @@ mod recover;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use shoal_kit::blocking;
 use shoal_kit::ca_client;
 use shoal_kit::clock::Clock;
@@ -207,19 +208,11 @@ impl Node {
     }
 
     fn membership(&self) -> Membership {
-        self.shared
-            .membership
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.shared.membership.read().clone()
     }
 
     fn set(&self, membership: Membership) {
-        *self
-            .shared
-            .membership
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = membership;
+        *self.shared.membership.write() = membership;
     }
 
     fn member(&self) -> Option<Arc<Member>> {

@@ -5,8 +5,8 @@ mod format;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_kit::folder_format;
 use shoal_kit::identity::write_private;
@@ -98,13 +98,13 @@ impl NodeFile {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), Failure> {
-        let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = WRITING.lock();
         self.store(data_dir)
     }
 
     /// Writes the file again if the format of the folder has risen.
     pub(crate) fn rewrite(data_dir: &Path) -> Result<(), Failure> {
-        let _alone = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = WRITING.lock();
         Self::read(data_dir)?.map_or(Ok(()), |file| file.store(data_dir))
     }
 

@@ -4,9 +4,10 @@
 mod keeper;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::Engine;
 use shoal_engine::image::reference::Reference;
@@ -34,14 +35,14 @@ pub(super) struct UsedImages {
 
 impl UsedImages {
     pub(super) fn note(&self, name: &str) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         names.insert(name.to_owned());
         self.added.notify_one();
     }
 
     async fn take(&self) -> BTreeSet<String> {
         self.added.notified().await;
-        std::mem::take(&mut self.names.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.names.lock())
     }
 }
 

@@ -5,11 +5,12 @@
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::registry::{PeerGuard, Registry};
 use shoal_kit::identity::NodeIdentity;
@@ -38,16 +39,12 @@ struct Visitor {
 }
 
 impl Visitor {
-    fn allowed(&self) -> MutexGuard<'_, HashSet<Vec<String>>> {
-        self.allowed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the node may no longer load one of its images, for example because the node was
     /// removed from the cluster. While no manager answers, the node may continue.
     async fn until_refused(&self) {
         loop {
             tokio::time::sleep(RECHECK).await;
-            let images = self.allowed().clone();
+            let images = self.allowed.lock().clone();
             for names in images {
                 if self.agent.allows_image(self.node, &names).await == Some(false) {
                     return;
@@ -60,13 +57,13 @@ impl Visitor {
 impl PeerGuard for Visitor {
     fn allows(&self, names: Vec<String>) -> BoxFuture<'_, Option<bool>> {
         async move {
-            if self.allowed().contains(&names) {
+            if self.allowed.lock().contains(&names) {
                 return Some(true);
             }
             let allowed = self.agent.allows_image(self.node, &names).await;
             match allowed {
                 Some(true) => {
-                    self.allowed().insert(names);
+                    self.allowed.lock().insert(names);
                 }
                 Some(false) => tracing::info!(node = %self.node, ?names, "refused an image"),
                 None => {}

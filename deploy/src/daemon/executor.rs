@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
     Controller, Dependencies, End, Executor, Exit, LogItem, LogItems, LogLine, LogOptions, Observed,
@@ -90,17 +91,12 @@ impl EngineExecutor {
     }
 
     fn data_path_addr(&self) -> IpAddr {
-        let addr = self.shared.data_path_addr.lock();
-        *addr.unwrap_or_else(PoisonError::into_inner)
+        *self.shared.data_path_addr.lock()
     }
 
     /// Sets the address for overlay traffic, and changes the overlay networks of this node.
     pub(crate) async fn set_data_path_addr(&self, addr: IpAddr) -> Result<(), Failure> {
-        *self
-            .shared
-            .data_path_addr
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = addr;
+        *self.shared.data_path_addr.lock() = addr;
         let view = self.shared.view.lock().await;
         match view.as_ref() {
             Some(view) => self.apply(view).await,
@@ -129,11 +125,7 @@ impl EngineExecutor {
                 )
             })
             .collect();
-        *self
-            .shared
-            .networks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = names;
+        *self.shared.networks.lock() = names;
         let networks = view
             .networks
             .iter()
@@ -381,12 +373,7 @@ impl TaskController {
     }
 
     async fn create(&self) -> Result<String, Failure> {
-        let networks = self
-            .shared
-            .networks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let networks = self.shared.networks.lock().clone();
         let hostname = shoal_engine::options::host_name();
         let values = self.values(&hostname);
         let request = create_request(&self.task, &self.dependencies, &networks, &values)?;

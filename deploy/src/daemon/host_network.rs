@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_engine::network::{NetworkController, PathProbes};
 use shoal_node::machine::AgentStart;
@@ -65,10 +66,6 @@ impl HostWatch {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the address from which the host sends overlay traffic.
     pub(super) fn source_addr(&self, data_path_addr: IpAddr) -> IpAddr {
         if self.is_behind_nat {
@@ -93,7 +90,7 @@ impl HostWatch {
                 .retain(|port| !withheld.contains(&(port.protocol, port.published)));
         }
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (_, port) in withheld.difference(&state.withheld) {
             tracing::warn!(
                 port,
@@ -107,11 +104,11 @@ impl HostWatch {
     /// Returns the report for the node's description. A failed reading leaves the former values, because the
     /// node needs its session in any case.
     pub(super) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {
-        let is_due = Instant::now() >= self.state().next_reading;
+        let is_due = Instant::now() >= self.state.lock().next_reading;
         if is_due && let Err(failure) = self.read(data_path_addr).await {
             tracing::warn!(%failure, "cannot read the networks of this host");
         }
-        Arc::new(self.state().report.clone())
+        Arc::new(self.state.lock().report.clone())
     }
 
     async fn read(&self, data_path_addr: IpAddr) -> Result<(), Failure> {
@@ -122,7 +119,7 @@ impl HostWatch {
         let begun = Instant::now();
         let subnets = self.networks.host_subnets().await?;
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.next_reading = begun + begun.elapsed() * READING_PAUSE;
         state.report.mtu = Some(mtu);
         state.report.subnets = subnets;
@@ -163,7 +160,7 @@ impl HostWatch {
     fn note_problems(&self, probes: &PathProbes) {
         let faults = probes.faults();
         let taken = self.networks.taken_mesh_ports();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let taken = taken
             .union(&state.withheld)
             .copied()

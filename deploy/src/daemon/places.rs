@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_agent::assignments::NetworkView;
 use shoal_engine::Engine;
@@ -115,12 +116,6 @@ impl Attachments {
         })
     }
 
-    fn releasing(&self) -> MutexGuard<'_, BTreeMap<AttachmentId, bool>> {
-        self.releasing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs until `stop` is cancelled, and releases attachments that no container needs.
     pub(crate) async fn run(self: Arc<Self>, entropy: Entropy, stop: CancellationToken) {
         let mut backoff =
@@ -160,7 +155,7 @@ impl Attachments {
             return Ok(());
         }
         self.agent.detach(unneeded.clone(), PATIENCE).await?;
-        let mut releasing = self.releasing();
+        let mut releasing = self.releasing.lock();
         for id in unneeded {
             releasing
                 .entry(id)
@@ -176,7 +171,7 @@ impl Attachments {
         let Some(held) = self.held.borrow().clone() else {
             return Vec::new();
         };
-        let mut releasing = self.releasing();
+        let mut releasing = self.releasing.lock();
         releasing.retain(|id, _| held.attachments.contains_key(id));
         for (id, attachment) in &held.attachments {
             if !releasing.contains_key(id)
@@ -201,7 +196,7 @@ impl Attachments {
         let is_settled = |held: &HeldPlaces| {
             let Some(held) = held else { return false };
             held.find(request)
-                .is_none_or(|found| !self.releasing().contains_key(&found.id))
+                .is_none_or(|found| !self.releasing.lock().contains_key(&found.id))
         };
         let held = held.wait_for(is_settled).await.ok()?.clone()?;
         held.find(request)

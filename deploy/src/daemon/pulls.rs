@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::Mutex;
 use shoal_agent::{AgentHandle, ImageSender};
 use shoal_engine::Engine;
 use shoal_engine::image::platform::Platform;
@@ -115,7 +116,7 @@ impl Pulls {
             return;
         };
         let is_silent = {
-            let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut silent = self.silent.lock();
             silent.retain(|_, since| since.elapsed() < SILENCE);
             silent.contains_key(tag.domain())
         };
@@ -139,7 +140,7 @@ impl Pulls {
             .registry()
             .digest_of(&image, credentials.clone());
         let Ok(digest) = timeout(REGISTRY_TIMEOUT, ask).await else {
-            let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut silent = self.silent.lock();
             silent.insert(tag.domain().to_owned(), Instant::now());
             return Err(Failure::unavailable("the registry does not answer"));
         };
@@ -172,7 +173,7 @@ impl Pulls {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|_, pull| pull.upgrade().is_some());
         let key = (image.to_owned(), auth.clone());
         if let Some(pull) = running.get(&key).and_then(WeakShared::upgrade) {
@@ -186,7 +187,7 @@ impl Pulls {
 
     /// Returns whether a task waits for an image with this name.
     pub(super) fn is_pulling(&self, image: &str) -> bool {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.lock();
         running
             .iter()
             .any(|((name, _), pull)| name == image && pull.upgrade().is_some())

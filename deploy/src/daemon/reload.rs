@@ -2,10 +2,11 @@
 //! restart.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 use shoal_api::DaemonFacts;
 use shoal_engine::{Engine, EngineOptions};
@@ -42,7 +43,7 @@ impl Reloader {
     }
 
     fn options(&self) -> MutexGuard<'_, Options> {
-        self.options.lock().unwrap_or_else(PoisonError::into_inner)
+        self.options.lock()
     }
 
     /// Returns the settings that are in effect.
@@ -72,7 +73,7 @@ impl Reloader {
     /// Reads the configuration file again and applies it. If the file is invalid, all settings stay
     /// as they are. Blocks.
     fn reload(&self) {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         let options = self.options().clone();
         tracing::info!(file = %options.file().display(), "got signal to reload configuration");
         let (next, late) = match options.reload() {

@@ -173,7 +173,8 @@ fn write(path: &Path, kind: &str, name: &str, content: Option<&[u8]>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -227,8 +228,8 @@ mod tests {
                 let text = std::fs::read_to_string(path.as_ref().unwrap());
                 text.unwrap()
             });
-            seen.lock().unwrap().push(files);
-            let answer = answers.lock().unwrap().next();
+            seen.lock().push(files);
+            let answer = answers.lock().next();
             let stop = stop.clone();
             async move {
                 match answer {
@@ -241,7 +242,7 @@ mod tests {
             }
         };
         access.follow(ask, stop.clone()).await;
-        let seen = seen.into_inner().unwrap();
+        let seen = seen.into_inner();
         assert_eq!(
             seen,
             [

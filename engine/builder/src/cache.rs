@@ -12,9 +12,10 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine_sys::fs::Directory;
 use shoal_image::layer::{LayerPin, LayerStore};
 use shoal_image::{Digest, ImageStore};
@@ -111,7 +112,7 @@ struct Inner {
 impl Drop for Inner {
     /// Leaves the layers to the next daemon. The store would delete them with their last pins.
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.get_mut();
         let layers = state.records.values().flat_map(Record::layers);
         layers
             .filter_map(|layer| self.layers.pin(layer))
@@ -184,7 +185,7 @@ impl Cache {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// Returns the result with a key, and notes its use. Results with damaged layers do not count.

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::{gateway, pb};
 use shoal_proto::error::Failure;
 use tokio::sync::SetOnce;
@@ -82,15 +83,7 @@ impl Bridge {
     }
 
     fn references(&self) -> MutexGuard<'_, HashMap<String, Reference>> {
-        self.references
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn containers(&self) -> MutexGuard<'_, HashMap<String, Arc<Container>>> {
-        self.containers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.references.lock()
     }
 
     /// Keeps a result for the client. Returns its name.
@@ -136,8 +129,7 @@ impl Bridge {
 
     /// Returns the name of the frontend that made the result; empty if the client sent only graphs.
     pub(crate) fn frontend(&self) -> String {
-        let frontend = self.frontend.lock();
-        frontend.unwrap_or_else(PoisonError::into_inner).clone()
+        self.frontend.lock().clone()
     }
 
     pub(crate) fn has_returned(&self) -> bool {
@@ -159,7 +151,7 @@ impl Bridge {
 
     /// Releases everything.
     pub(crate) async fn close(&self) {
-        let containers = std::mem::take(&mut *self.containers());
+        let containers = std::mem::take(&mut *self.containers.lock());
         for (id, container) in containers {
             if let Err(error) = container.remove().await {
                 warn!(id, %error, "cannot remove a container of a build");

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::control::{
     BuildHistoryEvent, BuildHistoryEventType, BuildHistoryRecord, UpdateBuildHistoryRequest,
 };
@@ -71,11 +72,7 @@ impl History {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<String, Arc<BuildHistoryRecord>>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 
     /// Returns a folder for files without names.
@@ -99,7 +96,7 @@ impl History {
         build: &Build,
         result: &Result<Finished, BuildError>,
     ) {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let ended = self.clock.now();
         let written = record::ended(services, &self.files, build, result, ended)
             .and_then(|record| self.store(record));
@@ -131,7 +128,7 @@ impl History {
     /// # Errors
     /// Fails if there is no such record, or the disk cannot be written.
     pub(crate) fn update(&self, request: &UpdateBuildHistoryRequest) -> Result<(), BuildError> {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let id = &request.r#ref;
         let record = self.get(id).ok_or_else(|| {
             Failure::not_found(format!(
@@ -169,13 +166,13 @@ impl History {
 
     /// Sets how many records stay, and deletes the others.
     pub fn set_limits(&self, limits: HistoryLimits) {
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+        *self.limits.lock() = limits;
         self.trim();
     }
 
     /// Deletes the records that exceed the limits.
     fn trim(&self) {
-        let limits = *self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let limits = *self.limits.lock();
         let records = self.records().values().cloned().collect();
         for record in limits.exceeded_by(records, self.clock.now()) {
             if let Err(error) = self.remove(&record) {

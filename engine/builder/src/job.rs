@@ -1,8 +1,9 @@
 //! [`Job`], one build of a client, and [`start`], which runs it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::progress::Progress;
@@ -42,12 +43,12 @@ pub struct SourceVersions(Mutex<BTreeMap<String, String>>);
 
 impl SourceVersions {
     pub(crate) fn set(&self, source: &str, version: String) {
-        let mut versions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut versions = self.0.lock();
         versions.insert(source.to_owned(), version);
     }
 
     pub(crate) fn get(&self, source: &str) -> Option<String> {
-        let versions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let versions = self.0.lock();
         versions.get(source).cloned()
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::control::{StatusResponse, Vertex, VertexLog, VertexStatus, VertexWarning};
 use shoal_kit::clock::Clock;
 use shoal_proto::time::Timestamp;
@@ -126,7 +127,7 @@ impl Progress {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn send(&self, mut message: StatusResponse) {

@@ -5,11 +5,12 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::ByteStream;
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_registry::Credentials;
@@ -119,9 +120,7 @@ impl Sessions {
     }
 
     fn connected(&self) -> MutexGuard<'_, HashMap<String, Arc<Session>>> {
-        self.connected
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.connected.lock()
     }
 
     /// Returns the kept copies of folders, which can be listed and deleted.

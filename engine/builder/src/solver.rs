@@ -4,8 +4,9 @@
 //! for their results in the cache ([`work`]) under several keys ([`key`]), or run ([`runs`]).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shoal_buildkit::pb;
 use shoal_image::Digest;
 
@@ -92,7 +93,7 @@ impl Solver {
 
     /// Returns the steps of the newest build that performs a step itself.
     fn owner_of(&self, step: &Digest) -> Option<Arc<Steps>> {
-        let builds = self.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let builds = self.builds.lock();
         let mut builds = builds.iter().rev().filter_map(|(_, steps)| steps.upgrade());
         builds.find(|steps| {
             steps
@@ -140,7 +141,7 @@ impl Solver {
 
     /// Returns the steps that other graphs of the same build have started.
     fn steps(&self, services: &Arc<Services>, job: &Arc<Job>) -> Arc<Steps> {
-        let mut builds = self.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut builds = self.builds.lock();
         builds.retain(|(job, steps)| job.strong_count() > 0 && steps.strong_count() > 0);
         let known = builds
             .iter()

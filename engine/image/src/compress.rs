@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::num::NonZero;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use libdeflater::{CompressionLvl, Compressor};
+use parking_lot::Mutex;
 use shoal_proto::error::Failure;
 use zstd::stream::write::Encoder;
 
@@ -195,7 +196,7 @@ fn compress_all(
                         // Nobody needs the other layers any more.
                         next.store(layers.len(), Ordering::Relaxed);
                     }
-                    *result.lock().unwrap_or_else(PoisonError::into_inner) = Some(packed);
+                    *result.lock() = Some(packed);
                 }
             });
         }
@@ -205,7 +206,7 @@ fn compress_all(
     let mut failure = None;
     for result in results {
         // Layers that no thread has begun have no result; another one has failed then.
-        match result.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        match result.into_inner() {
             Some(Ok(pin)) => pins.push(pin),
             Some(Err(error)) => failure = Some(error),
             None => {}

@@ -20,11 +20,12 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use imbl::OrdSet;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use tokio::io::AsyncReadExt;
@@ -238,7 +239,7 @@ impl ContentStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the size of a content in bytes, or `None` if the store does not have it.

@@ -1,10 +1,11 @@
 //! The state that all clones of `ImageStore` share, and the method `change` through which every
 //! change of the catalog goes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, RwLock};
 use shoal_engine_sys::fs::Directory;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
@@ -48,7 +49,7 @@ impl Inner {
     }
 
     pub(super) fn users(&self, image: &Digest) -> Vec<ImageUser> {
-        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
+        let users = self.users.read();
         users
             .as_ref()
             .map(|users| users.users(image))
@@ -69,12 +70,7 @@ impl Inner {
 
     /// Sends an event to the observer, if one is set.
     pub(super) fn tell(&self, event: ImageEvent) {
-        let observer = self
-            .observer
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .map(Arc::clone);
+        let observer = self.observer.read().as_ref().map(Arc::clone);
         if let Some(observer) = observer {
             observer.image_event(event);
         }
@@ -125,7 +121,7 @@ impl Inner {
         change: impl FnOnce(&mut Catalog) -> Result<T, Failure>,
         store: impl FnOnce(&mut Catalog, Option<&Catalog>) -> Result<(), Failure>,
     ) -> Result<T, Failure> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let before = self.catalog.load_full();
         let mut catalog = Catalog::clone(&before);
         let result = change(&mut catalog)?;

@@ -27,8 +27,9 @@ use std::io::{self, BufRead, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_proto::error::chain;
@@ -295,8 +296,8 @@ impl LayerStore {
         Ok(())
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<Digest, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> parking_lot::MutexGuard<'_, HashMap<Digest, Known>> {
+        self.known.lock()
     }
 
     fn failed(&self, doing: &'static str) -> impl FnOnce(io::Error) -> LayerError + '_ {
@@ -642,7 +643,7 @@ impl LayerStore {
         created: Option<Timestamp>,
     ) -> Result<LayerPin, LayerError> {
         // The stages of a build describe their common layers at the same time.
-        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.changing.lock();
         let layer = self.pin(&layer.record.digest).unwrap_or(layer);
         let old = &layer.record;
         let record = LayerRecord {

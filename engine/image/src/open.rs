@@ -6,10 +6,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, RwLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, RwLock};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 

@@ -23,8 +23,9 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_engine_sys::mount::{self, Overlay};
@@ -180,8 +181,8 @@ struct Inner {
 }
 
 impl Inner {
-    fn known(&self) -> std::sync::MutexGuard<'_, HashMap<String, Arc<Record>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> parking_lot::MutexGuard<'_, HashMap<String, Arc<Record>>> {
+        self.known.lock()
     }
 
     fn record(&self, container: &str) -> Result<Arc<Record>, SnapshotError> {

@@ -5,8 +5,9 @@
 //! or the user brings the configuration back.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::{Failure, chain};
 
@@ -105,11 +106,7 @@ impl Spared {
 
     /// Gives up the layers that stay for an image. Blocks the calling thread.
     pub(super) fn release(&self, image: &Digest, store: &LayerStore) {
-        let layers = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(image);
+        let layers = self.0.lock().remove(image);
         for layer in layers.into_iter().flatten() {
             if let Err(error) = store.release(&layer) {
                 tracing::warn!(%layer, "cannot remove an unused layer: {}", chain(&error));

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use shoal_model::{
@@ -84,9 +84,7 @@ impl ImageStore {
     /// Allows the store to delete the layers that [`Self::open_keeping`] has kept. Blocks the calling thread.
     pub fn release_kept(&self) {
         let kept = &self.inner.kept;
-        drop(std::mem::take(
-            &mut *kept.lock().unwrap_or_else(PoisonError::into_inner),
-        ));
+        drop(std::mem::take(&mut *kept.lock()));
     }
 
     /// Opens the store like [`Self::open`], but with the given limits for layers and, optionally, a
@@ -115,20 +113,12 @@ impl ImageStore {
     /// Sets the source of information about containers. Until this method is called, the store
     /// regards every image as unused.
     pub fn set_users(&self, users: Arc<dyn ImageUsers>) {
-        *self
-            .inner
-            .users
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(users);
+        *self.inner.users.write() = Some(users);
     }
 
     /// Sets the receiver of image events.
     pub fn set_observer(&self, observer: Arc<dyn ImageObserver>) {
-        *self
-            .inner
-            .observer
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Some(observer);
+        *self.inner.observer.write() = Some(observer);
     }
 
     /// Finds an image by its name, its digest reference, its ID or the beginning of its ID.

@@ -2,9 +2,10 @@
 //! host.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use oci_spec::runtime::{LinuxIdMapping, LinuxIdMappingBuilder};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::user_namespace::{Maps, UserNamespace};
 
@@ -157,7 +158,7 @@ impl MountNamespace {
     /// Returns a user namespace with the ID map `map`, and creates it if the cached namespace has
     /// another map.
     pub fn of(&self, map: &IdMap) -> std::io::Result<Arc<UserNamespace>> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if let Some((_, namespace)) = cached.as_ref().filter(|(cached_map, _)| cached_map == map) {
             return Ok(Arc::clone(namespace));
         }

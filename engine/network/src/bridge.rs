@@ -16,7 +16,7 @@ use super::definition::{
     default_bridge_options, gateway_options, read_request,
 };
 use super::error::Result;
-use super::state::{State, lock};
+use super::state::State;
 use shoal_model::network::{NetworkCreate, NetworkCreateResponse};
 use shoal_model::options::{DefaultBridge, LocalNetworkOptions};
 
@@ -32,13 +32,13 @@ impl Core {
     /// the periodic comparison tries to create these bridges again.
     pub(super) fn ensure_local_networks(&self) -> Result<()> {
         let networks = self.disk.load_networks()?;
-        lock(&self.state).networks = networks
+        self.state.lock().networks = networks
             .into_iter()
             .map(|network| (network.id.clone(), network))
             .collect();
 
         for (name, driver) in [("host", Driver::Host), ("none", Driver::Null)] {
-            if lock(&self.state).network(name).is_err() {
+            if self.state.lock().network(name).is_err() {
                 self.insert_network(self.plain(name, driver))?;
             }
         }
@@ -62,7 +62,8 @@ impl Core {
 
     /// Returns all bridges with the names of their networks.
     pub(super) fn named_bridges(&self) -> Vec<(String, Bridge)> {
-        lock(&self.state)
+        self.state
+            .lock()
             .bridges()
             .map(|(network, bridge)| (network.name.clone(), bridge.clone()))
             .collect()
@@ -84,7 +85,8 @@ impl Core {
 
     fn insert_network(&self, network: LocalNetwork) -> Result<()> {
         self.disk.save_network(&network)?;
-        lock(&self.state)
+        self.state
+            .lock()
             .networks
             .insert(network.id.clone(), network);
         Ok(())
@@ -94,7 +96,7 @@ impl Core {
     /// not given, its setting keeps the previous value.
     fn ensure_default_bridge(&self) -> Result<()> {
         let local = &self.options.local;
-        let known = lock(&self.state).network("bridge").ok().cloned();
+        let known = self.state.lock().network("bridge").ok().cloned();
         let mut network = known
             .clone()
             .unwrap_or_else(|| self.plain("bridge", Driver::Bridge));
@@ -183,7 +185,7 @@ impl Core {
     ) -> Result<Ipv4Net> {
         match (asked.map(|asked| asked.trunc()), before) {
             (Some(asked), Some(before)) if asked == before.subnet => Ok(asked),
-            (Some(asked), _) => check_room(&lock(&self.state), &asked).map(|()| asked),
+            (Some(asked), _) => check_room(&self.state.lock(), &asked).map(|()| asked),
             (None, Some(before)) if self.keeps_subnet(before)? => Ok(before.subnet),
             // Without a free subnet, for example while a VPN routes all private ranges, the bridge keeps its own.
             (None, Some(before)) => Ok(self.unrouted_subnet(Some(link)).unwrap_or(before.subnet)),
@@ -198,7 +200,7 @@ impl Core {
             return Ok(false);
         };
 
-        let links = link::list(&mut lock(&self.route))?;
+        let links = link::list(&mut self.route.lock())?;
         let bridge = links.iter().find(|link| link.name == former.link);
         let ports = links.iter().filter(|link| {
             link.group == self.group && bridge.is_some_and(|bridge| link.master == bridge.index)
@@ -217,7 +219,7 @@ impl Core {
 
     /// Returns the address and subnet of an existing bridge that the user created (`--bridge`).
     fn subnet_of_link(&self, name: &str) -> Result<Ipv4Net> {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let Some(found) = link::find(&mut route, name)?.filter(|found| found.kind == "bridge")
         else {
             let message =
@@ -242,7 +244,7 @@ impl Core {
     }
 
     fn default_mtu(&self) -> Result<u32> {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let Some(default) = address::find_default_route(&mut route)? else {
             return Ok(LARGEST_DEFAULT_MTU);
         };
@@ -280,7 +282,7 @@ impl Core {
         network.labels = request.labels.unwrap_or_default();
         let ipam_options = request.ipam.and_then(|ipam| ipam.options);
         let id = self.define(network, requested, ipam_options, None)?;
-        let bridge = lock(&self.state).network(&id)?.bridge.clone();
+        let bridge = self.state.lock().network(&id)?.bridge.clone();
         let warning = bridge.and_then(|bridge| self.warn_of_rival(&request.name, &bridge));
         Ok(NetworkCreateResponse {
             id,
@@ -296,8 +298,10 @@ impl Core {
         ipam_options: Option<std::collections::BTreeMap<String, String>>,
         link: Option<String>,
     ) -> Result<String> {
-        let _defining = lock(&self.defining);
-        if lock(&self.state)
+        let _defining = self.defining.lock();
+        if self
+            .state
+            .lock()
             .networks
             .values()
             .any(|other| other.name == network.name)
@@ -310,7 +314,7 @@ impl Core {
         self.check_link(requested.link.as_deref())?;
         let subnet = match requested.subnet {
             Some(subnet) => {
-                check_overlap(&subnet, lock(&self.state).networks.values())?;
+                check_overlap(&subnet, self.state.lock().networks.values())?;
                 self.check_overlays(&subnet)?;
                 subnet
             }
@@ -344,7 +348,9 @@ impl Core {
     /// uses.
     fn check_link(&self, name: Option<&str>) -> Result<()> {
         let Some(name) = name else { return Ok(()) };
-        let taken = lock(&self.state)
+        let taken = self
+            .state
+            .lock()
             .bridges()
             .find(|(_, bridge)| bridge.link == name)
             .map(|(network, _)| network.name.clone());
@@ -354,7 +360,7 @@ impl Core {
             return Err(Failure::new(ErrorKind::PermissionDenied, message).into());
         }
 
-        match link::find(&mut lock(&self.route), name)? {
+        match link::find(&mut self.route.lock(), name)? {
             Some(found) if found.kind != "bridge" => Err(Failure::new(
                 ErrorKind::PermissionDenied,
                 format!("link {name} exists and is not a bridge"),
@@ -367,7 +373,7 @@ impl Core {
     /// Returns the id of the gateway network, and creates the network if it is missing. Containers
     /// on overlay networks reach addresses outside the cluster through this network.
     pub(super) fn ensure_gateway_network(&self) -> Result<String> {
-        if let Ok(network) = lock(&self.state).network(GATEWAY_NETWORK) {
+        if let Ok(network) = self.state.lock().network(GATEWAY_NETWORK) {
             return Ok(network.id.clone());
         }
 
@@ -386,7 +392,9 @@ impl Core {
             Ok(id) => Ok(id),
             // This error is expected if a concurrent call has already created the network. Return
             // the id of that network.
-            Err(error) => lock(&self.state)
+            Err(error) => self
+                .state
+                .lock()
                 .network(GATEWAY_NETWORK)
                 .map(|network| network.id.clone())
                 .map_err(|_| error),
@@ -396,7 +404,7 @@ impl Core {
     /// Creates a bridge, or repairs its settings. Returns whether anything was changed.
     pub(super) fn ensure_bridge(&self, bridge: &Bridge) -> Result<bool> {
         let mut changed = self.ensure_forwarding()?;
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let found = match link::find(&mut route, &bridge.link)? {
             Some(found) => found,
             None => {
@@ -495,9 +503,9 @@ impl Core {
     /// Removes a network, and returns its name and id. Predefined networks and networks in use
     /// cannot be removed.
     pub(super) fn remove_network(&self, wanted: &str) -> Result<(String, String)> {
-        let _defining = lock(&self.defining);
+        let _defining = self.defining.lock();
         let (name, id, bridge) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let network = state.network(wanted)?;
             if network.is_predefined() {
                 let message = format!(
@@ -528,7 +536,7 @@ impl Core {
 
     fn forget_network(&self, id: &str, bridge: &Bridge) -> Result<()> {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.is_used(id) {
                 let network = state.network(id)?;
                 return Err(in_use(&state, network).into());
@@ -540,11 +548,11 @@ impl Core {
 
             drop(state);
             if let Err(error) = self.disk.remove_network(id) {
-                lock(&self.state).networks.insert(id.to_owned(), network);
+                self.state.lock().networks.insert(id.to_owned(), network);
                 return Err(error);
             }
 
-            Arc::make_mut(&mut lock(&self.state).zones).remove(id);
+            Arc::make_mut(&mut self.state.lock().zones).remove(id);
         }
 
         self.sync_host_rules()?;
@@ -555,7 +563,7 @@ impl Core {
 
     /// Removes the bridge `name` if this daemon created it. Otherwise only ends its routing of loopback addresses.
     fn delete_link(&self, name: &str) -> Result<()> {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         match link::find(&mut route, name)? {
             Some(found) if found.group == self.group => {
                 match route.request(link::delete(found.index)) {

@@ -18,7 +18,7 @@ use super::mesh::INGRESS_PORT;
 use super::overlay::device::Overlay;
 use super::overlay::plan::{Action, Desired, Device, Observed, desired, plan};
 use super::sandbox::OVERLAY_PREFIX;
-use super::state::{Endpoint, Target, lock, own_names};
+use super::state::{Endpoint, Target, own_names};
 use super::types::{ClusterNetwork, ClusterNetworkState};
 
 /// Maximum number of sandboxes that are updated one after the other. If there are more,
@@ -65,8 +65,8 @@ impl Core {
     /// Stores a new state of the cluster's networks and applies it to the kernel. All changes are
     /// tried, and their errors are returned together.
     pub(super) fn apply_cluster(&self, new: ClusterNetworkState) -> Result<()> {
-        let _applying = lock(&self.applying);
-        let (old, new) = (lock(&self.state).cluster.clone(), Arc::new(new));
+        let _applying = self.applying.lock();
+        let (old, new) = (self.state.lock().cluster.clone(), Arc::new(new));
         let Changes {
             networks: changed,
             mesh,
@@ -74,7 +74,7 @@ impl Core {
 
         let mut errors = Collected::default();
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
-        if *lock(&self.ingress_applied) != self.ingress() {
+        if *self.ingress_applied.lock() != self.ingress() {
             errors.note(self.sync_ingress());
         }
 
@@ -98,7 +98,7 @@ impl Core {
         }
 
         let affected = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let on_changed = |endpoint: &Endpoint| match &endpoint.target {
                 Target::Cluster { network, .. } => changed.contains(network),
                 Target::Local(_) => false,
@@ -148,7 +148,7 @@ impl Core {
 
     /// Stores the new state and its DNS names. Returns the differences from the previous state.
     fn store_cluster(&self, new: Arc<ClusterNetworkState>) -> Changes {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let old = state.cluster.replace(Arc::clone(&new));
         let before = |id: &NetworkId| old.as_ref().and_then(|old| old.networks.get(id));
         let mut changed = BTreeSet::new();
@@ -227,7 +227,7 @@ impl Core {
             let Some(id) = id else { continue };
             match Overlay::open(&entry.path(), ETHERNET_MTU - 50, self.group) {
                 Ok(overlay) => {
-                    lock(&self.overlays).insert(id, overlay);
+                    self.overlays.lock().insert(id, overlay);
                 }
                 Err(error) => {
                     tracing::warn!(
@@ -244,13 +244,13 @@ impl Core {
     /// the kernel if `scope` is [`Scope::Kernel`] or if the address changed. Otherwise returns the
     /// stored MTU.
     fn known_underlay_mtu(&self, addr: IpAddr, scope: Scope<'_>) -> Result<u32> {
-        match (scope, *lock(&self.underlay)) {
+        match (scope, *self.underlay.lock()) {
             (Scope::Changed(_), Some((known, mtu))) if known == addr => return Ok(mtu),
             _ => {}
         }
 
         let mtu = self.underlay_mtu(addr)?;
-        *lock(&self.underlay) = Some((addr, mtu));
+        *self.underlay.lock() = Some((addr, mtu));
         Ok(mtu)
     }
 
@@ -259,7 +259,7 @@ impl Core {
         scope: Scope<'_>,
     ) -> Result<(BTreeMap<NetworkId, Desired>, BTreeSet<NetworkId>)> {
         let (cluster, in_use) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.cluster.clone(), state.cluster_networks_in_use())
         };
 
@@ -286,8 +286,8 @@ impl Core {
     /// Returns the networks to update: the networks in `changed`, networks that are missing in the
     /// kernel, and networks whose last update failed.
     fn due(&self, changed: &BTreeSet<NetworkId>) -> BTreeSet<NetworkId> {
-        let cluster = lock(&self.state).cluster.clone();
-        let overlays = lock(&self.overlays);
+        let cluster = self.state.lock().cluster.clone();
+        let overlays = self.overlays.lock();
         let mut due = changed.clone();
         due.extend(
             overlays
@@ -310,7 +310,9 @@ impl Core {
         repaired: &mut usize,
         errors: &mut Collected,
     ) -> BTreeMap<NetworkId, Observed> {
-        let ids: Vec<NetworkId> = lock(&self.overlays)
+        let ids: Vec<NetworkId> = self
+            .overlays
+            .lock()
             .keys()
             .filter(|id| scope.has(**id))
             .copied()
@@ -318,7 +320,7 @@ impl Core {
 
         let mut observed = BTreeMap::new();
         for id in ids {
-            let mut overlays = lock(&self.overlays);
+            let mut overlays = self.overlays.lock();
             let Some(overlay) = overlays.get_mut(&id) else {
                 continue;
             };
@@ -348,7 +350,7 @@ impl Core {
 
     /// Returns the names of the links that must be attached to the bridge of an overlay network.
     fn overlay_ports(&self, id: NetworkId) -> BTreeSet<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let on =
             |target: &Target| matches!(target, Target::Cluster { network, .. } if *network == id);
         let endpoints = state.records.values().flat_map(|record| &record.endpoints);
@@ -386,7 +388,7 @@ impl Core {
                 self.warn_of_overlap(*id);
             }
         }
-        let mut overlays = lock(&self.overlays);
+        let mut overlays = self.overlays.lock();
         let mut tables: BTreeMap<NetworkId, Tables> = BTreeMap::new();
         let mut failed = BTreeSet::new();
         for action in actions {
@@ -414,7 +416,7 @@ impl Core {
 
     /// Warns if containers on an overlay network would have the same subnet on two interfaces.
     fn warn_of_overlap(&self, id: NetworkId) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let network = state.cluster.as_ref().and_then(|all| all.networks.get(&id));
         let Some(subnet) = network.and_then(|network| network.record.subnet) else {
             return;
@@ -448,7 +450,7 @@ impl Core {
             Action::CreateNetwork(id, device) => self.create_overlay(id, device, overlays)?,
             Action::CreateDevice(id, device) => {
                 if let Some(overlay) = overlays.get_mut(&id) {
-                    overlay.create_device(&mut lock(&self.route), device)?;
+                    overlay.create_device(&mut self.route.lock(), device)?;
                 }
             }
             Action::RemoveForwarding(id, mac, node) => tables
@@ -486,7 +488,7 @@ impl Core {
             self.prepare_netns_folder()?;
             // The new bridge has no port for the host yet. Clearing this value makes the next
             // update connect the host to the routing mesh again.
-            *lock(&self.ingress_applied) = None;
+            *self.ingress_applied.lock() = None;
             entry.insert(Overlay::open(
                 &self.overlay_path(id),
                 device.mtu,

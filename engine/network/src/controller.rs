@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
+use parking_lot::Mutex;
 use shoal_engine_sys::netns;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -16,7 +17,7 @@ use tokio::task::AbortHandle;
 use super::core::Core;
 use super::definition::{Driver, GATEWAY_NETWORK};
 use super::error::Result as NetworkResult;
-use super::state::{Target, lock};
+use super::state::Target;
 use super::types::{
     ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions, NetworkStatus,
     OverlayAttachment, PortPublish, Sandbox, SandboxOptions, SandboxUser,
@@ -104,7 +105,7 @@ impl NetworkController {
 
     /// Returns a local network with its containers, by its name, its id or a prefix of the id.
     pub fn inspect_network(&self, name: &str) -> Result<NetworkInspect, Failure> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let network = state.network(name)?;
         if network.is_absent() {
             return Err(Failure::not_found(format!("network {name} not found")));
@@ -118,7 +119,7 @@ impl NetworkController {
 
     /// Returns whether a local network has this name, id or prefix of an id.
     pub fn has_network(&self, name: &str) -> bool {
-        lock(&self.core.state).network(name).is_ok()
+        self.core.state.lock().network(name).is_ok()
     }
 
     /// Returns whether a text begins the id of one or several local networks, and is the name or id
@@ -127,7 +128,7 @@ impl NetworkController {
         if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return false;
         }
-        match lock(&self.core.state).network(text) {
+        match self.core.state.lock().network(text) {
             Ok(network) => network.name != text && network.id != text,
             Err(failure) => failure.kind != ErrorKind::NotFound,
         }
@@ -135,20 +136,20 @@ impl NetworkController {
 
     /// Returns the id and the name of the local network with this name, id or prefix of an id.
     pub fn id_and_name(&self, wanted: &str) -> Option<(String, String)> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let network = state.network(wanted).ok()?;
         Some((network.id.clone(), network.name.clone()))
     }
 
     /// Returns the driver of a local network.
     pub fn driver(&self, network: &str) -> Option<String> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         Some(state.network(network).ok()?.inspect().driver)
     }
 
     /// Returns whether containers may choose their addresses on a local network.
     pub fn takes_fixed_addresses(&self, network: &str) -> bool {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         state.network(network).is_ok_and(|network| {
             let mut bridge = network.bridge.iter();
             !network.is_predefined() && bridge.any(|bridge| bridge.subnet_given)
@@ -158,7 +159,7 @@ impl NetworkController {
     /// Checks that containers may choose the address `wanted` on a local network. Accepts every
     /// address on an unknown network.
     pub fn check_address(&self, network: &str, wanted: Ipv4Addr) -> Result<(), Failure> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         match state.network(network) {
             Ok(network) => network.check_choice(wanted),
             Err(_) => Ok(()),
@@ -175,23 +176,23 @@ impl NetworkController {
         &self,
         held: &BTreeSet<(String, NetworkId, Ipv4Addr)>,
     ) -> Vec<(String, String)> {
-        lock(&self.core.state).lost_places(held)
+        self.core.state.lock().lost_places(held)
     }
 
     /// Returns the endpoints on local networks whose files are lost, each with the id of its container.
     pub fn stranded(&self) -> Vec<(String, EndpointInfo)> {
-        lock(&self.core.state).stranded()
+        self.core.state.lock().stranded()
     }
 
     /// Returns the containers of this node on an overlay network, by container id.
     pub fn cluster_containers(&self, network: NetworkId) -> BTreeMap<String, NetworkContainer> {
-        inspect::cluster_containers(&lock(&self.core.state), &network.to_string())
+        inspect::cluster_containers(&self.core.state.lock(), &network.to_string())
     }
 
     /// Returns the overlay networks that this node knows from the last call of
     /// [`Self::apply_cluster`].
     pub fn cluster_networks(&self) -> Vec<NetworkRecord> {
-        let cluster = lock(&self.core.state).cluster.clone();
+        let cluster = self.core.state.lock().cluster.clone();
         cluster
             .iter()
             .flat_map(|cluster| cluster.networks.values())
@@ -202,7 +203,7 @@ impl NetworkController {
     /// Returns the local networks that match the filters, without their containers. Supported
     /// filters are `dangling`, `driver`, `id`, `label`, `name`, `scope` and `type`.
     pub fn list_networks(&self, filters: &Filters) -> Result<Vec<NetworkInspect>, Failure> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let mut list = Vec::new();
         for network in state
             .networks
@@ -223,7 +224,7 @@ impl NetworkController {
         self.run(move |core| {
             let mut names = Vec::new();
             {
-                let state = lock(&core.state);
+                let state = core.state.lock();
                 for network in state.networks.values() {
                     if inspect::prunable(network, &state, &filters, core.options.clock.now())? {
                         names.push(network.name.clone());
@@ -259,7 +260,7 @@ impl NetworkController {
     /// Returns the network namespace of a container. Returns `None` if the container has no sandbox
     /// or uses the network namespace of the host.
     pub fn sandbox(&self, id: &str) -> Option<Sandbox> {
-        let live = lock(&self.core.state).live.get(id).cloned()?;
+        let live = self.core.state.lock().live.get(id).cloned()?;
         let user = self.core.user_path(id);
         Some(Sandbox {
             id: id.to_owned(),
@@ -356,7 +357,7 @@ impl NetworkController {
 
     /// Returns the endpoints of a container in the order in which they were connected.
     pub fn endpoints(&self, id: &str) -> Vec<EndpointInfo> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let endpoints = state
             .records
             .get(id)
@@ -371,7 +372,7 @@ impl NetworkController {
 
     /// Returns the name of the network that carries the container's default route.
     pub fn default_gateway(&self, id: &str) -> Option<String> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         state
             .gateway(state.records.get(id)?)
             .map(|endpoint| endpoint.info.network_name.clone())
@@ -381,7 +382,7 @@ impl NetworkController {
     /// daemon's option for it.
     pub fn host_gateway(&self) -> Option<std::net::Ipv4Addr> {
         self.core.options.local.host_gateway.or_else(|| {
-            let state = lock(&self.core.state);
+            let state = self.core.state.lock();
             Some(state.network("bridge").ok()?.bridge.as_ref()?.gateway)
         })
     }
@@ -399,7 +400,7 @@ impl NetworkController {
         extra_hosts: &[String],
     ) -> String {
         let gateway = self.host_gateway();
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         files::hosts(
             &own_addresses(&state, id),
             hostname,
@@ -413,7 +414,7 @@ impl NetworkController {
     /// network gets the contents of the host's file, unless `options` change it.
     pub fn resolv_conf(&self, id: &str, options: &SandboxOptions) -> String {
         let host = files::read(&self.core.options.resolv_conf);
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let on_host = state
             .records
             .get(id)
@@ -455,7 +456,7 @@ impl NetworkController {
 
     /// Returns the ports of the routing mesh that a program or a container of this host keeps.
     pub fn taken_mesh_ports(&self) -> BTreeSet<(Protocol, u16)> {
-        let state = lock(&self.core.state);
+        let state = self.core.state.lock();
         let refused = state.refused_mesh.iter();
         let taken = refused.filter(|(_, refusal)| !refusal.spared.is_empty());
         taken.map(|(port, _)| *port).collect()
@@ -472,7 +473,7 @@ impl NetworkController {
 
     /// Returns whether results of [`Self::probe_tasks`] are in use.
     pub fn has_probes(&self) -> bool {
-        lock(&self.core.state).tally.round() > 0
+        self.core.state.lock().tally.round() > 0
     }
 
     /// Drops the results of [`Self::probe_tasks`].
@@ -499,7 +500,7 @@ impl NetworkController {
 
         NetworkStatus {
             repaired,
-            problems: lock(&self.core.problems).clone(),
+            problems: self.core.problems.lock().clone(),
         }
     }
 
@@ -511,12 +512,12 @@ impl NetworkController {
         let _ = self
             .run(|core| {
                 core.drop_spares();
-                let _applying = lock(&core.applying);
-                lock(&core.companion).leave();
+                let _applying = core.applying.lock();
+                core.companion.lock().leave();
                 if let Err(error) = core.leave_unused_host() {
                     tracing::warn!(error = %Failure::from(error), "cannot remove unused bridges");
                 }
-                let state = lock(&core.state);
+                let state = core.state.lock();
                 let networks: Vec<_> = state.networks.values().collect();
                 if let Err(error) = core.disk.save_for_older_versions(&networks) {
                     tracing::warn!(error = %Failure::from(error), "cannot store the list of networks");
@@ -543,7 +544,7 @@ impl NetworkController {
     }
 
     fn stop_timers(&self) {
-        lock(&self.timers).drain(..).for_each(|timer| timer.abort());
+        self.timers.lock().drain(..).for_each(|timer| timer.abort());
     }
 }
 

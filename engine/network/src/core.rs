@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::{Ruleset, Table, foreign};
@@ -29,7 +29,7 @@ use super::rules::host::{BridgeRules, HostRules, MeshPort, lost_backends};
 use super::rules::legacy;
 use super::rules::sandbox::SandboxRules;
 use super::spares::NewNamespace;
-use super::state::{SandboxKernel, State, lock, rotation};
+use super::state::{SandboxKernel, State, rotation};
 use super::types::{NetworkOptions, PublishedPort};
 
 const DEFAULT_EXEC_ROOT: &str = "/run/shoal";
@@ -275,7 +275,7 @@ impl Core {
                 self.in_host_namespace(legacy::drop_forwarded)?
                     .map_err(NetworkError::io("set the policy of chain FORWARD"))?;
             } else {
-                foreign::drop_forwarded(lock(&self.rules).socket())?;
+                foreign::drop_forwarded(self.rules.lock().socket())?;
             }
         }
         self.in_host_namespace(|| netns::write_setting(SETTING_FORWARD, "1"))?
@@ -383,16 +383,16 @@ impl Core {
 
     /// Updates the host's nftables rules.
     pub(super) fn sync_host_rules(&self) -> Result<()> {
-        let mut table = lock(&self.rules);
-        let wanted = self.host_rules(&lock(&self.state));
+        let mut table = self.rules.lock();
+        let wanted = self.host_rules(&self.state.lock());
         if !self.options.local.rules {
             // The daemon may have written rules before its options changed.
             table.apply(&Ruleset::default())?;
             return Ok(());
         }
-        let ruleset = wanted.ruleset(&mut lock(&self.bridge_sets));
+        let ruleset = wanted.ruleset(&mut self.bridge_sets.lock());
         table.apply(&ruleset)?;
-        let mut applied = lock(&self.mesh_applied);
+        let mut applied = self.mesh_applied.lock();
         let lost = lost_backends(&applied, &wanted.mesh);
         *applied = wanted.mesh;
         drop(applied);
@@ -431,7 +431,7 @@ impl Core {
             return;
         }
 
-        let mut table = lock(&self.rules);
+        let mut table = self.rules.lock();
         let forgotten = conntrack::forget(table.socket(), |connection| {
             connection.protocol == 17
                 && (udp.contains(&connection.destination_port)
@@ -448,17 +448,17 @@ impl Core {
 
     /// Updates the DNS names, the published ports and the nftables rules of a sandbox.
     pub(super) fn sync_sandbox(&self, id: &str) -> Result<()> {
-        let Some(live) = lock(&self.state).live.get(id).cloned() else {
+        let Some(live) = self.state.lock().live.get(id).cloned() else {
             return Ok(());
         };
 
         // Take this lock before reading the wanted state. If two calls run at the same time, the
         // newer state is then applied last.
-        let mut kernel = lock(&live.kernel);
+        let mut kernel = live.kernel.lock();
         let names = self.sync_companion(id, &live, &mut kernel)?;
         let rules = SandboxRules {
             names,
-            ..lock(&self.state).sandbox_rules(id)
+            ..self.state.lock().sandbox_rules(id)
         };
 
         // A task that is only on the routing mesh has no DNS server, which would have opened the table.
@@ -524,7 +524,7 @@ impl Core {
 
     /// Writes the record of a sandbox to disk.
     pub(super) fn save_sandbox(&self, id: &str) -> Result<()> {
-        let record = lock(&self.state).records.get(id).cloned();
+        let record = self.state.lock().records.get(id).cloned();
         record.map_or(Ok(()), |record| self.disk.save_sandbox(&record))
     }
 }

@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::controller::NetworkController;
 use super::core::Core;
 use super::overlay::plan::largest_packet;
-use super::state::lock;
 use super::types::ClusterNetworkState;
 use findings::Findings;
 use packet::Message;
@@ -118,10 +117,10 @@ impl PathProbes {
 impl Round {
     /// Returns `None` if the node has no peers.
     fn prepare(core: &Core) -> crate::error::Result<Option<Self>> {
-        let Some(cluster) = lock(&core.state).cluster.clone() else {
+        let Some(cluster) = core.state.lock().cluster.clone() else {
             return Ok(None);
         };
-        let underlay_mtu = lock(&core.underlay).map_or(ETHERNET_MTU, |(_, mtu)| mtu);
+        let underlay_mtu = core.underlay.lock().map_or(ETHERNET_MTU, |(_, mtu)| mtu);
         let peers = peers(&cluster, underlay_mtu);
         if peers.is_empty() || cluster.data_path_addr.is_ipv6() {
             return Ok(None);

@@ -13,7 +13,7 @@ use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::id::NetworkId;
 
 use super::core::Core;
-use super::state::{Endpoint, Target, lock};
+use super::state::{Endpoint, Target};
 use super::types::{ClusterNetwork, ClusterNetworkState};
 
 const TCP: u8 = 6;
@@ -33,13 +33,13 @@ impl Core {
             };
             if network.record.ingress {
                 let ended = ended.iter().map(|addr| self.mesh_address(*addr)).collect();
-                forget(lock(&self.rules).socket(), &ended);
+                forget(self.rules.lock().socket(), &ended);
                 continue;
             }
 
             let is_here = |endpoint: &Endpoint| matches!(&endpoint.target, Target::Cluster { network, .. } if network == id);
             let clients: Vec<_> = {
-                let state = lock(&self.state);
+                let state = self.state.lock();
                 let records = state.records.values();
                 let records = records.filter(|record| record.endpoints.iter().any(is_here));
                 records
@@ -47,7 +47,7 @@ impl Core {
                     .collect()
             };
             for client in clients {
-                if let Some(table) = &mut lock(&client.kernel).rules {
+                if let Some(table) = &mut client.kernel.lock().rules {
                     forget(table.socket(), &ended);
                 }
             }

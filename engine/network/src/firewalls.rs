@@ -15,7 +15,6 @@ use super::core::Core;
 use super::error::{Collected, NetworkError, Result};
 use super::rules::firewalld::Firewalld;
 use super::rules::legacy;
-use super::state::lock;
 
 /// Name of firewalld's nftables table.
 const FIREWALLD_TABLE: &str = "firewalld";
@@ -36,14 +35,17 @@ impl Core {
             .has_docker_leftovers
             .load(Ordering::Relaxed)
             .then_some(LEFTOVERS);
-        let open_mesh = lock(&self.mesh_guard)
+        let open_mesh = self
+            .mesh_guard
+            .lock()
             .is_missing
             .then_some(mesh_guard::WARNING);
         leftovers.into_iter().chain(open_mesh).collect()
     }
 
     fn has_ingress_network(&self) -> bool {
-        lock(&self.state)
+        self.state
+            .lock()
             .cluster
             .as_ref()
             .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
@@ -55,9 +57,9 @@ impl Core {
             return Ok(0);
         }
 
-        let has_bridge = link::find(&mut lock(&self.route), "docker0")?.is_some();
+        let has_bridge = link::find(&mut self.route.lock(), "docker0")?.is_some();
         let are_left = !has_bridge
-            && self.in_host_namespace(|| has_docker_rules(lock(&self.rules).socket()))?;
+            && self.in_host_namespace(|| has_docker_rules(self.rules.lock().socket()))?;
         self.has_docker_leftovers.store(are_left, Ordering::Relaxed);
         if are_left && is_first {
             tracing::warn!("{LEFTOVERS}");
@@ -67,8 +69,10 @@ impl Core {
 
     pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
         // With this lock, no call removes the rules of a network that a later call knows.
-        let mut firewalld = lock(&self.firewalld);
-        let mut links: BTreeSet<String> = lock(&self.state)
+        let mut firewalld = self.firewalld.lock();
+        let mut links: BTreeSet<String> = self
+            .state
+            .lock()
             .bridges()
             .map(|(_, bridge)| bridge.link.clone())
             .collect();
@@ -89,7 +93,7 @@ impl Core {
             _ => "",
         };
 
-        let changed = foreign::accept_forwarding(&mut lock(&self.rules), &links, skipped);
+        let changed = foreign::accept_forwarding(&mut self.rules.lock(), &links, skipped);
         self.name_opened_chains();
         let is_first = !self.has_met_firewalls.swap(true, Ordering::Relaxed);
         let in_legacy =
@@ -107,7 +111,7 @@ impl Core {
 
         let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
         Ok(user_chain::connect(
-            &mut lock(&self.rules),
+            &mut self.rules.lock(),
             creates,
             is_first,
         )?)
@@ -122,7 +126,7 @@ impl Core {
             return Ok(0);
         }
 
-        let owner = lock(&self.rules).name().to_owned();
+        let owner = self.rules.lock().name().to_owned();
         self.in_host_namespace(|| change(&owner))?
             .map_err(NetworkError::io("change the rules of iptables-legacy"))
     }
@@ -134,7 +138,7 @@ impl Core {
         links: &BTreeSet<String>,
     ) -> Result<Option<usize>> {
         let read_table = || {
-            let mut rules = lock(&self.rules);
+            let mut rules = self.rules.lock();
             Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
         };
 
@@ -143,8 +147,8 @@ impl Core {
 
     /// Warns once of each chain that may have been written to guard the published ports of dockerd.
     fn name_opened_chains(&self) {
-        let chains = foreign::opened_chains(&lock(&self.rules)).clone();
-        let mut named = lock(&self.opened_chains);
+        let chains = foreign::opened_chains(&self.rules.lock()).clone();
+        let mut named = self.opened_chains.lock();
         for chain in chains {
             if named.insert(chain.clone()) {
                 tracing::warn!(
@@ -159,12 +163,12 @@ impl Core {
     /// Removes what this daemon has added to the firewalls.
     pub(super) fn clear_foreign_chains(&self, errors: &mut Collected) {
         errors.note(foreign::accept_forwarding(
-            &mut lock(&self.rules),
+            &mut self.rules.lock(),
             &BTreeSet::new(),
             "",
         ));
-        errors.note(self.sync_firewalld(&mut lock(&self.firewalld), &BTreeSet::new()));
+        errors.note(self.sync_firewalld(&mut self.firewalld.lock(), &BTreeSet::new()));
         errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
-        errors.note(user_chain::remove_if_unused(&mut lock(&self.rules)));
+        errors.note(user_chain::remove_if_unused(&mut self.rules.lock()));
     }
 }

@@ -27,7 +27,6 @@ use super::core::Core;
 use super::error::{NetworkError, Result};
 use super::overlay::device::{BRIDGE, vanished};
 use super::rules::router::{ALIASES, alias};
-use super::state::lock;
 pub(super) use ports::Refusal;
 use router::Router;
 
@@ -47,7 +46,7 @@ pub(super) struct Ingress {
 impl Core {
     /// Returns the wanted connection; `None` if the node needs none.
     pub(super) fn ingress(&self) -> Option<Ingress> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let record = &state.joined_ingress()?.1.record;
         Some(Ingress {
             network: record.id,
@@ -84,7 +83,7 @@ impl Core {
 
     /// Notices whether an earlier daemon has connected the host without a router.
     pub(super) fn take_over_ingress(&self) -> Result<()> {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let Some(found) = link::find(&mut route, &self.ingress_link())? else {
             return Ok(());
         };
@@ -99,14 +98,14 @@ impl Core {
     /// disconnects the host. Returns whether anything was changed.
     pub(super) fn sync_ingress(&self) -> Result<bool> {
         let wanted = self.ingress();
-        *lock(&self.ingress_applied) = None;
+        *self.ingress_applied.lock() = None;
         let changed = self.apply_ingress(wanted)?;
-        *lock(&self.ingress_applied) = wanted;
+        *self.ingress_applied.lock() = wanted;
         Ok(changed)
     }
 
     fn apply_ingress(&self, wanted: Option<Ingress>) -> Result<bool> {
-        let found = link::find(&mut lock(&self.route), &self.ingress_link())?;
+        let found = link::find(&mut self.route.lock(), &self.ingress_link())?;
         match (&found, wanted) {
             (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
                 self.write_route(self.host_address(found.index, wanted))?;
@@ -117,7 +116,7 @@ impl Core {
         }
 
         if let Some(found) = found {
-            lock(&self.route).request(link::delete(found.index))?;
+            self.route.lock().request(link::delete(found.index))?;
         }
         self.remove_router()?;
         if self.is_mesh_direct.swap(false, Ordering::AcqRel) {
@@ -134,7 +133,7 @@ impl Core {
     /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, and
     /// no other program has a reason to change the router. So the router is not compared in detail.
     fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
-        let addresses = address::list_of(&mut lock(&self.route), found.index)?;
+        let addresses = address::list_of(&mut self.route.lock(), found.index)?;
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
             && addresses.contains(&self.host_address(found.index, wanted))
@@ -149,7 +148,7 @@ impl Core {
             return Ok(());
         }
         let subnet = Ipv4Net::new_assert(own.addr, own.prefix_len);
-        Ok(lock(&self.route).request(address::put_route(Route {
+        Ok(self.route.lock().request(address::put_route(Route {
             destination: subnet.network(),
             prefix_len: own.prefix_len,
             gateway: None,
@@ -160,7 +159,7 @@ impl Core {
     /// Returns whether the network's bridge has a port for the host. The port is missing after the network was
     /// created again.
     fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
-        let mut overlays = lock(&self.overlays);
+        let mut overlays = self.overlays.lock();
         let Some(overlay) = overlays.get_mut(&network) else {
             return Ok(false);
         };
@@ -173,7 +172,7 @@ impl Core {
     /// connections. Returns whether anything was changed.
     fn follow_mtu(&self, found: &Link, network: NetworkId) -> Result<bool> {
         let mtu = {
-            let mut overlays = lock(&self.overlays);
+            let mut overlays = self.overlays.lock();
             let Some(overlay) = overlays.get_mut(&network) else {
                 return Ok(false);
             };
@@ -191,7 +190,7 @@ impl Core {
             router::set_mtu(&self.router_path(), mtu)?;
         }
         // This link comes last, so an interrupted change is repeated.
-        lock(&self.route).request(link::set_mtu(found.index, mtu))?;
+        self.route.lock().request(link::set_mtu(found.index, mtu))?;
         Ok(true)
     }
 
@@ -206,7 +205,7 @@ impl Core {
         self.warn_of_hidden_network(wanted.addr.trunc());
         let name = self.ingress_link();
         {
-            let mut overlays = lock(&self.overlays);
+            let mut overlays = self.overlays.lock();
             let overlay = overlays.get_mut(&wanted.network).ok_or_else(|| {
                 NetworkError::Refused(Failure::unavailable(
                     "the routing mesh's network is not ready on this node yet",
@@ -220,7 +219,7 @@ impl Core {
         }
 
         self.link_settings(&name, true)?;
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;
         Ok(route.request(address::add(self.host_address(found.index, wanted)))?)
@@ -229,7 +228,7 @@ impl Core {
     /// Warns if the containers in the routing mesh cannot reach a network of the host.
     fn warn_of_hidden_network(&self, mesh: Ipv4Net) {
         // The mesh has to work even if the kernel does not list the routes.
-        let Ok(routed) = routed_networks(&mut lock(&self.route)) else {
+        let Ok(routed) = routed_networks(&mut self.route.lock()) else {
             return;
         };
         if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {

@@ -21,7 +21,7 @@ use shoal_proto::id::NetworkId;
 
 use super::core::Core;
 use super::error::Result;
-use super::state::{State, lock};
+use super::state::State;
 use echo::Echo;
 pub(super) use tally::Tally;
 
@@ -39,7 +39,7 @@ pub(super) struct Probes {
 impl Core {
     /// Sends the requests of one round.
     pub(super) fn send_probes(&self) -> Vec<Probes> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(cluster) = state.cluster.clone() else {
             return Vec::new();
         };
@@ -82,14 +82,14 @@ impl Core {
     pub(super) fn finish_probes(&self, round: Vec<Probes>) -> Result<()> {
         for probes in round {
             let answered = probes.echo.answers();
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             for (owner, addr) in probes.asked {
                 let has_answered = answered.contains(&addr);
                 state.tally.note(probes.network, owner, has_answered);
             }
         }
 
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let cluster = state.cluster.as_ref();
         let silent = cluster.map(|cluster| state.tally.silent(cluster));
         drop(state);
@@ -98,13 +98,13 @@ impl Core {
 
     /// Forgets all results, so that only the managers decide which endpoints get traffic.
     pub(super) fn forget_probes(&self) -> Result<()> {
-        lock(&self.state).tally = Tally::default();
+        self.state.lock().tally = Tally::default();
         self.leave_out(Silent::new())
     }
 
     fn leave_out(&self, silent: Silent) -> Result<()> {
-        let _applying = lock(&self.applying);
-        let mut state = lock(&self.state);
+        let _applying = self.applying.lock();
+        let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.silent, silent);
         let networks = before.keys().chain(state.silent.keys()).copied();
         let changed: BTreeSet<NetworkId> = networks

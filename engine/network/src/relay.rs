@@ -10,17 +10,16 @@
 use std::io;
 use std::net::SocketAddrV4;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_engine_sys::datagram;
 use shoal_proto::spec::Protocol;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-
-use crate::state::lock;
 
 mod tcp;
 mod udp;
@@ -48,13 +47,13 @@ impl Targets {
     }
 
     fn set(&self, targets: &[SocketAddrV4]) {
-        let mut turns = lock(&self.0);
+        let mut turns = self.0.lock();
         turns.sorted = targets.to_vec();
         turns.sorted.sort_unstable();
     }
 
     fn next(&self) -> io::Result<SocketAddrV4> {
-        let mut turns = lock(&self.0);
+        let mut turns = self.0.lock();
         let place = turns.next.checked_rem(turns.sorted.len());
         let place = place.ok_or(io::ErrorKind::NotConnected)?;
         turns.next = place + 1;
@@ -62,7 +61,7 @@ impl Targets {
     }
 
     fn contains(&self, target: SocketAddrV4) -> bool {
-        lock(&self.0).sorted.binary_search(&target).is_ok()
+        self.0.lock().sorted.binary_search(&target).is_ok()
     }
 }
 

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address};
 use shoal_engine_sys::netns;
@@ -21,7 +22,7 @@ use super::files;
 use super::mesh::ROUTER_FILE;
 use super::overlay::device::Overlay;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
-use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
+use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
 use super::types::NetworkStatus;
 
 /// Result of one comparison of the kernel's state with the wanted state.
@@ -60,7 +61,7 @@ impl Findings {
 impl Core {
     /// Compares the kernel's state with the wanted state, and repairs differences.
     pub(super) fn resync(&self) -> NetworkStatus {
-        let _applying = lock(&self.applying);
+        let _applying = self.applying.lock();
         self.read_host_servers();
         let mut findings = Findings {
             is_first: !self.has_compared.swap(true, Ordering::Relaxed),
@@ -83,7 +84,7 @@ impl Core {
         findings.note("DOCKER-USER", self.check_mesh_guard().map(|()| 0));
         findings.note("sandboxes", self.verify_sandboxes());
         if self.cluster_dirty.swap(false, Ordering::AcqRel) {
-            let cluster = lock(&self.state).cluster.clone();
+            let cluster = self.state.lock().cluster.clone();
             findings.note(
                 "state",
                 cluster.map_or(Ok(0), |cluster| {
@@ -97,7 +98,7 @@ impl Core {
             .fetch_add(findings.repaired, Ordering::Relaxed)
             + findings.repaired;
 
-        let mut known = lock(&self.problems);
+        let mut known = self.problems.lock();
         for problem in findings.problems.difference(&known) {
             tracing::warn!(problem, "could not repair the network, will try again");
         }
@@ -120,11 +121,11 @@ impl Core {
         if **self.host_servers.load() != servers {
             self.host_servers.store(Arc::new(servers));
         }
-        lock(&self.state).relays_names = files::needs_relay(&files::without_stub(text));
+        self.state.lock().relays_names = files::needs_relay(&files::without_stub(text));
     }
 
     fn ensure_forwarding_if_needed(&self) -> Result<usize> {
-        let needed = lock(&self.state).bridges().next().is_some();
+        let needed = self.state.lock().bridges().next().is_some();
         if needed {
             self.ensure_forwarding().map(usize::from)
         } else {
@@ -135,16 +136,16 @@ impl Core {
     /// Creates missing bridges and their addresses, attaches links to them again, and removes links that belong to no
     /// endpoint.
     fn resync_links(&self) -> Result<usize> {
-        let _defining = lock(&self.defining);
+        let _defining = self.defining.lock();
         // List the links before reading the state. Endpoints and networks are stored before their
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
-        let links = link::list(&mut lock(&self.route))?;
-        let addresses = address::list(&mut lock(&self.route))?;
+        let links = link::list(&mut self.route.lock())?;
+        let addresses = address::list(&mut self.route.lock())?;
         let addresses = BTreeSet::from_iter(addresses.iter().map(|one| (one.link, one.addr)));
         let mut count = 0;
         let missing: Vec<_> = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let up = links.iter().filter(|link| link.up);
             let present = BTreeMap::from_iter(up.map(|link| (link.name.as_str(), link)));
             let missing = state.bridges().map(|(_, bridge)| bridge).filter(|bridge| {
@@ -167,11 +168,11 @@ impl Core {
         let links = if missing.is_empty() {
             links
         } else {
-            link::list(&mut lock(&self.route))?
+            link::list(&mut self.route.lock())?
         };
 
         let requests = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let mut requests = misplaced_ports(&state, &links);
             count += requests.len();
             // These links do not count as repairs: the kernel removes the links of a container some time
@@ -180,7 +181,9 @@ impl Core {
             requests
         };
 
-        let refusals = lock(&self.route)
+        let refusals = self
+            .route
+            .lock()
             .batch(&requests)
             .into_iter()
             .filter_map(std::result::Result::err);
@@ -223,13 +226,15 @@ impl Core {
     }
 
     fn verify_host_rules(&self) -> Result<usize> {
-        let verified = lock(&self.rules).verify()?;
+        let verified = self.rules.lock().verify()?;
         self.sync_host_rules()?;
         Ok(usize::from(verified == Verified::Repaired))
     }
 
     fn verify_sandboxes(&self) -> Result<usize> {
-        let live: Vec<_> = lock(&self.state)
+        let live: Vec<_> = self
+            .state
+            .lock()
             .live
             .iter()
             .map(|(id, live)| (id.clone(), Arc::clone(live)))
@@ -238,7 +243,7 @@ impl Core {
         let mut count = 0;
         let mut errors = Collected::default();
         for (id, sandbox) in live {
-            if let Some(rules) = &mut lock(&sandbox.kernel).rules {
+            if let Some(rules) = &mut sandbox.kernel.lock().rules {
                 match rules.verify() {
                     Ok(verified) => count += usize::from(verified == Verified::Repaired),
                     Err(error) => errors.note::<(), _>(Err(error)),
@@ -283,7 +288,7 @@ impl Core {
         self.take_over_names();
         // The companion goes on with the tables of the earlier daemon until all new ones are complete.
         self.adopt_companion();
-        let ids: Vec<_> = lock(&self.state).live.keys().cloned().collect();
+        let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
         for id in ids {
             if let Err(error) = self.sync_sandbox(&id).and_then(|()| self.save_sandbox(&id)) {
                 tracing::warn!(
@@ -322,7 +327,8 @@ impl Core {
 
             let live = LiveSandbox { path, kernel };
 
-            lock(&self.state)
+            self.state
+                .lock()
                 .live
                 .insert(record.id.clone(), Arc::new(live));
         }
@@ -333,7 +339,7 @@ impl Core {
             .flat_map(|endpoint| endpoint.info.ports.clone())
             .collect();
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.ports.record(&ports);
         state.records.insert(record.id.clone(), record);
         Ok(())
@@ -342,7 +348,7 @@ impl Core {
     fn take_over_names(&self) {
         self.recall_taken_ports();
         let cluster = self.disk.load_cluster();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ids: Vec<_> = state.networks.keys().cloned().collect();
         ids.iter().for_each(|id| state.rebuild_zone(id));
         let Some(cluster) = cluster else { return };
@@ -371,7 +377,9 @@ impl Core {
     /// What cannot be removed is only logged, so that the daemon starts. Other errors are returned together.
     pub(super) fn restore(&self, live: &BTreeSet<String>) -> Result<()> {
         let mut errors = Collected::default();
-        let dead: Vec<_> = lock(&self.state)
+        let dead: Vec<_> = self
+            .state
+            .lock()
             .records
             .keys()
             .filter(|id| !live.contains(*id))
@@ -396,7 +404,7 @@ impl Core {
             let name = entry.file_name().to_string_lossy().into_owned();
             let id = name.strip_prefix(USER_PREFIX).unwrap_or(&name);
             let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
-            if !is_network && !lock(&self.state).records.contains_key(id) {
+            if !is_network && !self.state.lock().records.contains_key(id) {
                 let path = entry.path();
                 if let Err(error) = netns::unbind(&path) {
                     tracing::warn!(path = %path.display(), %error, "cannot remove an old network namespace");
@@ -404,7 +412,7 @@ impl Core {
             }
         }
 
-        let _applying = lock(&self.applying);
+        let _applying = self.applying.lock();
         errors.note(self.sync_overlays(Scope::Kernel));
         errors.note(self.sync_ingress());
         errors.finish()
@@ -421,10 +429,10 @@ impl Core {
     /// Removes the links and the packet filter rules of this daemon from the host.
     fn clear_host(&self, errors: &mut Collected) {
         self.close_loopback();
-        errors.note(lock(&self.rules).apply(&Ruleset::default()));
+        errors.note(self.rules.lock().apply(&Ruleset::default()));
         self.clear_foreign_chains(errors);
 
-        match lock(&self.route).request(link::delete_group(self.group)) {
+        match self.route.lock().request(link::delete_group(self.group)) {
             Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),
             _ => {}
         }
@@ -434,7 +442,7 @@ impl Core {
     /// needs them. The next daemon creates them again.
     pub(super) fn leave_unused_host(&self) -> Result<()> {
         let is_used = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             // A node that has left its cluster keeps an empty state of it.
             let mut cluster = state.cluster.iter();
             !state.records.is_empty() || cluster.any(|one| !one.networks.is_empty())
@@ -454,15 +462,15 @@ impl Core {
         let mut errors = Collected::default();
         errors.note(self.restore(&BTreeSet::new()));
         self.close_mesh_ports();
-        lock(&self.companion).leave();
-        let _applying = lock(&self.applying);
-        for (_, overlay) in std::mem::take(&mut *lock(&self.overlays)) {
+        self.companion.lock().leave();
+        let _applying = self.applying.lock();
+        for (_, overlay) in std::mem::take(&mut *self.overlays.lock()) {
             errors.note(Overlay::remove(overlay));
         }
 
         self.close_loopback();
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.networks.clear();
             state.cluster = None;
             state.mesh.clear();

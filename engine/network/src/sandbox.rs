@@ -12,8 +12,9 @@ mod publish;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link::{self, Mac, Veth};
 use shoal_engine_sys::netns::{self, Namespace};
@@ -26,7 +27,7 @@ use super::definition::{Bridge, GATEWAY_NETWORK};
 use super::error::{Collected, NetworkError, Result};
 use super::overlay::device::vanished;
 use super::spares::NewNamespace;
-use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target, lock};
+use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
 use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
 
 /// Name prefix of the files to which the namespaces of overlay networks are bound.
@@ -72,7 +73,7 @@ impl Core {
     /// Switches IPv6 on for the links that the processes of a sandbox will create.
     pub(super) fn expect_links(&self, id: &str) -> Result<()> {
         let live = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             match state.records.get_mut(id) {
                 Some(record) if !record.options.creates_links => {
                     record.options.creates_links = true
@@ -95,7 +96,7 @@ impl Core {
         user: &SandboxUser,
     ) -> Result<Sandbox> {
         check_id(id)?;
-        if lock(&self.state).records.contains_key(id) {
+        if self.state.lock().records.contains_key(id) {
             return Err(Failure::conflict(format!(
                 "container {id} already has a network namespace"
             ))
@@ -149,7 +150,7 @@ impl Core {
         };
 
         self.disk.save_sandbox(&record)?;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.records.insert(id.to_owned(), record);
         state.live.insert(id.to_owned(), Arc::new(live));
         Ok(Sandbox {
@@ -217,7 +218,7 @@ impl Core {
             self.create_link(id, &endpoint, &bridge)?;
             self.apply_link_options(id, &endpoint, options)?;
             self.forget_neighbour(&endpoint);
-            lock(&self.state).rebuild_zone(&network_id);
+            self.state.lock().rebuild_zone(&network_id);
             if !endpoint.info.ports.is_empty() {
                 self.sync_host_rules()?;
                 self.forget_connections(&endpoint.info.ports, &[]);
@@ -256,7 +257,7 @@ impl Core {
         let link = self.veth_name();
         let endpoint_id = self.fresh_id();
         self.in_host_namespace(|| {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let network = state.network(network)?.clone();
             if network.bridge.is_none() {
                 let endpoint = add_plain_endpoint(&mut state, id, &network, endpoint_id)?;
@@ -276,7 +277,7 @@ impl Core {
             .namespace()
             .map_err(NetworkError::io(format!("open {}", live.path.display())))?;
         {
-            let mut route = lock(&self.route);
+            let mut route = self.route.lock();
             let master = link::find(&mut route, &bridge.link)?
                 .ok_or_else(|| vanished(&bridge.link))?
                 .index;
@@ -298,7 +299,7 @@ impl Core {
     /// route uses this endpoint.
     fn configure(&self, id: &str, live: &LiveSandbox, endpoint: &Endpoint) -> Result<()> {
         let gateway = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let chosen = state
                 .record(id)
                 .ok()
@@ -310,14 +311,16 @@ impl Core {
         };
 
         let name = &endpoint.info.interface;
-        let creates_links = lock(&self.state)
+        let creates_links = self
+            .state
+            .lock()
             .record(id)
             .is_ok_and(|record| record.options.creates_links);
         if creates_links && let Ok(namespace) = live.namespace() {
             set_ipv6(&namespace, name, false);
         }
 
-        let mut kernel = lock(&live.kernel);
+        let mut kernel = live.kernel.lock();
         let index = link::find(&mut kernel.route, name)?
             .ok_or_else(|| vanished(name))?
             .index;
@@ -357,7 +360,7 @@ impl Core {
         let live = self.live(id)?;
         let name = &endpoint.info.interface;
         {
-            let mut kernel = lock(&live.kernel);
+            let mut kernel = live.kernel.lock();
             let index = link::find(&mut kernel.route, name)?
                 .ok_or_else(|| vanished(name))?
                 .index;
@@ -391,7 +394,7 @@ impl Core {
 
     /// Returns the sandbox of a container.
     pub(super) fn live(&self, id: &str) -> Result<Arc<LiveSandbox>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state
             .live
             .get(id)
@@ -403,7 +406,7 @@ impl Core {
     /// have dockerd's messages.
     pub(super) fn detach(&self, id: &str, network: &str) -> Result<EndpointInfo> {
         let info = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let endpoints = &state.record(id)?.endpoints;
             let all = || endpoints.iter().map(|endpoint| &endpoint.info);
             let wanted = state.network(network).map_or(network, |found| &found.id);
@@ -420,14 +423,14 @@ impl Core {
         };
 
         self.detach_endpoint(id, &info.endpoint_id)?;
-        let idle = lock(&self.state).idle_gateway(id, &info.network_id);
+        let idle = self.state.lock().idle_gateway(id, &info.network_id);
         if let Some(idle) = &idle {
             self.detach_endpoint(id, &idle.endpoint_id)?;
         }
 
         let removed = [&info].into_iter().chain(&idle);
         let ports: Vec<_> = removed.flat_map(|info| info.ports.clone()).collect();
-        lock(&self.state).ask_again(id, &ports);
+        self.state.lock().ask_again(id, &ports);
 
         // The container has left the network in any case. Ports that are refused wait for the next change.
         if let Err(error) = self.finish_detach(id, !ports.is_empty()) {
@@ -445,7 +448,7 @@ impl Core {
     /// Gives a sandbox that has left a network another way out, and publishes its ports there.
     fn finish_detach(&self, id: &str, had_ports: bool) -> Result<()> {
         let (lacks_way, has_misplaced_ports) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.lacks_way_out(id), state.has_misplaced_ports(id))
         };
         let mut errors = Collected::default();
@@ -472,7 +475,7 @@ impl Core {
                 .cloned()
         };
 
-        let Some(endpoint) = find(&lock(&self.state)) else {
+        let Some(endpoint) = find(&self.state.lock()) else {
             return Ok(());
         };
 
@@ -482,7 +485,7 @@ impl Core {
         }
 
         let was_gateway = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let gateway = state
                 .records
                 .get(id)
@@ -504,7 +507,7 @@ impl Core {
         }
         errors.note(self.sync_sandbox(id));
         // The companion has closed the ports by now, so that another container can open them.
-        lock(&self.state).ports.release(&endpoint.info.ports);
+        self.state.lock().ports.release(&endpoint.info.ports);
         if !endpoint.info.ports.is_empty() {
             errors.note(self.sync_host_rules());
             self.forget_connections(&endpoint.info.ports, &[]);
@@ -517,8 +520,8 @@ impl Core {
     fn remove_link(&self, endpoint: &Endpoint) -> Result<()> {
         let request = link::delete_by_name(&endpoint.link);
         let result = match &endpoint.target {
-            Target::Local(_) => lock(&self.route).request(request),
-            Target::Cluster { network, .. } => match lock(&self.overlays).get_mut(network) {
+            Target::Local(_) => self.route.lock().request(request),
+            Target::Cluster { network, .. } => match self.overlays.lock().get_mut(network) {
                 Some(overlay) => overlay.route.request(request),
                 None => Ok(()),
             },
@@ -533,7 +536,7 @@ impl Core {
     /// Sets a new default route after the endpoint of the previous one was removed.
     fn restore_default_route(&self, id: &str) -> Result<()> {
         let chosen = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let Some(record) = state.records.get(id).filter(|record| record.own_namespace) else {
                 return Ok(());
             };
@@ -547,7 +550,7 @@ impl Core {
             return Ok(());
         };
 
-        let mut kernel = lock(&live.kernel);
+        let mut kernel = live.kernel.lock();
         let index = link::find(&mut kernel.route, &name)?
             .ok_or_else(|| vanished(&name))?
             .index;
@@ -562,7 +565,7 @@ impl Core {
     /// together.
     pub(super) fn destroy_sandbox(&self, id: &str) -> Result<()> {
         let record = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.live.remove(id);
             state.records.get(id).cloned()
         };
@@ -597,7 +600,7 @@ impl Core {
             .collect();
 
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.records.remove(id);
             for endpoint in &record.endpoints {
                 state.rebuild_zone(&endpoint.info.network_id);
@@ -605,7 +608,7 @@ impl Core {
         }
 
         self.leave_companion(id);
-        lock(&self.state).ports.release(&ports);
+        self.state.lock().ports.release(&ports);
         if !ports.is_empty() {
             errors.note(self.sync_host_rules());
             let publishing = record.endpoints.iter().map(|endpoint| &endpoint.info);
@@ -631,14 +634,14 @@ impl Core {
     /// Replaces the aliases that only this container resolves (`--link`). The new aliases take
     /// effect the next time the container is connected to a network.
     pub(super) fn set_links(&self, id: &str, links: BTreeMap<String, String>) {
-        if let Some(record) = lock(&self.state).records.get_mut(id) {
+        if let Some(record) = self.state.lock().records.get_mut(id) {
             record.options.links = links;
         }
     }
 
     /// Changes the container's name in DNS and in `network inspect`.
     pub(super) fn rename(&self, id: &str, name: &str, hostname: &str) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(record) = state.records.get_mut(id) else {
             return;
         };

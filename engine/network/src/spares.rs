@@ -15,7 +15,6 @@ use shoal_proto::error::Failure;
 use super::core::Core;
 use super::dns::server::Sockets;
 use super::error::{NetworkError, Result};
-use super::state::lock;
 use super::types::SandboxUser;
 use shoal_model::remap::IdMap;
 
@@ -146,7 +145,7 @@ impl Core {
             }
         };
 
-        let spare = lock(&self.spares).pop();
+        let spare = self.spares.lock().pop();
         spare.map_or_else(
             || {
                 map.map_or_else(
@@ -162,20 +161,20 @@ impl Core {
     /// still cannot create a namespace when a container needs one, [`Self::fresh_namespace`]
     /// returns the error.
     pub(super) fn refill_spares(&self) {
-        while self.keeps_spares.load(Ordering::Acquire) && lock(&self.spares).len() < SPARES {
+        while self.keeps_spares.load(Ordering::Acquire) && self.spares.lock().len() < SPARES {
             let made = self.options.id_map.as_ref().map_or_else(
                 NewNamespace::in_host_user_namespace,
                 NewNamespace::with_id_map,
             );
 
             let Ok(fresh) = made else { return };
-            lock(&self.spares).push(fresh);
+            self.spares.lock().push(fresh);
         }
     }
 
     /// Removes all spare namespaces and creates no more.
     pub(super) fn drop_spares(&self) {
         self.keeps_spares.store(false, Ordering::Release);
-        lock(&self.spares).clear();
+        self.spares.lock().clear();
     }
 }

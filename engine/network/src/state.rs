@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::netlink::NetlinkSocket;
 use shoal_engine_sys::netns::Namespace;
@@ -25,12 +26,6 @@ use super::rules::sandbox::SandboxRules;
 use super::types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, PortPublish, SandboxOptions,
 };
-
-/// Locks a mutex, even if another thread panicked while it held the lock. The data can still be
-/// used, because each change is small and the periodic comparison repairs incomplete changes.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Network to which an endpoint belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,6 @@ use super::addresses::routed_networks;
 use super::core::Core;
 use super::error::{NetworkError, Result};
 use super::rules::router::ALIASES;
-use super::state::lock;
 
 /// Largest MTU of a real link in bytes. Nodes on the loopback link, which has more, use that of Ethernet.
 const JUMBO_MTU: u32 = 9216;
@@ -22,7 +21,7 @@ impl Core {
     /// Returns the MTU of the link with the address `addr`. For the unspecified address, the link of the
     /// default route counts.
     pub(super) fn underlay_mtu(&self, addr: IpAddr) -> Result<u32> {
-        let mut route = lock(&self.route);
+        let mut route = self.route.lock();
         let index = if addr.is_unspecified() {
             address::find_default_route(&mut route)?.map(|default| default.link)
         } else {
@@ -48,7 +47,9 @@ impl Core {
         let attached: BTreeSet<_> = attached.map(|network| network.trunc()).collect();
         let mut routed = routed_networks(&mut socket)?;
 
-        let bridges: BTreeSet<_> = lock(&self.state)
+        let bridges: BTreeSet<_> = self
+            .state
+            .lock()
             .bridges()
             .map(|(_, bridge)| bridge.subnet)
             .collect();

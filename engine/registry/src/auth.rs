@@ -2,10 +2,11 @@
 //! service that a registry names.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use shoal_proto::error::Failure;
@@ -56,14 +57,14 @@ pub(crate) struct Tokens(Mutex<HashMap<Key, Token>>);
 
 impl Tokens {
     fn get(&self, key: &Key) -> Option<String> {
-        let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.0.lock();
         let now = Instant::now();
         tokens.retain(|_, token| token.end > now);
         tokens.get(key).map(|token| token.value.clone())
     }
 
     fn forget(&self, value: &str) {
-        let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.0.lock();
         tokens.retain(|_, token| token.value != value);
     }
 }
@@ -103,11 +104,7 @@ impl Auth {
     /// Makes the next request send the password although the endpoint has not asked for it. Returns
     /// false if the endpoint has asked, or if there is no password.
     pub(crate) fn offer_password(&self) -> bool {
-        let is_asked = self
-            .challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some();
+        let is_asked = self.challenge.lock().is_some();
         !is_asked && self.learn(Some(Challenge::Basic), None)
     }
 
@@ -128,10 +125,7 @@ impl Auth {
         {
             self.tokens.forget(token);
         }
-        *self
-            .challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(challenge);
+        *self.challenge.lock() = Some(challenge);
         can_answer
     }
 
@@ -142,11 +136,7 @@ impl Auth {
         endpoint: &Endpoint,
         scopes: &[String],
     ) -> Result<Option<HeaderValue>, RegistryError> {
-        let challenge = self
-            .challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let challenge = self.challenge.lock().clone();
         let text = match challenge {
             None => return Ok(None),
             Some(Challenge::Basic) if !self.account.has_password() => return Ok(None),
@@ -197,11 +187,7 @@ impl Auth {
             value: value.clone(),
             end: Instant::now() + Duration::from_secs(life).mul_f64(0.8),
         };
-        self.tokens
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(key, token);
+        self.tokens.0.lock().insert(key, token);
         Ok(value)
     }
 
@@ -211,11 +197,7 @@ impl Auth {
         &self,
         endpoint: &Endpoint,
     ) -> Result<String, RegistryError> {
-        let challenge = self
-            .challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let challenge = self.challenge.lock().clone();
         let Some(Challenge::Bearer { realm, service, .. }) = challenge else {
             return Ok(String::new());
         };

@@ -1,8 +1,9 @@
 //! The layers of images that are being pulled. Pulls that need the same layer share one download.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shoal_image::content::ContentPin;
 use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
@@ -99,7 +100,7 @@ impl Layers {
             return Some(Layer::new(pin, None));
         }
         let pair = (*packed, *unpacked);
-        let verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let verified = self.verified.lock();
         let belongs = verified.contains(&pair) || self.images.has_packed(packed, unpacked);
         let kept = self.images.content().pin(packed).filter(|_| belongs);
         let is_here = kept.is_some() || belongs && self.images.is_dropped(packed);
@@ -147,7 +148,7 @@ impl Layers {
         unpacked: &Digest,
         transfer: &Transfer,
     ) -> (Arc<Job>, bool) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|_, job| job.strong_count() > 0);
         let known = running.get(&descriptor.digest).and_then(Weak::upgrade);
         if let Some(job) = known.filter(|job| !is_over(&job.stage.borrow())) {
@@ -173,11 +174,8 @@ impl Layers {
         let task = tokio::spawn(async move {
             let end = match download.run().await {
                 Ok(layer) => {
-                    verified
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .insert(pair);
-                    *kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(layer);
+                    verified.lock().insert(pair);
+                    *kept.lock() = Some(layer);
                     Stage::Done
                 }
                 Err(error) => Stage::Failed(error.into_failure()),

@@ -1,10 +1,11 @@
 //! Pushes lists of images for several platforms, which `docker manifest create` makes from images that a
 //! registry has already.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use reqwest::{Body, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::Serializer;
@@ -237,7 +238,7 @@ impl Copy<'_> {
         let answer = Mutex::new(Some(answer));
         let sent = Arc::new(AtomicU64::new(0));
         let body = || {
-            let mut answer = answer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answer = answer.lock();
             // The content can be read only once. The next attempt downloads it again.
             let answer = answer.take().ok_or_else(|| {
                 Failure::unavailable("the registry has asked for the same content twice")

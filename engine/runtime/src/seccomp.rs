@@ -12,9 +12,10 @@ mod bpf;
 mod resolve;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use oci_spec::runtime::LinuxSeccomp;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use shoal_model::go_json;
 
@@ -148,12 +149,7 @@ pub fn default_filter(capabilities: &[String]) -> Result<Arc<Filter>, SeccompErr
     static CACHE: OnceLock<Mutex<HashMap<Vec<String>, Arc<Filter>>>> = OnceLock::new();
     /// Number of cached filters. Most containers have one of a few sets of capabilities.
     const MAX_CACHED: usize = 64;
-    let lock = || {
-        CACHE
-            .get_or_init(Mutex::default)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    };
+    let lock = || CACHE.get_or_init(Mutex::default).lock();
     if let Some(filter) = lock().get(capabilities) {
         return Ok(Arc::clone(filter));
     }

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_engine_sys::process;
 use shoal_runtime::cgroup::Cgroup;
 use shoal_runtime::cgroup::tree::Layout;
@@ -38,7 +38,7 @@ pub(super) fn path_of(parent: &str, id: &str) -> String {
 pub(super) fn activate(parent: &str) {
     // The folder alone proves nothing: a container or an earlier release may have made it.
     static STARTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let started = || STARTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let started = || STARTED.lock();
     if slice(parent).is_none_or(|slice| started().contains(parent) && exists(&slice)) {
         return;
     }

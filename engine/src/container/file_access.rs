@@ -20,8 +20,8 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
@@ -286,10 +286,7 @@ fn mounts_of(id: &str, pid: u32) -> Option<OwnedFd> {
 
 /// Returns the shared tree of a stopped container, and mounts it for the first reader.
 fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<MountTree>, Failure> {
-    let mut shared = container
-        .opened_files
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut shared = container.opened_files.lock();
     if let Some(tree) = shared.upgrade() {
         return Ok(tree);
     }

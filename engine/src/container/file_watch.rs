@@ -6,8 +6,9 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::inotify;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
@@ -56,11 +57,7 @@ impl FolderWatch {
 
 impl Drop for FolderWatch {
     fn drop(&mut self) {
-        let mut folders = self
-            .shared
-            .folders
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut folders = self.shared.folders.lock();
         if let Some(folder) = folders.get_mut(&self.descriptor) {
             folder.watchers -= 1;
             if folder.watchers == 0 {
@@ -95,11 +92,7 @@ impl FileWatch {
     }
 
     pub(crate) fn watch(&self, folder: &Path) -> io::Result<FolderWatch> {
-        let mut folders = self
-            .shared
-            .folders
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut folders = self.shared.folders.lock();
 
         let flags = inotify::WatchFlags::MODIFY
             | inotify::WatchFlags::CREATE
@@ -133,7 +126,7 @@ async fn read_all(inotify: Arc<AsyncFd<OwnedFd>>, folders: Arc<Mutex<HashMap<i32
         loop {
             match reader.next() {
                 Ok(event) => {
-                    let folders = folders.lock().unwrap_or_else(PoisonError::into_inner);
+                    let folders = folders.lock();
                     if event.events().contains(inotify::ReadFlags::QUEUE_OVERFLOW) {
                         folders
                             .values()
@@ -174,6 +167,6 @@ mod tests {
             .await
             .expect("no change seen");
         drop(two);
-        assert!(watch.shared.folders.lock().unwrap().is_empty());
+        assert!(watch.shared.folders.lock().is_empty());
     }
 }

@@ -2,7 +2,8 @@
 //! volume side by side.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// The volumes that are being filled.
 #[derive(Debug, Default)]
@@ -19,13 +20,13 @@ pub(super) struct Turn<'a> {
 
 impl Fills {
     fn busy(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+        self.busy.lock()
     }
 
     /// Waits until nobody else fills the volume. Blocks the calling thread.
     pub(super) fn turn<'a>(&'a self, volume: &'a str) -> Turn<'a> {
         let is_taken = |busy: &mut BTreeSet<String>| !busy.insert(volume.to_owned());
-        drop(self.ended.wait_while(self.busy(), is_taken));
+        self.ended.wait_while(&mut self.busy(), is_taken);
         Turn {
             fills: self,
             volume,

@@ -18,13 +18,7 @@ pub(crate) fn inspect(inner: &Arc<Inner>, container: &Arc<Container>) -> Contain
     let record = container.record().clone();
     let health = crate::health::shown(container);
     let oom_kills = container.oom_told.load(Ordering::Relaxed);
-    let execs: Vec<String> = container
-        .execs
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .iter()
-        .cloned()
-        .collect();
+    let execs: Vec<String> = container.execs.lock().iter().cloned().collect();
 
     let ran = record.state.started_at.0 != 0;
     let folder = network::owner(inner, container).folder.clone();

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_engine_sys::mount_tree::MountTree;
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
@@ -125,7 +126,7 @@ impl Starting {
 
 impl Drop for Starting {
     fn drop(&mut self) {
-        *locked(&self.container.starting) = None;
+        *self.container.starting.lock() = None;
         self.tokens.over.cancel();
     }
 }
@@ -138,10 +139,6 @@ impl Drop for NoStart {
     fn drop(&mut self) {
         self.0.refused.fetch_sub(1, Ordering::SeqCst);
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Container {
@@ -199,7 +196,7 @@ impl Container {
             given_up: CancellationToken::new(),
             over: CancellationToken::new(),
         };
-        *locked(&self.starting) = Some(tokens.clone());
+        *self.starting.lock() = Some(tokens.clone());
         // `refuse_start` increments `refused` and then cancels the stored tokens. This function
         // stores the tokens and then reads `refused`. So if both run at the same time, at least one
         // of them cancels the start.
@@ -215,7 +212,7 @@ impl Container {
     /// Cancels a start in progress, and prevents further starts while the returned value lives.
     pub(crate) fn refuse_start(self: &Arc<Self>) -> NoStart {
         self.refused.fetch_add(1, Ordering::SeqCst);
-        if let Some(tokens) = &*locked(&self.starting) {
+        if let Some(tokens) = &*self.starting.lock() {
             tokens.given_up.cancel();
         }
         NoStart(Arc::clone(self))
@@ -224,14 +221,15 @@ impl Container {
     /// Returns a token that is cancelled when the start in progress has succeeded or failed. `None`
     /// if no start is in progress.
     pub(crate) fn start_over(&self) -> Option<CancellationToken> {
-        locked(&self.starting)
+        self.starting
+            .lock()
             .as_ref()
             .map(|tokens| tokens.over.clone())
     }
 
     /// Locks the record. The caller must not hold the guard across an await.
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
-        locked(&self.record)
+        self.record.lock()
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -256,7 +254,7 @@ impl Container {
 
     /// Saves the current record to disk. Logs the first of several failures in a row. Blocks.
     pub(crate) fn save(&self) -> io::Result<()> {
-        let has_folder = locked(&self.has_folder);
+        let has_folder = self.has_folder.lock();
         if !*has_folder {
             return Ok(());
         }
@@ -279,7 +277,7 @@ impl Container {
         &self,
         remove: fn(&Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let mut has_folder = locked(&self.has_folder);
+        let mut has_folder = self.has_folder.lock();
         remove(self)?;
         *has_folder = false;
         Ok(())
@@ -371,22 +369,22 @@ impl Container {
     }
 
     pub(crate) fn shim(&self) -> Option<Shim> {
-        locked(&self.shim).clone()
+        self.shim.lock().clone()
     }
 
     pub(crate) fn set_shim(&self, shim: Option<Shim>) {
         if shim.is_none() {
-            *locked(&self.exec_basis) = None;
+            *self.exec_basis.lock() = None;
         }
-        *locked(&self.shim) = shim;
+        *self.shim.lock() = shim;
     }
 
     pub(crate) fn set_exec_basis(&self, basis: Arc<ExecBasis>) {
-        *locked(&self.exec_basis) = Some(basis);
+        *self.exec_basis.lock() = Some(basis);
     }
 
     pub(crate) fn exec_basis(&self) -> Option<Arc<ExecBasis>> {
-        locked(&self.exec_basis).clone()
+        self.exec_basis.lock().clone()
     }
 
     /// Returns the shim of a running or paused container. The error message is dockerd's.
@@ -399,7 +397,7 @@ impl Container {
     /// Stores the token that cancels the container's pending restart; `None` if no restart is
     /// pending. Cancels the restart that was pending before.
     pub(crate) fn set_restart_timer(&self, timer: Option<CancellationToken>) {
-        if let Some(before) = std::mem::replace(&mut *locked(&self.restart_timer), timer) {
+        if let Some(before) = std::mem::replace(&mut *self.restart_timer.lock(), timer) {
             before.cancel();
         }
     }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -339,8 +339,8 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
         None => std::fs::create_dir_all(&source),
         owner => {
             // A new folder in which another start has made its own would count as replaced.
-            static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-            let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+            static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+            let _turn = TURN.lock();
             Directory::open(Path::new("/"))
                 .and_then(|root| root.make_path_for(&source, 0o755, owner).map(drop))
         }
@@ -442,11 +442,7 @@ fn user_of(
     let is_pristine = || container.is_pristine.load(Ordering::SeqCst);
     let key = (record.image, record.config.user.clone(), groups);
     if is_pristine()
-        && let Some(known) = inner
-            .users
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&key)
+        && let Some(known) = inner.users.lock().get(&key)
     {
         return Ok(known.clone());
     }
@@ -455,7 +451,7 @@ fn user_of(
         user::resolve(&root, &key.1, &key.2).map_err(|error| Failure::invalid(chain(&error)))?;
     // Ask again, because a copy may have begun meanwhile.
     if is_pristine() {
-        let mut users = inner.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = inner.users.lock();
         if users.len() >= USERS_KEPT {
             users.clear();
         }

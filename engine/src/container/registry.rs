@@ -1,8 +1,9 @@
 //! Index of all containers by id and by name.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_proto::error::Failure;
 
 use super::names;
@@ -33,10 +34,6 @@ impl<T> Default for Registry<T> {
 }
 
 impl<T> Registry<T> {
-    fn tables(&self) -> std::sync::MutexGuard<'_, Tables<T>> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves a name for a container id.
     ///
     /// # Errors
@@ -48,7 +45,7 @@ impl<T> Registry<T> {
             )));
         }
 
-        match self.tables().names.entry(name.to_owned()) {
+        match self.tables.lock().names.entry(name.to_owned()) {
             std::collections::hash_map::Entry::Vacant(free) => {
                 free.insert(id.to_owned());
                 Ok(())
@@ -64,7 +61,7 @@ impl<T> Registry<T> {
 
     /// Releases a name if it belongs to the container with this id.
     pub fn release(&self, name: &str, id: &str) {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         if tables.names.get(name).is_some_and(|holder| holder == id) {
             tables.names.remove(name);
         }
@@ -72,12 +69,12 @@ impl<T> Registry<T> {
 
     /// Adds a container, whose name must already be reserved.
     pub fn insert(&self, id: &str, container: Arc<T>) {
-        self.tables().by_id.insert(id.to_owned(), container);
+        self.tables.lock().by_id.insert(id.to_owned(), container);
     }
 
     /// Removes a container and releases its name.
     pub fn remove(&self, id: &str, name: &str) -> Option<Arc<T>> {
-        let mut tables = self.tables();
+        let mut tables = self.tables.lock();
         if tables.names.get(name).is_some_and(|holder| holder == id) {
             tables.names.remove(name);
         }
@@ -86,20 +83,20 @@ impl<T> Registry<T> {
 
     /// Returns all containers, sorted by id.
     pub fn all(&self) -> Vec<Arc<T>> {
-        self.tables().by_id.values().cloned().collect()
+        self.tables.lock().by_id.values().cloned().collect()
     }
 
     pub fn len(&self) -> usize {
-        self.tables().by_id.len()
+        self.tables.lock().by_id.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.tables().by_id.is_empty()
+        self.tables.lock().by_id.is_empty()
     }
 
     /// Finds a container by its full id.
     pub fn get(&self, id: &str) -> Option<Arc<T>> {
-        self.tables().by_id.get(id).cloned()
+        self.tables.lock().by_id.get(id).cloned()
     }
 
     /// Finds a container by its full id, its name, or an unambiguous prefix of its id. The order of
@@ -108,7 +105,7 @@ impl<T> Registry<T> {
     /// # Errors
     /// No container matches, or a prefix matches several ids.
     pub fn find(&self, reference: &str) -> Result<Arc<T>, Failure> {
-        let tables = self.tables();
+        let tables = self.tables.lock();
         if let Some(found) = tables.by_id.get(reference) {
             return Ok(Arc::clone(found));
         }

@@ -105,10 +105,7 @@ async fn connect(
         // A start first stores the shim in the container, and then takes the list of waiting
         // clients under this lock. So if this function finds no shim, the start has not taken the
         // list yet, and will find the client in it.
-        let mut waiting = container
-            .waiting_clients
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut waiting = container.waiting_clients.lock();
         match container.shim() {
             Some(shim) => Some((shim, client)),
             None => {
@@ -142,10 +139,7 @@ pub(crate) async fn connect_waiting(
     shim: &Shim,
 ) -> Result<(), shim::ShimError> {
     let waiting = {
-        let mut waiting = container
-            .waiting_clients
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut waiting = container.waiting_clients.lock();
         container.set_shim(Some(shim.clone()));
         std::mem::take(&mut *waiting)
     };
@@ -158,11 +152,7 @@ pub(crate) async fn connect_waiting(
 /// Disconnects the clients that wait for the container to start, because the start has failed or
 /// the container is removed.
 pub(crate) fn drop_waiting(container: &Container) {
-    container
-        .waiting_clients
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clear();
+    container.waiting_clients.lock().clear();
 }
 
 /// Returns the streams of a connection to a running shim. After the process has exited, the output

@@ -1,8 +1,9 @@
 //! Log subscriptions: forwards the logs that agents publish to the subscribers.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::id::NodeId;
 use shoal_proto::wire::manager_message::Message;
 use shoal_proto::wire::{LogChunk, LogSubscription};
@@ -32,9 +33,7 @@ pub(crate) struct LogBroker {
 
 impl LogBroker {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Subscription>> {
-        self.subscriptions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.subscriptions.lock()
     }
 
     /// Forwards a chunk from an agent to the subscriber, and waits while the subscriber is slow. An

@@ -1,9 +1,10 @@
 //! Notices when this manager cannot keep up. The silence of a node then proves nothing, and replacing its tasks would
 //! add to the load.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::Status;
@@ -33,17 +34,13 @@ impl Default for Overload {
 }
 
 impl Overload {
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the time of the last sign of an overload.
     pub(super) fn last(&self) -> Option<Instant> {
-        *self.lock()
+        *self.last.lock()
     }
 
     fn note(&self, reason: &str) {
-        let before = self.lock().replace(Instant::now());
+        let before = self.last.lock().replace(Instant::now());
         if before.is_none_or(|before| before.elapsed() > CALM) {
             tracing::warn!(
                 reason,

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::id::NodeId;
 use shoal_proto::wire::manager_message::Message;
 use shoal_proto::wire::{ImageAnswer, ImageQuestion};
@@ -41,7 +41,7 @@ impl Drop for Open<'_> {
 
 impl Questions {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, mpsc::Sender<(NodeId, bool)>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn open(&self, answers: mpsc::Sender<(NodeId, bool)>) -> Open<'_> {

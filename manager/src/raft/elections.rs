@@ -7,8 +7,6 @@
 //! term changes, another manager's election is under way and gets some time to succeed.
 //! The safety of raft depends neither on this order nor on the timing.
 
-use std::sync::PoisonError;
-
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -34,10 +32,7 @@ impl RaftNode {
         }
 
         // The first known term is no sign of an election.
-        let mut began = self
-            .election_began
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut began = self.election_began.lock();
         if now.leader.is_some() {
             *began = None;
         } else if now.term != before.term && before.term > 0 {
@@ -92,10 +87,7 @@ impl RaftNode {
         // Other followers may have received the leader's last message slightly later, so their
         // lease expires later. The extra time covers this.
         let heard = *self.heard.borrow();
-        let began = *self
-            .election_began
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let began = *self.election_began.lock();
         let free = (heard + self.pace.lease())
             .max(began.map_or(heard, |began| began + self.pace.election()));
         let stagger = self.pace.stagger();

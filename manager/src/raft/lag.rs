@@ -4,9 +4,8 @@
 //! A manager with a full disk starts its raft core again and again, and answers heartbeats in between. It cannot help
 //! to commit a change, so nobody may stop or demote another manager because this one seems to be there.
 
-use std::sync::{Mutex, PoisonError};
-
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 
 use crate::raft::node::RaftNode;
 
@@ -17,14 +16,14 @@ pub(super) struct DueEntries(Mutex<[u64; 4]>);
 impl DueEntries {
     /// Records the applied index. Must be called about once a second.
     pub(super) fn note(&self, applied: u64) {
-        let mut indexes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indexes = self.0.lock();
         indexes[0] = applied;
         indexes.rotate_left(1);
     }
 
     /// Returns the index that every member should have stored by now.
     fn index(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)[0]
+        self.0.lock()[0]
     }
 }
 

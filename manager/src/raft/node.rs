@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -21,6 +21,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::error::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
 use openraft::{Config, ConfigError, ReadPolicy, ServerState, SnapshotPolicy};
+use parking_lot::Mutex;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::blocking;
 use shoal_kit::entropy::Entropy;
@@ -336,13 +337,13 @@ impl RaftNode {
     /// Records that the leader, which runs on `node`, sent a valid message.
     pub(crate) fn heard_of_leader(&self, node: NodeId) {
         self.postpone_election();
-        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-        *self.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(node);
+        *self.contact.lock() = Some(Instant::now());
+        *self.followed.lock() = Some(node);
     }
 
     /// Returns the node of the last known leader.
     pub(crate) fn followed(&self) -> Option<NodeId> {
-        *self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.followed.lock()
     }
 
     /// Returns the time of the last contact with a leader that has a majority; `None` if there was
@@ -350,7 +351,7 @@ impl RaftNode {
     /// contacts. The function records these confirmations, so it has to be called regularly.
     pub(crate) fn contact(&self) -> Option<Instant> {
         let confirmed = self.majority_confirmed();
-        let mut contact = self.contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut contact = self.contact.lock();
         *contact = (*contact).max(confirmed);
         *contact
     }

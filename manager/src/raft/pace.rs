@@ -19,9 +19,10 @@
 //! While such a member responds, heartbeats stay as frequent as in a local network.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::blocking;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::spec::RaftSpec;
@@ -135,18 +136,12 @@ impl DiskDelays {
         let start = Instant::now();
         let result = write();
         let end = Instant::now() + blocking::spent();
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .add(end, end.duration_since(start));
+        self.0.lock().add(end, end.duration_since(start));
         result
     }
 
     fn longest(&self, now: Instant) -> Duration {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .longest(now)
+        self.0.lock().longest(now)
     }
 }
 
@@ -298,7 +293,7 @@ impl Pace {
 
     /// Returns the interval between two heartbeats of the leader.
     pub(crate) fn heartbeat(&self) -> Duration {
-        let state = self.state();
+        let state = self.state.lock();
         let share = state.scale.low / state.scale.high;
         let pause = self.messages.apply(self.timing.heartbeat).mul_f64(share);
         pause.max(self.timing.heartbeat)
@@ -367,13 +362,9 @@ impl Pace {
         self.stretch.answers.apply(limit)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change(&self, change: impl FnOnce(&mut State, Instant)) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         change(&mut state, now);
         let (messages, both) = state.percents(now);
         self.messages.set_percent(messages);
@@ -439,13 +430,13 @@ impl Pace {
     /// Returns the longest recent time of a sync, as answers tell it.
     pub(crate) fn disk_ms(&self) -> u32 {
         let now = Instant::now();
-        to_message(self.state().disk.longest(now))
+        to_message(self.state.lock().disk.longest(now))
     }
 
     /// Returns the round trip for which the timing allows, as requests tell it.
     pub(crate) fn round_trip_ms(&self) -> u32 {
         let now = Instant::now();
-        to_message(self.state().round_trip(now))
+        to_message(self.state.lock().round_trip(now))
     }
 }
 
@@ -618,7 +609,7 @@ mod tests {
         assert_eq!(pace.disk_ms(), 1, "0 is reserved");
         let disk = Arc::new(DiskDelays::default());
         let delay = Duration::from_secs(60);
-        disk.0.lock().unwrap().add(Instant::now(), delay);
+        disk.0.lock().add(Instant::now(), delay);
         pace.watch_disk(disk);
         assert_eq!(pace.disk_ms(), 60_000);
         assert_eq!(factors(&pace), (100, 3000), "the limit");

@@ -10,11 +10,11 @@
 //! has answered since the last heartbeat was sent. In all other cases, the leader sends heartbeats.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::wire::{Pulse, PulsesRequest};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(crate) struct Pulses(Mutex<State>);
 
 impl Pulses {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the stream of pulses for a member. Its previous stream ends.

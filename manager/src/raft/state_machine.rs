@@ -2,11 +2,12 @@
 //! snapshots.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use shoal_kit::blocking;
 use shoal_manager_core::store::Restore;
 use shoal_proto::codec;
@@ -156,7 +157,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         .map_err(io::Error::other)??;
 
         // The leader may have sent a newer snapshot in the meantime.
-        let mut current = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.snapshot.lock();
         if current
             .as_ref()
             .is_none_or(|(newest, _)| newest.last_log_id <= meta.last_log_id)
@@ -244,18 +245,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.state = state;
         self.cell.publish(&self.state);
         self.cell.saved(u64::MAX);
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some((meta, file));
+        *self.snapshot.lock() = Some((meta, file));
         Ok(())
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>>, io::Error> {
-        let current = self
-            .snapshot
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let current = self.snapshot.lock().clone();
         Ok(current.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

@@ -211,10 +211,10 @@ mod full_disk {
 
 /// A disk that stops after an allowed number of syncs, as if the machine were killed then.
 mod killed {
-    use std::sync::{Condvar, Mutex};
 
     use openraft::StorageHelper;
     use openraft::storage::IOFlushed;
+    use parking_lot::{Condvar, Mutex};
     use redb::backends::FileBackend;
     use redb::{Database, ReadableDatabase, StorageBackend, TableDefinition};
     use shoal_proto::codec;
@@ -238,9 +238,9 @@ mod killed {
 
     impl Stopping {
         fn wait(&self) {
-            let syncs = self.syncs.0.lock().unwrap();
+            let mut syncs = self.syncs.0.lock();
             let stopped = |syncs: &mut Syncs| syncs.done >= syncs.allowed;
-            drop(self.syncs.1.wait_while(syncs, stopped).unwrap());
+            self.syncs.1.wait_while(&mut syncs, stopped);
         }
     }
 
@@ -258,7 +258,7 @@ mod killed {
         fn sync_data(&self) -> std::io::Result<()> {
             self.wait();
             self.inner.sync_data()?;
-            self.syncs.0.lock().unwrap().done += 1;
+            self.syncs.0.lock().done += 1;
             self.syncs.1.notify_all();
             Ok(())
         }
@@ -306,13 +306,13 @@ mod killed {
             })
         });
         let mut store = open_with(&directory, &keyring, &database);
-        let before = syncs.0.lock().unwrap().done;
+        let before = syncs.0.lock().done;
         store.save_vote(&openraft::Vote::new(1, 1)).await.unwrap();
-        let each = syncs.0.lock().unwrap().done - before;
+        let each = syncs.0.lock().done - before;
 
         // The disk stalls. Other managers commit all entries, more than one transaction can hold.
         {
-            let mut syncs = syncs.0.lock().unwrap();
+            let mut syncs = syncs.0.lock();
             syncs.allowed = syncs.done;
         }
         for index in 0..1000 {
@@ -325,21 +325,16 @@ mod killed {
 
         // Two more transactions reach the disk, then the machine is killed.
         let stop = {
-            let mut state = syncs.0.lock().unwrap();
+            let mut state = syncs.0.lock();
             state.allowed = state.done + 2 * each;
             let stop = state.allowed;
             syncs.1.notify_all();
-            drop(
-                syncs
-                    .1
-                    .wait_while(state, |state| state.done < stop)
-                    .unwrap(),
-            );
+            syncs.1.wait_while(&mut state, |state| state.done < stop);
             stop
         };
         let copy = tempfile::tempdir().unwrap();
         std::fs::copy(directory.path().join("log"), copy.path().join("log")).unwrap();
-        assert_eq!(syncs.0.lock().unwrap().done, stop);
+        assert_eq!(syncs.0.lock().done, stop);
         let stored = stored_commit_position(&copy, &keyring);
         let mut again = open(&copy, &keyring);
         let state = again.get_log_state().await.unwrap();
@@ -349,7 +344,7 @@ mod killed {
         );
         assert!(stored <= state.last_log_id, "{stored:?} {state:?}");
 
-        syncs.0.lock().unwrap().allowed = u64::MAX;
+        syncs.0.lock().allowed = u64::MAX;
         syncs.1.notify_all();
     }
 

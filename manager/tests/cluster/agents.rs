@@ -231,7 +231,7 @@ async fn the_newest_session_wins_here_and_elsewhere() {
         .await;
     assert!(status.message().contains("another manager"), "{status}");
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert!(third.state.lock().unwrap().closed.is_none());
+    assert!(third.state.lock().closed.is_none());
     assert_eq!(
         cluster.node(identity.node_id()).await.unwrap().status.state,
         NodeState::Ready

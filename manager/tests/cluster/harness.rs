@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::ca_client::{self, CaError, Issued, JoinRequest};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
@@ -509,7 +510,7 @@ impl Agent {
     }
 
     pub(crate) async fn wait<T>(&self, what: &str, check: impl Fn(&AgentState) -> Option<T>) -> T {
-        eventually(what, async || check(&self.state.lock().unwrap())).await
+        eventually(what, async || check(&self.state.lock())).await
     }
 }
 
@@ -539,7 +540,7 @@ async fn listen(
             Ok(Some(message)) => message.message,
             end => {
                 let status = end.err().unwrap_or_else(|| tonic::Status::ok("closed"));
-                state.lock().unwrap().closed = Some(status);
+                state.lock().closed = Some(status);
                 break;
             }
         };
@@ -548,15 +549,15 @@ async fn listen(
             Some(FromManager::Part(_) | FromManager::Heartbeat(_)) => {
                 panic!("not asked for")
             }
-            Some(FromManager::Session(session)) => state.lock().unwrap().session = Some(session),
-            Some(FromManager::StatusesAccepted(number)) => state.lock().unwrap().accepted = number,
+            Some(FromManager::Session(session)) => state.lock().session = Some(session),
+            Some(FromManager::StatusesAccepted(number)) => state.lock().accepted = number,
             Some(message @ (FromManager::Assignments(_) | FromManager::Packed(_))) => {
                 let set: AssignmentSet = match message {
                     FromManager::Packed(packed) => packed::unpack(&packed).unwrap(),
                     FromManager::Assignments(bytes) => codec::decode(&bytes).unwrap(),
                     other => unreachable!("{other:?}"),
                 };
-                let mut state = state.lock().unwrap();
+                let mut state = state.lock();
                 if set.complete {
                     state.items.clear();
                 } else {
@@ -586,10 +587,10 @@ async fn listen(
                 }
             }
             Some(FromManager::SubscribeLogs(subscription)) => {
-                state.lock().unwrap().subscriptions.push(subscription)
+                state.lock().subscriptions.push(subscription)
             }
             Some(FromManager::Image(question)) => {
-                let present = state.lock().unwrap().images.contains(&question.image);
+                let present = state.lock().images.contains(&question.image);
                 let answer = wire::ImageAnswer {
                     question: question.id,
                     present,

@@ -103,7 +103,7 @@ async fn nodes_find_an_image_through_any_manager() {
     }
     let image = "busybox:latest";
     let (holder, agent) = &nodes[0];
-    agent.state.lock().unwrap().images.push(image.to_owned());
+    agent.state.lock().images.push(image.to_owned());
     let (first, second) = (&nodes[1].0, &nodes[2].0);
 
     let refused = find(first, &addrs[1], image).await.unwrap_err();
@@ -122,7 +122,7 @@ async fn nodes_find_an_image_through_any_manager() {
     // A repair asks without the tag.
     let digest = format!("sha256:{}", "a".repeat(64));
     let pinned = format!("app:1@{digest}");
-    agent.state.lock().unwrap().images.push(pinned.clone());
+    agent.state.lock().images.push(pinned.clone());
     let mut spec = service("pinned", 3);
     Arc::make_mut(&mut spec.task).container.image = pinned;
     let id = create(&cluster, spec).await;

@@ -115,7 +115,7 @@ async fn a_new_service_reaches_its_agent_within_milliseconds() {
         create(&cluster, service(&format!("web-{number}"), 1)).await;
         loop {
             agent.changed.borrow_and_update();
-            if agent.state.lock().unwrap().tasks().len() > number {
+            if agent.state.lock().tasks().len() > number {
                 break;
             }
 

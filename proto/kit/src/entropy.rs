@@ -2,8 +2,9 @@
 //! fixed seed, a test gets the same values in every run.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use shoal_proto::id::IdSource;
@@ -31,10 +32,7 @@ impl Entropy {
     }
 
     pub fn fill(&self, buffer: &mut [u8]) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .fill_bytes(buffer);
+        self.0.lock().fill_bytes(buffer);
     }
 
     pub fn next_u64(&self) -> u64 {

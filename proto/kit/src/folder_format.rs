@@ -7,8 +7,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::level::{NewerFormat, check_format};
 
@@ -63,7 +63,7 @@ pub fn check(folder: &Path, known: u32) -> Result<(), FormatError> {
 
 /// Stores the format of an existing folder durably, unless the folder has a higher one.
 pub fn raise(folder: &Path, format: u32) -> Result<(), FormatError> {
-    let _alone = RAISING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = RAISING.lock();
     if stored(folder)? >= Some(format) {
         return Ok(());
     }

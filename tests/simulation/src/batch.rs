@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use shoal_proto::flaw::Flaw;
 
-use crate::{lock, single};
+use crate::single;
 
 /// Time in which the simulation has to find a planted flaw.
 const SEARCH: Duration = Duration::from_secs(600);
@@ -60,8 +60,8 @@ pub(crate) fn show(seed: u64, flaw: Option<Flaw>) -> Result<(), String> {
 fn for_each(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
     let waiting = Mutex::new(Some(seeds));
     let worker = || {
-        let _ = std::iter::from_fn(|| lock(&waiting).as_mut()?.next()).try_for_each(&work);
-        *lock(&waiting) = None;
+        let _ = std::iter::from_fn(|| waiting.lock().as_mut()?.next()).try_for_each(&work);
+        *waiting.lock() = None;
     };
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
@@ -93,13 +93,13 @@ pub(crate) fn seeds(seeds: impl Iterator<Item = u64> + Clone + Send) -> Result<(
     let passed = Mutex::new(Vec::new());
     for_each(seeds, |seed| {
         match check(seed) {
-            Ok(seconds) => lock(&passed).push(seconds),
+            Ok(seconds) => passed.lock().push(seconds),
             Err(violation) => println!("seed {seed}: {violation}"),
         }
         ControlFlow::Continue(())
     });
 
-    let passed = lock(&passed);
+    let passed = passed.lock();
     let simulated: u64 = passed.iter().sum();
     let real = start.elapsed().as_secs_f64();
     let speed = simulated as f64 / real;
@@ -118,13 +118,13 @@ fn search(flaw: Flaw) -> Option<(u64, String)> {
     let found = Mutex::new(BTreeMap::new());
     for_each(0..u64::MAX, |seed| match run(seed, Some(flaw)) {
         Err(violation) if run(seed, None).is_ok() => {
-            lock(&found).insert(seed, violation);
+            found.lock().insert(seed, violation);
             ControlFlow::Break(())
         }
         _ if start.elapsed() > SEARCH => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     });
-    lock(&found).pop_first()
+    found.lock().pop_first()
 }
 
 /// Plants each flaw, and prints how soon the simulation finds it.

@@ -1,13 +1,12 @@
 //! The true time of a run, and the clocks of the hosts, which may be wrong.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_kit::clock::Clock;
 use shoal_proto::time::Timestamp;
-
-use crate::lock;
 
 /// The beginning of every run, as the time since 1970.
 pub(crate) const START: Duration = Duration::from_secs(1_800_000_000);
@@ -42,17 +41,17 @@ struct Deviation {
 impl HostClock {
     /// Moves the clock for the rest of the run.
     pub(crate) fn shift(&self, seconds: i64) {
-        lock(&self.0).lasting_seconds += seconds;
+        self.0.lock().lasting_seconds += seconds;
     }
 
     /// Makes the clock wrong by this much; 0 corrects it.
     pub(crate) fn step(&self, seconds: i64) {
-        lock(&self.0).step_seconds = seconds;
+        self.0.lock().step_seconds = seconds;
     }
 
     /// Makes the clock faster by so many millionths; 0 corrects it.
     pub(crate) fn drift(&self, ppm: i64) {
-        let mut deviation = lock(&self.0);
+        let mut deviation = self.0.lock();
         deviation.drift_ppm = ppm;
         deviation.drift_since = elapsed();
     }
@@ -60,7 +59,7 @@ impl HostClock {
 
 impl Clock for HostClock {
     fn now(&self) -> Timestamp {
-        let deviation = lock(&self.0);
+        let deviation = self.0.lock();
         let right = Timestamp::ZERO.after(START + elapsed());
         let seconds = deviation.lasting_seconds + deviation.step_seconds;
         let drifting_ms = (elapsed() - deviation.drift_since).as_millis() as i64;

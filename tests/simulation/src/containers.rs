@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom;
@@ -21,7 +22,7 @@ use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
 use tokio::sync::watch;
 
-use crate::{clock, lock};
+use crate::clock;
 
 /// Exit code of a container that was killed.
 const KILLED: i32 = 137;
@@ -120,7 +121,7 @@ struct Shared {
 
 impl Containers {
     fn all(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
-        lock(&self.0.containers)
+        self.0.containers.lock()
     }
 
     /// Returns the tasks whose containers are running.
@@ -137,7 +138,7 @@ impl Containers {
 
     /// Returns the state of the networks that the agent applied last.
     pub(crate) fn networks(&self) -> Arc<NetworkView> {
-        Arc::clone(&lock(&self.0.networks))
+        Arc::clone(&self.0.networks.lock())
     }
 
     /// Ends all containers, because the host has lost its power.
@@ -146,7 +147,7 @@ impl Containers {
             container.end(KILLED);
         }
 
-        *lock(&self.0.networks) = Arc::default();
+        *self.0.networks.lock() = Arc::default();
         self.0.ended.send_replace(());
     }
 
@@ -188,7 +189,7 @@ impl Engine {
     }
 
     fn random(&self) -> MutexGuard<'_, StdRng> {
-        lock(&self.random)
+        self.random.lock()
     }
 
     /// Waits for a random time up to this limit.
@@ -198,7 +199,7 @@ impl Engine {
     }
 
     pub(crate) fn set_address(&self, addr: IpAddr) {
-        *lock(&self.address) = Some(addr);
+        *self.address.lock() = Some(addr);
     }
 
     pub(crate) fn remove_all(&self) {
@@ -348,7 +349,7 @@ impl Executor for Engine {
                 ("Network".to_owned(), "overlay".to_owned()),
                 ("Log".to_owned(), "json-file".to_owned()),
             ],
-            data_path_addr: *lock(&self.address),
+            data_path_addr: *self.address.lock(),
             ..NodeDescription::default()
         })
     }
@@ -359,7 +360,7 @@ impl Executor for Engine {
             return Err(Failure::unavailable("the kernel is busy"));
         }
 
-        *lock(&self.containers.0.networks) = view;
+        *self.containers.0.networks.lock() = view;
         Ok(())
     }
 

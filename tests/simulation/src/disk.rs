@@ -14,9 +14,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -24,7 +25,7 @@ use redb::{DatabaseError, StorageBackend};
 use shoal_kit::blocking;
 use shoal_manager::raft::database::{self, OpenDatabase};
 
-use crate::{clock, lock};
+use crate::clock;
 
 /// Unit in which the operating system writes to the disk.
 const PAGE: usize = 4096;
@@ -168,7 +169,7 @@ impl Disk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     /// Returns the function with which a manager opens its log on this disk.

@@ -3,9 +3,10 @@
 mod machine;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use shoal_kit::blocking;
@@ -22,7 +23,7 @@ use crate::clock::HostClock;
 use crate::containers::{Containers, Engine};
 use crate::disk::Disk;
 use crate::network::Interface;
-use crate::{lock, world};
+use crate::world;
 use machine::SimulatedMachine;
 
 /// Time that a service manager gives a daemon to stop.
@@ -109,7 +110,7 @@ impl Host {
     }
 
     fn daemon(&self) -> Option<Arc<Daemon>> {
-        lock(&self.0.state).daemon.clone()
+        self.0.state.lock().daemon.clone()
     }
 
     fn node(&self) -> Option<Node> {
@@ -136,7 +137,7 @@ impl Host {
         let has_session = self
             .daemon()
             .is_some_and(|daemon| daemon.machine.has_session());
-        has_session && !lock(&self.0.state).is_suspended
+        has_session && !self.0.state.lock().is_suspended
     }
 
     /// Number of the daemon's tokio tasks.
@@ -188,12 +189,12 @@ impl Host {
 
     /// Selects the release for the next start of the daemon.
     pub(crate) fn install(&self, level: u32) {
-        lock(&self.0.state).level = level;
+        self.0.state.lock().level = level;
     }
 
     /// Starts the daemon, unless it runs.
     pub(crate) fn start(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if state.daemon.is_some() {
             return;
         }
@@ -240,7 +241,7 @@ impl Host {
     /// Kills the daemon. The containers run on.
     pub(crate) fn kill(&self) {
         self.disk().crash(false);
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let daemon = state.daemon.take();
         state.killed.extend(daemon);
     }
@@ -254,16 +255,16 @@ impl Host {
 
     /// Stops or continues the daemon, as `SIGSTOP` and `SIGCONT` do.
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
-        lock(&self.0.state).is_suspended = is_suspended;
+        self.0.state.lock().is_suspended = is_suspended;
     }
 
     /// Lets the daemon run for this time.
     pub(crate) fn step(&self, time: Duration) {
-        let killed = std::mem::take(&mut lock(&self.0.state).killed);
+        let killed = std::mem::take(&mut self.0.state.lock().killed);
         drop(killed);
         blocking::forget_spent();
 
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if state.is_suspended {
             state.missed += time;
             return;

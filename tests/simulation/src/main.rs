@@ -18,7 +18,6 @@ mod workload;
 mod world;
 
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use shoal_proto::flaw::Flaw;
 
@@ -74,9 +73,4 @@ fn flaw(name: &str) -> Result<Flaw, String> {
     let mut all = Flaw::ALL.iter().copied();
     all.find(|flaw| format!("{flaw:?}").eq_ignore_ascii_case(name))
         .ok_or_else(|| format!("{name:?} is none of the flaws {:?}", Flaw::ALL))
-}
-
-/// Locks a mutex. A panic ends the run, so a poisoned mutex needs no second report.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

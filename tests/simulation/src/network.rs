@@ -13,16 +13,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use shoal_kit::transport::{Accepted, SimulatedStream};
 use tokio::sync::mpsc;
 
-use crate::{clock, lock};
+use crate::clock;
 
 pub(crate) use socket::Interface;
 use socket::Stream;
@@ -255,7 +256,7 @@ impl Network {
     }
 
     pub(crate) fn add_host(&self) -> Interface {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let host = state.addresses.len();
         state
             .addresses
@@ -267,12 +268,12 @@ impl Network {
     }
 
     pub(crate) fn set_link(&self, link: Link) {
-        lock(&self.0).link = link;
+        self.0.lock().link = link;
     }
 
     /// Sets whether the packets from one host to another are lost.
     pub(crate) fn set_cut(&self, from: usize, to: usize, is_cut: bool) {
-        let cuts = &mut lock(&self.0).cuts;
+        let cuts = &mut self.0.lock().cuts;
         if is_cut && from != to {
             cuts.insert((from, to));
         } else {
@@ -282,13 +283,13 @@ impl Network {
 
     /// Returns a hash of the connections and times of all packets so far.
     pub(crate) fn digest(&self) -> u64 {
-        lock(&self.0).traffic.finish()
+        self.0.lock().traffic.finish()
     }
 
     /// Delivers the packets that are due. Returns the time in which no host receives anything.
     pub(crate) fn deliver(&self) -> Duration {
         let now = clock::elapsed();
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if now >= state.next_probe {
             state.next_probe = now + TIMEOUT;
             for id in Vec::from_iter(state.sockets.keys().copied()) {

@@ -1,8 +1,9 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 use crate::checks::Violation;
 use crate::containers::Fate;
 use crate::history::{History, VALUE, value_of};
-use crate::lock;
 use crate::world::World;
 
 /// Number of registers that the clients read and write: one for each manager of the largest cluster.
@@ -63,17 +63,13 @@ impl Workload {
         }
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
-        lock(&self.history)
-    }
-
     /// Number of answered reads and writes.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        self.history().counts()
+        self.history.lock().counts()
     }
 
     pub(crate) fn forget_writes(&self) {
-        self.history().forget_writes();
+        self.history.lock().forget_writes();
     }
 
     fn judge(&self, result: Result<(), Violation>) {
@@ -85,7 +81,7 @@ impl Workload {
     /// Creates the registers, the network and the first services.
     pub(crate) async fn prepare(&self, manager: &ManagerHandle) -> Result<(), Failure> {
         for number in 0..REGISTERS {
-            let value = self.history().new_value();
+            let value = self.history.lock().new_value();
             let spec = ConfigSpec {
                 name: format!("register-{number}"),
                 labels: labels(VALUE, value),
@@ -164,9 +160,9 @@ impl Workload {
     }
 
     async fn read(&self, manager: &ManagerHandle) -> Result<Store, Failure> {
-        let began = self.history().moment();
+        let began = self.history.lock().moment();
         let store = manager.read().await?;
-        let result = self.history().read(began, &store);
+        let result = self.history.lock().read(began, &store);
         self.judge(result);
         Ok(store)
     }
@@ -188,7 +184,7 @@ impl Workload {
         config: &Config,
     ) -> Result<(), Failure> {
         let (began, value) = {
-            let mut history = self.history();
+            let mut history = self.history.lock();
             (history.moment(), history.new_value())
         };
         let base = config.meta.version;
@@ -199,7 +195,7 @@ impl Workload {
         };
         match manager.control(request).await {
             Ok(ControlResponse::Config(after)) => {
-                let result = self.history().write(began, base, value, &after);
+                let result = self.history.lock().write(began, base, value, &after);
                 self.judge(result);
                 Ok(())
             }
@@ -209,7 +205,7 @@ impl Workload {
             }
             Err(failure) => {
                 if failure.kind == ErrorKind::StaleVersion {
-                    self.history().refuse(value);
+                    self.history.lock().refuse(value);
                 }
 
                 Err(failure)
@@ -226,7 +222,7 @@ impl Workload {
         let request = ControlRequest::CreateSecret(spec);
         if let Ok(ControlResponse::Secret(made)) = manager.control(request).await {
             let key = ObjectKey::Secret(made.id);
-            self.history().created(key, made.meta.version);
+            self.history.lock().created(key, made.meta.version);
         }
     }
 
@@ -240,9 +236,9 @@ impl Workload {
     }
 
     async fn remove(&self, manager: &ManagerHandle, key: ObjectKey, request: ControlRequest) {
-        self.history().removing(key);
+        self.history.lock().removing(key);
         if manager.control(request).await.is_ok() {
-            self.history().removed(key);
+            self.history.lock().removed(key);
         }
     }
 
@@ -251,7 +247,7 @@ impl Workload {
         let request = ControlRequest::CreateService(Box::new(spec));
         if let Ok(ControlResponse::Service(made, _)) = manager.control(request).await {
             let key = ObjectKey::Service(made.id);
-            self.history().created(key, made.meta.version);
+            self.history.lock().created(key, made.meta.version);
         }
     }
 

@@ -7,16 +7,17 @@
 
 use std::fmt::Display;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Runtime;
 
+use crate::clock;
 use crate::host::Host;
 use crate::network::Network;
-use crate::{clock, lock};
 
 /// Length of a step while hosts talk, and while no message is due. The first message after a silence waits
 /// for the end of its long step.
@@ -87,7 +88,7 @@ impl World {
     }
 
     pub(crate) fn hosts(&self) -> Vec<Host> {
-        lock(&self.0.hosts).clone()
+        self.0.hosts.lock().clone()
     }
 
     /// Adds a host whose daemon is not started yet.
@@ -95,7 +96,7 @@ impl World {
         let interface = self.network().add_host();
         let random = self.random(&format!("host {}", interface.host));
         let host = Host::new(interface, random);
-        lock(&self.0.hosts).push(host.clone());
+        self.0.hosts.lock().push(host.clone());
         host
     }
 
@@ -107,7 +108,7 @@ impl World {
 
     /// Returns the time, and the name of the running host.
     pub(crate) fn log_prefix(&self) -> String {
-        let name = lock(&self.0.running).map(|number| format!("h{number}"));
+        let name = self.0.running.lock().map(|number| format!("h{number}"));
         format!(
             "{:8.3} {}",
             clock::elapsed().as_secs_f64(),
@@ -139,11 +140,11 @@ impl World {
             let quiet = self.network().deliver();
             let step = quiet.clamp(SHORT_STEP, LONG_STEP);
             for host in self.hosts() {
-                *lock(&self.0.running) = Some(host.number());
+                *self.0.running.lock() = Some(host.number());
                 host.step(step);
             }
 
-            *lock(&self.0.running) = None;
+            *self.0.running.lock() = None;
             clock::advance(step);
             pass(&director, step);
             if clock::elapsed() > LIMIT {

@@ -4,11 +4,11 @@
 //! `SHOAL_KILLS` sets the number of kills.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use parking_lot::Mutex;
 use serde_json::Value;
 use shoal_tests::command::run;
 use shoal_tests::lab::{Lab, live};
@@ -80,15 +80,15 @@ fn a_killed_daemon_keeps_acknowledged_containers_and_leaves_no_remains() -> anyh
         killed
     })?;
     acknowledged_is_there(&lab, &known)?;
-    let whole_lives = known.removed.lock().map_or(0, |removed| removed.len());
+    let whole_lives = known.removed.lock().len();
     ensure!(
         whole_lives > 0,
         "no container was removed, so the test has checked nothing"
     );
     eprintln!(
         "{kills} kills; {} containers were kept, {} removed",
-        known.kept.lock().map_or(0, |kept| kept.len()),
-        known.removed.lock().map_or(0, |removed| removed.len())
+        known.kept.lock().len(),
+        known.removed.lock().len()
     );
 
     let left = ids(&lab)?;
@@ -143,7 +143,7 @@ fn live_through(lab: &Lab, known: &Known, client: usize, step: usize) -> anyhow:
     )?;
     let id = made["Id"].as_str().context("no id")?;
     let keep = {
-        let mut kept = known.kept.lock().map_err(|_| anyhow::anyhow!("poisoned"))?;
+        let mut kept = known.kept.lock();
         let keep = step % 7 == 3 && kept.len() < KEPT;
         if keep && !step.is_multiple_of(5) {
             kept.insert(name.clone());
@@ -171,11 +171,7 @@ fn live_through(lab: &Lab, known: &Known, client: usize, step: usize) -> anyhow:
         lab.request("DELETE", "m1", &format!("/containers/{id}?force=1&v=1"), "")?;
     ensure!(status == 204 || status == 404, "{status}: {answer}");
     if status == 204 {
-        known
-            .removed
-            .lock()
-            .map_err(|_| anyhow::anyhow!("poisoned"))?
-            .insert(name);
+        known.removed.lock().insert(name);
     }
     Ok(())
 }
@@ -211,16 +207,13 @@ fn ids(lab: &Lab) -> anyhow::Result<Vec<String>> {
 fn acknowledged_is_there(lab: &Lab, known: &Known) -> anyhow::Result<()> {
     let names = lab.ok("m1", "ps -a --format {{.Names}}")?;
     let names: BTreeSet<&str> = names.lines().collect();
-    let kept = known.kept.lock().map_err(|_| anyhow::anyhow!("poisoned"))?;
+    let kept = known.kept.lock();
     let lost: Vec<_> = kept
         .iter()
         .filter(|name| !names.contains(name.as_str()))
         .collect();
     ensure!(lost.is_empty(), "missing containers: {lost:?}");
-    let removed = known
-        .removed
-        .lock()
-        .map_err(|_| anyhow::anyhow!("poisoned"))?;
+    let removed = known.removed.lock();
     let back: Vec<_> = removed
         .iter()
         .filter(|name| names.contains(name.as_str()))

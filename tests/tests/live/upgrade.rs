@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use serde_json::Value;
 use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image;
@@ -62,11 +62,11 @@ impl Cluster {
     }
 
     fn is_away(&self, host: &str) -> bool {
-        *self.away.lock().unwrap_or_else(PoisonError::into_inner) == host
+        *self.away.lock() == host
     }
 
     fn set_away(&self, host: &str) {
-        host.clone_into(&mut self.away.lock().unwrap_or_else(PoisonError::into_inner));
+        host.clone_into(&mut self.away.lock());
     }
 
     /// Replaces the program of a host's daemon, and waits until all nodes are ready again.

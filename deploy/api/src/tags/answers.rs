@@ -4,9 +4,9 @@
 //! service and can get warnings, so the answer to the first one waits here.
 
 use std::mem::discriminant;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_manager_core::tags::{Question, Resolution, TagName};
 use shoal_proto::time::Timestamp;
 
@@ -36,7 +36,7 @@ pub(crate) struct Answers(Mutex<Vec<(Answer, Timestamp)>>);
 
 impl Answers {
     fn recent(&self, now: Timestamp) -> MutexGuard<'_, Vec<(Answer, Timestamp)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|(_, given)| now.since(*given) < LIFETIME);
         all
     }

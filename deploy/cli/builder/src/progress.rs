@@ -5,10 +5,11 @@ use std::fmt::{self, Debug};
 use std::io::Write;
 use std::pin::pin;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::control::StatusResponse;
 use shoal_kit::clock::{Clock, SystemClock};
 use tokio::time::MissedTickBehavior;
@@ -137,7 +138,7 @@ impl Display {
     }
 
     fn screen(&self) -> MutexGuard<'_, Screen> {
-        self.screen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.screen.lock()
     }
 
     /// Shows messages until there are no more, such as those of `Control/Status`. Call [`Self::finish`] afterwards.

@@ -1,8 +1,6 @@
 //! Follows the addresses of the host, which may change while the node runs.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_agent::AgentHandle;
@@ -62,12 +60,6 @@ pub(super) async fn run(core: Arc<Core>, agent: AgentHandle, overlays: Arc<dyn O
 }
 
 impl Core {
-    fn former_addrs(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
-        self.former_addrs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the addresses at which this node reaches the managers.
     pub(super) fn paths(&self) -> Vec<String> {
         let managers = self.managers();
@@ -80,7 +72,7 @@ impl Core {
     pub(super) fn path_to(&self, addr: &str) -> String {
         let file = self.file();
         let is_own = |manager: ManagerHandle| {
-            let mut known = self.former_addrs().clone();
+            let mut known = self.former_addrs.lock().clone();
             known.extend(manager.recorded_addr());
             known.insert(file.advertise_addr);
             known.iter().any(|own| own.to_string() == addr)
@@ -114,9 +106,9 @@ impl Core {
             former = %before.advertise_addr, addr = %file.advertise_addr,
             "this node has another address now"
         );
-        self.former_addrs().insert(before.advertise_addr);
+        self.former_addrs.lock().insert(before.advertise_addr);
         file.write(&self.options.data_dir)?;
-        *self.file.lock().unwrap_or_else(PoisonError::into_inner) = file.clone();
+        *self.file.lock() = file.clone();
         if file.listen_addr != before.listen_addr {
             // `settle_role` tries again. The networks need the new address in any case.
             if let Err(failure) = self.restart_manager(&file).await {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::control::Vertex;
 use shoal_buildkit::pb;
 use shoal_dockerfile::{Error, Host, ImageInfo, ImageRequest, Warning};
@@ -57,7 +58,7 @@ impl BuildHost {
 
     /// Turns an error of the frontend into that of the build.
     pub(super) fn explain(&self, error: Error, file: Option<&pb::SourceInfo>) -> BuildError {
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.failure.lock();
         let place = file.and_then(|file| location(&error, file));
         let mut error = match failure.take() {
             Some(failure) => failure,
@@ -69,12 +70,12 @@ impl BuildHost {
 
     /// Returns the findings of the build checks.
     pub(super) fn warnings(&self) -> MutexGuard<'_, Vec<Warning>> {
-        self.warnings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.warnings.lock()
     }
 
     fn remember(&self, error: BuildError) -> Error {
         let message = error.failure.message.clone();
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.failure.lock();
         failure.get_or_insert(error);
         Error::new(message)
     }
@@ -174,7 +175,7 @@ impl Host for BuildHost {
     fn image<'a>(&'a self, request: ImageRequest) -> BoxFuture<'a, Result<ImageInfo, Error>> {
         let key = format!("{} {}", platform_of(&request.platform), request.log_name);
         let image = {
-            let mut images = self.images.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut images = self.images.lock();
             Arc::clone(images.entry(key).or_default())
         };
         async move {

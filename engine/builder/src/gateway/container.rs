@@ -61,7 +61,7 @@ impl Bridge {
             trees,
             running: OnceCell::new(),
         };
-        let mut containers = self.containers();
+        let mut containers = self.containers.lock();
         if containers.contains_key(&id) {
             let text = format!("the build has a container with the id {id:?} already");
             return Err(Failure::conflict(text).into());
@@ -71,7 +71,7 @@ impl Bridge {
     }
 
     pub(super) fn container(&self, id: &str) -> Result<Arc<Container>, BuildError> {
-        let container = self.containers().get(id).cloned();
+        let container = self.containers.lock().get(id).cloned();
         container.ok_or_else(|| {
             Failure::not_found(format!("the build has no container with the id {id:?}")).into()
         })
@@ -79,7 +79,7 @@ impl Bridge {
 
     pub(super) async fn release_container(&self, id: &str) -> Result<(), BuildError> {
         let container = self.container(id)?;
-        self.containers().remove(id);
+        self.containers.lock().remove(id);
         container.remove().await
     }
 

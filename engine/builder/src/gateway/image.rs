@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use shoal_buildkit::gateway::llb_bridge_server::LlbBridgeServer;
@@ -297,7 +298,7 @@ struct Errors(Arc<Mutex<Vec<u8>>>);
 
 impl Errors {
     fn text(&self) -> String {
-        let text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = self.0.lock();
         match String::from_utf8_lossy(&text).trim() {
             "" => String::new(),
             text => format!(": {text}"),
@@ -311,7 +312,7 @@ impl AsyncWrite for Errors {
         _: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut text = self.0.lock();
         text.extend_from_slice(data);
         let surplus = text.len().saturating_sub(LONGEST_ERROR);
         text.drain(..surplus);

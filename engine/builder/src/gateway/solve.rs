@@ -1,7 +1,6 @@
 //! `LLBBridge/Solve`: makes results from build graphs and frontends.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use bytes::Bytes;
 use serde_json::json;
@@ -69,7 +68,7 @@ impl Bridge {
         inputs: &BTreeMap<String, pb::Definition>,
     ) -> Result<Answer, BuildError> {
         let services = self.services()?;
-        *self.frontend.lock().unwrap_or_else(PoisonError::into_inner) = name.to_owned();
+        *self.frontend.lock() = name.to_owned();
         self.job.caches.add(sources_of_frontend(options)?);
         let contexts = options
             .iter()

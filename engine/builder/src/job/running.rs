@@ -1,9 +1,10 @@
 //! [`Builds`], the builds that run now.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
@@ -42,7 +43,7 @@ pub struct Builds {
 
 impl Builds {
     fn by_id(&self) -> MutexGuard<'_, HashMap<String, Arc<Build>>> {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.lock()
     }
 
     pub fn get(&self, id: &str) -> Option<Arc<Build>> {
@@ -51,7 +52,7 @@ impl Builds {
 
     /// Returns the messages of a build that has just ended.
     pub fn ended(&self, id: &str) -> Option<Arc<Progress>> {
-        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.lock();
         let mut found = ended.iter().rev().filter(|build| build.0 == id);
         found.next().map(|build| Arc::clone(&build.1))
     }
@@ -121,8 +122,7 @@ impl Drop for Entry {
         let Some(build) = running.remove(&self.id) else {
             return;
         };
-        let ended = self.builds.ended.lock();
-        let mut ended = ended.unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.builds.ended.lock();
         ended.push_back((build.job.id.clone(), Arc::clone(&build.job.progress)));
         let surplus = ended.len().saturating_sub(ENDED_BUILDS);
         ended.drain(..surplus);
@@ -147,7 +147,6 @@ mod tests {
         builds
             .ended
             .lock()
-            .unwrap()
             .push_back(("short".to_owned(), Arc::clone(&progress)));
         assert!(Arc::ptr_eq(&waiting.await.unwrap(), &progress));
     }

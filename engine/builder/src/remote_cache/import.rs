@@ -1,10 +1,11 @@
 //! Finds results of steps in the caches that a client has named.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use shoal_image::layer::LayerPin;
 use shoal_image::oci::Descriptor;
 use shoal_image::tar::write::END;
@@ -70,13 +71,9 @@ impl ImportedCaches {
         caches
     }
 
-    fn imports(&self) -> MutexGuard<'_, Vec<Arc<Import>>> {
-        self.imports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds caches. Clients name the same ones several times.
     pub(crate) fn add(&self, sources: Vec<CacheSource>) {
-        let mut imports = self.imports();
+        let mut imports = self.imports.lock();
         for source in sources {
             if imports.iter().all(|import| import.source != source) {
                 imports.push(Arc::new(Import {
@@ -88,7 +85,7 @@ impl ImportedCaches {
     }
 
     pub(crate) fn has_imports(&self) -> bool {
-        !self.imports().is_empty()
+        !self.imports.lock().is_empty()
     }
 
     /// Returns whether the build reads or writes caches outside of this node.
@@ -103,7 +100,7 @@ impl ImportedCaches {
         job: &Job,
         keys: &[Digest],
     ) -> Option<Hit> {
-        let imports = self.imports().clone();
+        let imports = self.imports.lock().clone();
         let loading = imports.iter().map(|import| async move {
             let load = || assemble::load(services, job, &import.source);
             import.lists.get_or_init(load).await.clone()
@@ -115,7 +112,7 @@ impl ImportedCaches {
     /// Returns whether a cache has results that were made from a step with this definition. Lists that no step
     /// has needed do not count.
     pub(crate) fn is_followed(&self, definition: &Digest) -> bool {
-        let imports = self.imports();
+        let imports = self.imports.lock();
         let mut lists = imports
             .iter()
             .filter_map(|import| import.lists.get())

@@ -1,13 +1,14 @@
 //! Two builders with nothing in common but the folder of a client.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use shoal_buildkit::content::content_server::{Content, ContentServer};
 use shoal_buildkit::content::{
     Info, InfoRequest, InfoResponse, ReadContentRequest, ReadContentResponse, WriteAction,
@@ -44,7 +45,7 @@ impl Content for Folder {
     async fn info(&self, request: Request<InfoRequest>) -> Result<Response<InfoResponse>, Status> {
         check(&request);
         let digest = request.into_inner().digest;
-        let contents = self.0.lock().unwrap();
+        let contents = self.0.lock();
         let content = contents.get(&digest);
         let content = content.ok_or_else(|| Status::not_found("no such content"))?;
         let size = i64::try_from(content.len()).unwrap();
@@ -63,7 +64,7 @@ impl Content for Folder {
         request: Request<ReadContentRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         check(&request);
-        let contents = self.0.lock().unwrap();
+        let contents = self.0.lock();
         let content = contents.get(&request.into_inner().digest).cloned();
         let content = content.ok_or_else(|| Status::not_found("no such content"))?;
         let parts: Vec<_> = content
@@ -93,7 +94,7 @@ impl Content for Folder {
             if message.action() == WriteAction::Commit {
                 assert_eq!(usize::try_from(message.total).unwrap(), content.len());
                 assert_eq!(Digest::of(&content).to_string(), message.expected);
-                let mut contents = self.0.lock().unwrap();
+                let mut contents = self.0.lock();
                 contents.insert(message.expected, std::mem::take(&mut content));
                 let answer = WriteContentResponse {
                     action: WriteAction::Commit.into(),
@@ -130,7 +131,7 @@ impl Folder {
 
     /// Deletes everything but manifests and lists.
     fn lose_layers(&self) {
-        let mut contents = self.0.lock().unwrap();
+        let mut contents = self.0.lock();
         contents.retain(|_, content| content.starts_with(b"{"));
     }
 }
@@ -322,7 +323,7 @@ async fn the_folder_contains_a_manifest_with_its_layers() {
     let folder = Folder::default();
     let world = example_world(&folder).await;
     let manifest = write(&world, &example(), &job(&world, Vec::new()), true).await;
-    let contents = folder.0.lock().unwrap();
+    let contents = folder.0.lock();
     let text = &contents[&manifest.to_string()];
     let Node::Manifest { config, layers } = Node::parse(text, "").unwrap() else {
         panic!("no manifest");

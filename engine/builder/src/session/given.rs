@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_image::ByteStream;
 use shoal_registry::Credentials;
 
@@ -45,7 +46,7 @@ impl Drop for KeptRequest {
 
 impl AllGiven {
     fn change<T>(&self, change: impl FnOnce(&mut HashMap<String, Given>) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.lock())
     }
 
     pub(super) fn take_context(&self, build: &str) -> Option<ByteStream> {

@@ -13,10 +13,11 @@ use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use shoal_buildkit::fsutil::Stat;
@@ -148,7 +149,7 @@ impl Lease for Reading {
 
 impl KeptCopy {
     fn about(&self) -> MutexGuard<'_, About> {
-        self.about.lock().unwrap_or_else(PoisonError::into_inner)
+        self.about.lock()
     }
 
     pub(super) fn files(&self) -> PathBuf {
@@ -270,7 +271,7 @@ impl KeptFolders {
     }
 
     fn find(&self) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for entry in Directory::open(&self.root)?.entries()? {
             let path = self.root.join(&entry.name);
             let number = number_of(&entry.name);
@@ -298,14 +299,10 @@ impl KeptFolders {
         Ok(())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the copy with this key. If there is none, returns the latest one of the same folder, which has
     /// some of the files: the patterns change with each `COPY` in the Dockerfile.
     pub(super) fn get(&self, key: &KeptKey) -> Option<Arc<KeptCopy>> {
-        let state = self.state();
+        let state = self.state.lock();
         let of_folder = state.copies.iter();
         let of_folder = of_folder.filter(|(other, _)| other.folder == key.folder);
         let latest = || of_folder.max_by_key(|(_, copy)| copy.about().last_used);
@@ -316,7 +313,7 @@ impl KeptFolders {
     /// Creates the directory of a new copy.
     pub(super) fn begin(&self) -> io::Result<NewCopy> {
         let number = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.next += 1;
             state.next - 1
         };
@@ -368,7 +365,7 @@ impl KeptFolders {
             is_obsolete: false.into(),
             is_checked: true.into(),
         });
-        let older = self.state().copies.insert(key, Arc::clone(&copy));
+        let older = self.state.lock().copies.insert(key, Arc::clone(&copy));
         if let Some(older) = older {
             retire(&older);
         }
@@ -391,7 +388,7 @@ impl KeptFolders {
 
     /// Lists all copies.
     pub fn list(&self) -> Vec<KeptFolder> {
-        let state = self.state();
+        let state = self.state.lock();
         let shown = |copy: &Arc<KeptCopy>| {
             let about = copy.about();
             KeptFolder {
@@ -409,7 +406,7 @@ impl KeptFolders {
 
     /// Deletes a copy. Returns false if there is none with this id, or if a build reads it.
     pub fn remove(&self, id: &str) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let found = state.copies.iter().find(|(_, copy)| id_of(copy) == id);
         // Nobody else can get a reference while the state is locked.
         let unused = found.filter(|(_, copy)| Arc::strong_count(copy) == 1);

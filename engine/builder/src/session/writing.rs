@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use shoal_engine_sys::fs::{self, Directory, FileKind};
 
 use super::entry::{Entry, kind, permissions, seconds_and_nanos};
@@ -96,7 +97,7 @@ impl Threads {
     }
 
     fn check(&self) -> io::Result<()> {
-        let mut error = self.error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut error = self.error.lock();
         error.take().map_or(Ok(()), Err)
     }
 }
@@ -116,7 +117,7 @@ fn write_all(
 ) {
     loop {
         let batch = {
-            let waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let waiting = waiting.lock();
             waiting.recv()
         };
         let Ok(batch) = batch else {
@@ -124,7 +125,7 @@ fn write_all(
         };
         for file in batch {
             if let Err(error) = write_small(&mut places, owner, &file) {
-                let mut first = first_error.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut first = first_error.lock();
                 first.get_or_insert(error);
             }
         }

@@ -1,7 +1,8 @@
 //! [`Report`], which tells the client of a build about one step.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_buildkit::control;
 use shoal_image::Digest;
 
@@ -35,18 +36,14 @@ impl Report {
         }
     }
 
-    fn vertex(&self) -> MutexGuard<'_, control::Vertex> {
-        self.vertex.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Shows the step before it begins.
     pub(crate) fn announce(&self) {
-        self.progress.vertex(self.vertex().clone());
+        self.progress.vertex(self.vertex.lock().clone());
     }
 
     /// Shows that the step works. A step can work several times, with pauses.
     pub(crate) fn start(&self) {
-        let mut vertex = self.vertex();
+        let mut vertex = self.vertex.lock();
         vertex.started = Some(self.progress.now());
         vertex.completed = None;
         self.progress.vertex(vertex.clone());
@@ -71,7 +68,7 @@ impl Report {
     }
 
     fn complete(&self, is_cached: bool, error: String) {
-        let mut vertex = self.vertex();
+        let mut vertex = self.vertex.lock();
         let now = self.progress.now();
         if vertex.started.is_none() || vertex.completed.is_some() {
             vertex.started = Some(now);
@@ -84,14 +81,14 @@ impl Report {
 
     /// Shows a text that is no output of the step.
     pub(crate) fn warn(&self, text: &str) {
-        let vertex = self.vertex().digest.clone();
+        let vertex = self.vertex.lock().digest.clone();
         self.progress.log(&vertex, 2, format!("{text}\n"));
     }
 
     /// Shows that the build was cancelled, if the step works.
     pub(crate) fn cancel(&self) {
         let is_working = {
-            let vertex = self.vertex();
+            let vertex = self.vertex.lock();
             vertex.started.is_some() && vertex.completed.is_none()
         };
         if is_working {
@@ -101,12 +98,12 @@ impl Report {
 
     /// Returns whether the client has seen an end of the step.
     pub(crate) fn has_ended(&self) -> bool {
-        self.vertex().completed.is_some()
+        self.vertex.lock().completed.is_some()
     }
 
     /// Shows messages of a step that may have been started by another build, where its digest is `origin`.
     pub(crate) fn forward(&self, origin: &str, mut message: control::StatusResponse) {
-        let own = self.vertex().digest.clone();
+        let own = self.vertex.lock().digest.clone();
         let rename = |digest: &mut String| {
             if digest == origin {
                 digest.clone_from(&own);

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use shoal_image::Digest;
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
@@ -86,7 +87,7 @@ impl Runs {
         let Some(key) = key else {
             return (start(context, work), true);
         };
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|_, run| run.strong_count() > 0);
         let known = running.get(&key).and_then(Weak::upgrade);
         let is_failed = |run: &Run| matches!(*run.result.borrow(), Some(Err(_)));

@@ -10,10 +10,11 @@
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_buildkit::pb;
 use shoal_image::Digest;
 use tokio::sync::OnceCell;
@@ -219,7 +220,7 @@ impl Steps {
         for node in &new {
             node.report.announce();
         }
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         for node in new {
             tasks.spawn(Arc::clone(&self.shared).perform(Arc::clone(node)));
@@ -229,11 +230,11 @@ impl Steps {
 
 impl Shared {
     fn nodes(&self) -> MutexGuard<'_, HashMap<Digest, Arc<Node>>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     fn to_empty(&self) -> MutexGuard<'_, HashMap<String, Arc<OnceCell<()>>>> {
-        self.to_empty.lock().unwrap_or_else(PoisonError::into_inner)
+        self.to_empty.lock()
     }
 
     fn select<'a>(

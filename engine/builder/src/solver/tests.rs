@@ -97,7 +97,7 @@ async fn steps_that_ignore_the_cache_run_again() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_step_is_named_and_leaves_nothing() {
     let world = example_world();
-    world.fakes.broken.lock().unwrap().push("one".to_owned());
+    world.fakes.broken.lock().push("one".to_owned());
     let job = world.job();
     let graph = example();
     let solution = world.load(&job, &graph);
@@ -110,7 +110,7 @@ async fn a_failed_step_is_named_and_leaves_nothing() {
     assert!(seen[&graph.digest(3).to_string()].started.is_none());
 
     world.take_runs();
-    world.fakes.broken.lock().unwrap().clear();
+    world.fakes.broken.lock().clear();
     world.build(&graph).await.unwrap();
     assert_eq!(world.take_runs(), ["one", "two"]);
 }
@@ -142,7 +142,7 @@ async fn independent_steps_run_side_by_side() {
     let inputs: Vec<_> = ["x", "y", "z"]
         .into_iter()
         .map(|name| {
-            let mut gates = world.fakes.gates.lock().unwrap();
+            let mut gates = world.fakes.gates.lock();
             gates.insert(name.to_owned(), Arc::clone(&gate));
             (graph.step(name, &[(base, "*")]), "*")
         })
@@ -150,7 +150,7 @@ async fn independent_steps_run_side_by_side() {
     graph.step("last", &inputs);
     let build = world.build(&graph);
     let open = async {
-        until(|| world.fakes.runs.lock().unwrap().len() == 4).await;
+        until(|| world.fakes.runs.lock().len() == 4).await;
         gate.add_permits(3);
     };
     let (built, ()) = tokio::join!(build, open);
@@ -161,7 +161,7 @@ async fn independent_steps_run_side_by_side() {
 /// Starts the same build for two clients, with a step that waits.
 async fn start_two(world: &World) -> (Arc<Semaphore>, [Arc<crate::Job>; 2]) {
     let gate = Arc::new(Semaphore::new(0));
-    let mut gates = world.fakes.gates.lock().unwrap();
+    let mut gates = world.fakes.gates.lock();
     gates.insert("one".to_owned(), Arc::clone(&gate));
     (gate, [world.job(), world.job()])
 }
@@ -174,7 +174,7 @@ async fn a_step_that_two_builds_need_runs_once() {
     let solutions = jobs.each_ref().map(|job| world.load(job, &graph));
     let first = solutions[0].tree(&world.services, &jobs[0]);
     let second = async {
-        until(|| !world.fakes.runs.lock().unwrap().is_empty()).await;
+        until(|| !world.fakes.runs.lock().is_empty()).await;
         let tree = solutions[1].tree(&world.services, &jobs[1]);
         let open = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -211,7 +211,7 @@ async fn first_builds_with_equal_files_in_two_contexts_share_their_later_steps()
     });
     let one_by_one = async {
         for started in [4, 5] {
-            until(|| world.fakes.runs.lock().unwrap().len() == started).await;
+            until(|| world.fakes.runs.lock().len() == started).await;
             world.clock.advance(Duration::from_secs(1));
             gate.add_permits(1);
         }
@@ -228,7 +228,7 @@ async fn a_step_goes_on_for_the_other_build_if_its_client_leaves() {
     let (gate, jobs) = start_two(&world).await;
     let graph = example();
     let solutions = jobs.each_ref().map(|job| world.load(job, &graph));
-    let is_running = || world.fakes.runs.lock().unwrap().contains(&"one".to_owned());
+    let is_running = || world.fakes.runs.lock().contains(&"one".to_owned());
     let first = solutions[0].tree(&world.services, &jobs[0]);
     let second = async {
         until(is_running).await;
@@ -245,7 +245,7 @@ async fn a_step_goes_on_for_the_other_build_if_its_client_leaves() {
     assert!(first.unwrap_err().is_cancelled);
     second.unwrap();
     assert_eq!(world.take_runs(), ["base", "context", "one", "two"]);
-    assert_eq!(*world.fakes.stopped.lock().unwrap(), 0);
+    assert_eq!(*world.fakes.stopped.lock(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,14 +254,14 @@ async fn a_step_that_nobody_needs_any_more_ends_at_once() {
     let (_gate, jobs) = start_two(&world).await;
     let graph = example();
     let solution = world.load(&jobs[0], &graph);
-    let is_running = || world.fakes.runs.lock().unwrap().contains(&"one".to_owned());
+    let is_running = || world.fakes.runs.lock().contains(&"one".to_owned());
     let cancel = async {
         until(is_running).await;
         jobs[0].cancel.cancel();
     };
     let (built, ()) = tokio::join!(solution.tree(&world.services, &jobs[0]), cancel);
     assert!(built.unwrap_err().is_cancelled);
-    until(|| *world.fakes.stopped.lock().unwrap() == 1).await;
+    until(|| *world.fakes.stopped.lock() == 1).await;
     let seen = seen(&jobs[0]).await;
     assert_eq!(seen[&graph.digest(2).to_string()].error, "context canceled");
 }
@@ -288,7 +288,7 @@ async fn twenty_builds_on_one_base_run_at_the_same_time() {
 #[tokio::test(start_paused = true)]
 async fn a_very_long_graph_needs_no_deep_stack() {
     let world = example_world();
-    world.fakes.broken.lock().unwrap().push("first".to_owned());
+    world.fakes.broken.lock().push("first".to_owned());
     let mut graph = TestGraph::default();
     let base = graph.source("base");
     let mut last = graph.step("first", &[(base, "*")]);

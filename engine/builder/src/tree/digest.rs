@@ -7,8 +7,9 @@ use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_image::Digest;
 use shoal_image::digest::Hasher;
@@ -44,14 +45,8 @@ impl Digests {
 
     /// Forgets all digests.
     pub(crate) fn clear(&self) {
-        self.files
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
-        self.selections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.files.lock().clear();
+        self.selections.lock().clear();
     }
 }
 
@@ -65,12 +60,12 @@ struct FileKey {
 }
 
 fn get<K: Hash + Eq>(known: &Mutex<HashMap<K, Digest>>, key: &K) -> Option<Digest> {
-    let known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = known.lock();
     known.get(key).copied()
 }
 
 fn put<K: Hash + Eq>(known: &Mutex<HashMap<K, Digest>>, key: K, digest: Digest) {
-    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = known.lock();
     if known.len() >= MOST {
         known.clear();
     }

@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex};
 
 /// Number of bytes that one read takes from the file.
 const CHUNK: usize = 256 * 1024;
@@ -46,27 +48,23 @@ impl Progress {
 
     /// Returns the number of bytes that have arrived. A transfer that has ended needs no more space.
     pub(super) fn written(&self) -> u64 {
-        match *self.stage() {
+        match *self.stage.lock() {
             Stage::Arriving(written) => written,
             Stage::Complete | Stage::Failed => u64::MAX,
         }
     }
 
     fn set(&self, stage: Stage) {
-        let mut current = self.stage();
+        let mut current = self.stage.lock();
         if matches!(*current, Stage::Arriving(_)) {
             *current = stage;
             self.changed.notify_all();
         }
     }
 
-    fn stage(&self) -> MutexGuard<'_, Stage> {
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until more than `position` bytes have arrived or the content is complete.
     fn wait_beyond(&self, position: u64) -> io::Result<()> {
-        let mut stage = self.stage();
+        let mut stage = self.stage.lock();
         loop {
             match *stage {
                 Stage::Arriving(written) if written > position => return Ok(()),
@@ -79,10 +77,7 @@ impl Progress {
                     ));
                 }
             }
-            stage = self
-                .changed
-                .wait(stage)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut stage);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use shoal_engine_sys::fs;
 
@@ -41,10 +41,7 @@ impl ContentStore {
         self.drop_partial(PARTIAL_LIFE)?;
         let mut state = self.state();
         while state.arriving.contains_key(&digest) {
-            state = self
-                .idle
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.idle.wait(&mut state);
         }
         state.arriving.insert(digest, None);
         drop(state);

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::io::{self, BufReader, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory, FileKind};
 use shoal_proto::error::chain;
@@ -206,7 +206,7 @@ impl LayerStore {
         place: &OsStr,
         verified: bool,
     ) -> Result<bool, LayerError> {
-        let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.changing.lock();
         // After a power failure, the layer either has the mark of a damaged one, or whole files.
         self.sync()?;
         let replace_all = || {

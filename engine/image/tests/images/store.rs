@@ -2,10 +2,11 @@
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use shoal_image::reference::Reference;
 use shoal_image::{
     BuiltImage, Digest, ImageEvent, ImageObserver, ImageRemoveOptions, ImageUser, ImageUsers,
@@ -21,10 +22,7 @@ struct Listener(Mutex<Vec<String>>);
 impl ImageObserver for Listener {
     fn image_event(&self, event: ImageEvent) {
         let name = event.attributes.get("name").cloned().unwrap_or_default();
-        self.0
-            .lock()
-            .unwrap()
-            .push(format!("{} {name}", event.action));
+        self.0.lock().push(format!("{} {name}", event.action));
     }
 }
 
@@ -84,7 +82,7 @@ async fn an_import_is_there_whole_and_again_after_a_restart() {
         fixture.reopen();
     }
     assert_eq!(
-        *listener.0.lock().unwrap(),
+        *listener.0.lock(),
         ["tag app:v1".to_owned(), format!("import {id}")]
     );
 }
@@ -707,7 +705,7 @@ async fn a_build_sends_the_events_tag_and_create() {
     let add = || store.add_built(vec![image], names, None);
     let (added, _) = tokio::task::block_in_place(add).unwrap();
     let expected = ["tag app:1".to_owned(), format!("create {}", added.id)];
-    assert_eq!(*listener.0.lock().unwrap(), expected);
+    assert_eq!(*listener.0.lock(), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

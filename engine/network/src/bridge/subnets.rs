@@ -17,7 +17,6 @@ use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_s
 use crate::core::Core;
 use crate::definition::{Bridge, POOL_OVERLAPS};
 use crate::error::{NetworkError, Result};
-use crate::state::lock;
 
 impl Core {
     fn pools(&self) -> Vec<AddressPool> {
@@ -34,7 +33,7 @@ impl Core {
     /// the new network takes over that link. Routes through a gateway count only if `distant` is true.
     fn used_subnets(&self, except_link: Option<&str>, distant: bool) -> Result<Vec<Ipv4Net>> {
         let (routes, except) = {
-            let mut route = lock(&self.route);
+            let mut route = self.route.lock();
             let except = match except_link {
                 Some(name) => link::find(&mut route, name)?.map(|link| link.index),
                 None => None,
@@ -51,7 +50,7 @@ impl Core {
             .filter(|route| distant || route.gateway.is_none())
             .filter_map(net);
 
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let local = state
             .bridges()
             .filter(|(_, b)| Some(b.link.as_str()) != except_link)
@@ -69,7 +68,7 @@ impl Core {
     /// Fails if a subnet overlaps an overlay network that this node uses: a container could reach
     /// only one of the two. The routing mesh does not count, because users cannot join it.
     pub(super) fn check_overlays(&self, subnet: &Ipv4Net) -> Result<()> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let all = state
             .cluster
             .iter()
@@ -94,7 +93,7 @@ impl Core {
         if !pools.is_empty() && !pools.iter().any(is_from) {
             return Ok(false);
         }
-        if link::find(&mut lock(&self.route), &bridge.link)?.is_some() {
+        if link::find(&mut self.route.lock(), &bridge.link)?.is_some() {
             return Ok(true);
         }
 
@@ -134,19 +133,19 @@ impl Core {
     /// not exist. A published port would otherwise lead to a container of that program. A subnet that the user
     /// chose stays.
     pub(super) fn leave_taken_subnets(&self) -> Result<()> {
-        let routes = address::list_routes(&mut lock(&self.route))?;
+        let routes = address::list_routes(&mut self.route.lock())?;
         let taken: Vec<_> = routes
             .iter()
             .filter(|route| route.prefix_len > 1 && route.gateway.is_none())
             .filter_map(|route| Ipv4Net::new(route.destination, route.prefix_len).ok())
             .collect();
-        let networks: Vec<_> = lock(&self.state).networks.values().cloned().collect();
+        let networks: Vec<_> = self.state.lock().networks.values().cloned().collect();
         for mut network in networks.into_iter().filter(|one| !one.is_predefined()) {
             let Some(bridge) = &mut network.bridge else {
                 continue;
             };
             if bridge.subnet_given
-                || link::find(&mut lock(&self.route), &bridge.link)?.is_some()
+                || link::find(&mut self.route.lock(), &bridge.link)?.is_some()
                 || !taken.iter().any(|other| bridge.subnet.contains(other))
             {
                 continue;
@@ -171,7 +170,7 @@ impl Core {
     /// Logs and returns a warning if the host sends the packets for a network to another link.
     pub(super) fn warn_of_rival(&self, network: &str, bridge: &Bridge) -> Option<String> {
         let addr = bridge.range.hosts().find(|addr| *addr != bridge.gateway)?;
-        let mut socket = lock(&self.route);
+        let mut socket = self.route.lock();
         let route = address::route_to(&mut socket, addr).ok()??;
         let rival = link::find_index(&mut socket, route.link).ok()??.name;
         if bridge.has_no_address
@@ -197,14 +196,14 @@ impl Core {
             .map_err(NetworkError::io(
                 "open the socket that protects this daemon's bridges",
             ))?;
-        *lock(&self.presence) = Some(bound);
+        *self.presence.lock() = Some(bound);
         Ok(())
     }
 
     /// Removes bridges that a killed daemon has left on this host, unless a container is still attached.
     /// Returns the number of removed bridges.
     fn remove_abandoned_bridges(&self) -> Result<usize> {
-        let links = link::list(&mut lock(&self.route))?;
+        let links = link::list(&mut self.route.lock())?;
         let in_use: BTreeSet<u32> = links.iter().map(|link| link.master).collect();
         let others = links.iter().filter(|link| {
             link.kind == "bridge"
@@ -221,7 +220,7 @@ impl Core {
         })?;
 
         let requests: Vec<_> = abandoned.into_iter().map(link::delete).collect();
-        let results = lock(&self.route).batch(&requests);
+        let results = self.route.lock().batch(&requests);
         let removed = results.iter().filter(|result| result.is_ok()).count();
         if removed > 0 {
             tracing::info!(

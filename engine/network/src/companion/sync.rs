@@ -20,7 +20,7 @@ use crate::dns::server::Sockets;
 use crate::dns::zone::Zone;
 use crate::error::{NetworkError, Result};
 use crate::ports::{PortKey, open_port};
-use crate::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Zones, lock};
+use crate::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Zones};
 
 /// Minimum time between two starts of a companion that ends again and again.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,9 +42,9 @@ impl Core {
         kernel: &mut SandboxKernel,
     ) -> Result<Option<(u16, u16)>> {
         // Take this lock before reading the wanted state, so that the newest state is sent last.
-        let mut companion = lock(&self.companion);
+        let mut companion = self.companion.lock();
         let (table, recorded, zones) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             // The record is missing if the sandbox was destroyed in the meantime.
             let Some(record) = state.records.get(id) else {
                 return Ok(None);
@@ -70,7 +70,7 @@ impl Core {
 
         let known = companion.known.containers.get(id);
         let names = known.and_then(|known| known.served.names);
-        if let Some(record) = lock(&self.state).records.get_mut(id) {
+        if let Some(record) = self.state.lock().records.get_mut(id) {
             record.name_ports = names.or(record.name_ports);
         }
 
@@ -80,9 +80,9 @@ impl Core {
     /// Sends the companion the ports of the routing mesh. The kernel translates their IPv4 traffic. Other
     /// connections go to the containers of the service in turn.
     pub(crate) fn sync_mesh(&self) -> Result<()> {
-        let mut companion = lock(&self.companion);
+        let mut companion = self.companion.lock();
         let (ports, zones) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let mesh = self.mesh_ports(&state);
             let by_number = mesh
                 .iter()
@@ -122,7 +122,7 @@ impl Core {
             return Ok(());
         }
         for key in lost {
-            lock(&self.state).release_mesh_port(key.protocol, key.port);
+            self.state.lock().release_mesh_port(key.protocol, key.port);
         }
         self.reserve_mesh_ports()
     }
@@ -261,7 +261,7 @@ impl Core {
         }
 
         let opened = self.in_host_namespace(|| {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let open = |key: PortKey| {
                 let held = state.ports.take(key).map(Ok);
                 (key, held.unwrap_or_else(|| open_port(key)))
@@ -355,8 +355,8 @@ impl Core {
 
     /// Closes the companion's sockets for a container. When this returns, its ports are free.
     pub(crate) fn leave_companion(&self, id: &str) {
-        let mut companion = lock(&self.companion);
-        let zones = lock(&self.state).zones.clone();
+        let mut companion = self.companion.lock();
+        let zones = self.state.lock().zones.clone();
         self.send_names(&mut companion, &zones, Some(id));
     }
 
@@ -367,8 +367,8 @@ impl Core {
 
     /// Sends changed names of networks.
     pub(crate) fn sync_names(&self) {
-        let mut companion = lock(&self.companion);
-        let zones = lock(&self.state).zones.clone();
+        let mut companion = self.companion.lock();
+        let zones = self.state.lock().zones.clone();
         self.send_names(&mut companion, &zones, None);
     }
 
@@ -395,7 +395,7 @@ impl Core {
 
     /// Connects to the companion of an earlier daemon.
     pub(crate) fn adopt_companion(&self) {
-        if let Err(error) = lock(&self.companion).adopt(&self.runtime) {
+        if let Err(error) = self.companion.lock().adopt(&self.runtime) {
             tracing::warn!(%error, "cannot take over the network companion, will start a new one");
         }
     }
@@ -403,11 +403,11 @@ impl Core {
     /// Closes sockets for containers that no longer exist, after all others were taken over.
     pub(crate) fn tidy_companion(&self) {
         let known: Vec<_> = {
-            let companion = lock(&self.companion);
+            let companion = self.companion.lock();
             companion.known.containers.keys().cloned().collect()
         };
         for id in known {
-            if id != MESH && !lock(&self.state).records.contains_key(&id) {
+            if id != MESH && !self.state.lock().records.contains_key(&id) {
                 self.leave_companion(&id);
             }
         }
@@ -420,14 +420,14 @@ impl Core {
         }
 
         // What nobody has taken belongs to containers that no longer exist.
-        lock(&self.companion).inherited.clear();
+        self.companion.lock().inherited.clear();
     }
 
     /// Starts a new companion with all tables if the last one has ended.
     fn restore_companion(&self) {
-        lock(&self.companion).notice_end();
+        self.companion.lock().notice_end();
         tracing::warn!("the network companion ended unexpectedly, starting a new one");
-        let ids: Vec<_> = lock(&self.state).live.keys().cloned().collect();
+        let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
         let containers = ids.iter().map(|id| self.sync_sandbox(id));
         for result in containers.chain([self.sync_mesh()]) {
             if let Err(error) = result {
@@ -503,7 +503,7 @@ fn served(
 pub(crate) async fn run(core: Weak<Core>) {
     let Some(lost) = core
         .upgrade()
-        .map(|core| Arc::clone(&lock(&core.companion).lost))
+        .map(|core| Arc::clone(&core.companion.lock().lost))
     else {
         return;
     };

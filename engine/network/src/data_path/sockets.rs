@@ -12,7 +12,6 @@ use shoal_proto::host_network::ETHERNET_MTU;
 use super::packet::{INNER_PORT, MESSAGE_BYTES, Message, VNI};
 use crate::core::Core;
 use crate::error::{NetworkError, Result};
-use crate::state::lock;
 
 fn bind(addr: IpAddr, port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((addr, port))?;
@@ -48,7 +47,7 @@ impl Receiver {
         let any = Ipv4Addr::UNSPECIFIED.into();
         let (namespace, socket) = Namespace::create(|| bind(any, INNER_PORT))
             .map_err(NetworkError::io("create a network namespace"))?;
-        lock(&core.route).request(link::create_vxlan(&Vxlan {
+        core.route.lock().request(link::create_vxlan(&Vxlan {
             name: "probes",
             vni: VNI,
             local: any,

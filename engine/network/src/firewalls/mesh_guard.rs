@@ -13,7 +13,6 @@ use crate::core::Core;
 use crate::error::{NetworkError, Result};
 use crate::rules::legacy;
 use crate::rules::router::ALIASES;
-use crate::state::lock;
 
 pub(super) const WARNING: &str = "The firewall chain DOCKER-USER guards private address ranges but not 247.0.0.0/8, \
     so the published ports of services are open: repeat its rules with '-d 247.0.0.0/8' (see \"The host's firewall\")";
@@ -37,7 +36,7 @@ impl Core {
     /// Checks whether `DOCKER-USER` leaves out the routing mesh, and logs the warning when this begins.
     pub(crate) fn check_mesh_guard(&self) -> Result<()> {
         if !self.options.local.rules || !self.has_ingress_network() {
-            *lock(&self.mesh_guard) = MeshGuard::default();
+            *self.mesh_guard.lock() = MeshGuard::default();
             return Ok(());
         }
 
@@ -46,12 +45,14 @@ impl Core {
             .in_host_namespace(|| legacy::read(false))?
             .map_err(NetworkError::io("read the rules of iptables-legacy"))?;
         let in_legacy = saved.as_deref().map_or_else(Vec::new, refusals::parse);
-        let bridges: Vec<_> = lock(&self.state)
+        let bridges: Vec<_> = self
+            .state
+            .lock()
             .bridges()
             .map(|(_, bridge)| (bridge.link.clone(), bridge.subnet))
             .collect();
 
-        let mut guard = lock(&self.mesh_guard);
+        let mut guard = self.mesh_guard.lock();
         let all = guard.in_nftables.iter().chain(&in_legacy);
         let is_missing = leaves_out_mesh(all, &bridges, &self.ingress_link());
         if is_missing && !guard.is_missing {
@@ -63,13 +64,13 @@ impl Core {
 
     /// Reads the chain again if another program has changed nftables.
     fn read_refusals_of_nftables(&self) -> Result<()> {
-        let transactions = Some(lock(&self.rules).other_transactions()?);
-        if lock(&self.mesh_guard).transactions == transactions {
+        let transactions = Some(self.rules.lock().other_transactions()?);
+        if self.mesh_guard.lock().transactions == transactions {
             return Ok(());
         }
 
         let mut found = Vec::new();
-        if foreign::has_chain(lock(&self.rules).socket(), "filter", user_chain::NAME) {
+        if foreign::has_chain(self.rules.lock().socket(), "filter", user_chain::NAME) {
             let read = || legacy::run("iptables-nft-save", &["--table", "filter"]);
             match self.in_host_namespace(read)? {
                 Ok(saved) => found = refusals::parse(&saved),
@@ -79,7 +80,7 @@ impl Core {
             }
         }
 
-        let mut guard = lock(&self.mesh_guard);
+        let mut guard = self.mesh_guard.lock();
         guard.transactions = transactions;
         guard.in_nftables = found;
         Ok(())

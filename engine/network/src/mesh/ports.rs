@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::core::Core;
 use crate::error::Result;
 use crate::ports::{PortKey, ReserveError, open_port};
-use crate::state::{State, lock};
+use crate::state::State;
 
 /// Time for which a released port stays free, so that its program can restart.
 const RESTART: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ impl Core {
     /// Repairs the ports of the routing mesh, and takes those that another program has released.
     pub(crate) fn resync_mesh_ports(&self) -> Result<()> {
         let is_complete = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             state.refused_mesh.is_empty() && state.mesh == wanted(&state)
         };
         if is_complete {
@@ -57,7 +57,7 @@ impl Core {
 
     /// Reserves the published ports, and releases those that are no longer published.
     pub(crate) fn reserve_mesh_ports(&self) -> Result<()> {
-        let taken = || BTreeSet::from_iter(lock(&self.state).refused_mesh.keys().copied());
+        let taken = || BTreeSet::from_iter(self.state.lock().refused_mesh.keys().copied());
         let before = taken();
         self.update_reservations()?;
         let after = taken();
@@ -82,7 +82,7 @@ impl Core {
             )
         };
         match self.disk.load_taken_ports() {
-            Ok(ports) => lock(&self.state).taken_before = ports.into_iter().map(refusal).collect(),
+            Ok(ports) => self.state.lock().taken_before = ports.into_iter().map(refusal).collect(),
             Err(error) => {
                 tracing::warn!(%error, "cannot read which published ports other programs have")
             }
@@ -90,7 +90,7 @@ impl Core {
     }
 
     fn update_reservations(&self) -> Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let wanted = wanted(&state);
         state.refused_mesh.retain(|port, _| wanted.contains(port));
         for (protocol, port) in &state.mesh - &wanted {
@@ -101,10 +101,10 @@ impl Core {
         }
         drop(state);
 
-        let addresses = address::list(&mut lock(&self.route))?;
+        let addresses = address::list(&mut self.route.lock())?;
         let addresses = Vec::from_iter(addresses.iter().map(|own| own.addr));
         self.in_host_namespace(|| {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             for (protocol, port) in &wanted - &state.mesh {
                 state.reserve_mesh_port(protocol, port, &addresses);
             }

@@ -10,10 +10,11 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddrV4;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, LazyLock, Mutex, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
@@ -27,7 +28,6 @@ use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 
 use super::{MAX_CLIENTS, Targets};
-use crate::state::lock;
 
 /// Time limit for a connection to the container.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -188,7 +188,7 @@ struct Pipe {
 
 impl Pipe {
     fn take() -> io::Result<Self> {
-        if let Some(spare) = lock(&SPARE_PIPES).pop() {
+        if let Some(spare) = SPARE_PIPES.lock().pop() {
             return Ok(spare);
         }
         let (output, input) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
@@ -212,7 +212,7 @@ impl Pipe {
             consume_budget().await;
         }
 
-        let mut spares = lock(&SPARE_PIPES);
+        let mut spares = SPARE_PIPES.lock();
         if spares.len() < MOST_THREADS {
             spares.push(self);
         }

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::definition::GATEWAY_NETWORK;
 use crate::error::{NetworkError, Result};
 use crate::overlay::device::vanished;
-use crate::state::{Endpoint, State, Target, lock};
+use crate::state::{Endpoint, State, Target};
 use crate::types::{EndpointInfo, EndpointOptions, OverlayAttachment, PortPublish};
 
 impl Core {
@@ -49,7 +49,7 @@ impl Core {
         }
 
         let (leads_out, has_way) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let leads_out = |a: &OverlayAttachment| {
                 state
                     .cluster_network(a.network)
@@ -67,7 +67,7 @@ impl Core {
 
         if !leads_out {
             // A published port must not open an internal network.
-            lock(&self.state).keep_waiting(id, ports.to_vec());
+            self.state.lock().keep_waiting(id, ports.to_vec());
         } else if !has_way || !ports.is_empty() {
             self.ensure_gateway_network()?;
             let options = EndpointOptions {
@@ -85,7 +85,7 @@ impl Core {
         let link = self.veth_name();
         let endpoint_id = self.fresh_id();
         let endpoint =
-            add_overlay_endpoint(&mut lock(&self.state), id, attachment, link, endpoint_id)?;
+            add_overlay_endpoint(&mut self.state.lock(), id, attachment, link, endpoint_id)?;
         let work = || {
             self.create_overlay_link(id, attachment, &endpoint)?;
             let options = EndpointOptions {
@@ -94,7 +94,7 @@ impl Core {
             };
 
             self.apply_link_options(id, &endpoint, &options)?;
-            lock(&self.state).rebuild_zone(&endpoint.info.network_id);
+            self.state.lock().rebuild_zone(&endpoint.info.network_id);
             Ok(())
         };
 
@@ -112,7 +112,7 @@ impl Core {
             .namespace()
             .map_err(NetworkError::io(format!("open {}", live.path.display())))?;
         {
-            let mut overlays = lock(&self.overlays);
+            let mut overlays = self.overlays.lock();
             let overlay = overlays
                 .get_mut(&attachment.network)
                 .ok_or_else(|| not_ready(attachment))?;
@@ -136,7 +136,7 @@ impl Core {
     }
 
     pub(super) fn detach_from_overlay_bridge(&self, network: NetworkId, name: &str) -> Result<()> {
-        let mut overlays = lock(&self.overlays);
+        let mut overlays = self.overlays.lock();
         let Some(overlay) = overlays.get_mut(&network) else {
             return Ok(());
         };

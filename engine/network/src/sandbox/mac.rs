@@ -13,7 +13,7 @@ use shoal_engine_sys::netlink::{NetlinkSocket, neighbour};
 use crate::addresses::{format_mac, mac_of, parse_mac};
 use crate::core::Core;
 use crate::error::Result;
-use crate::state::{Endpoint, State, lock};
+use crate::state::{Endpoint, State};
 use crate::types::EndpointInfo;
 
 /// Returns whether the endpoint has the MAC address that follows from its IP address.
@@ -63,17 +63,17 @@ impl Core {
     pub(super) fn retire_mac(&self, endpoint: &Endpoint) {
         if !is_derived(&endpoint.info) {
             // The link may be gone already.
-            let _ = lock(&self.route).request(link::take_off(&endpoint.link));
+            let _ = self.route.lock().request(link::take_off(&endpoint.link));
             self.forget_neighbour(endpoint);
         }
     }
 
     /// Ends the use of all MAC addresses of a sandbox on local networks. Other exits leave this to the kernel.
     pub(crate) fn unplug(&self, id: &str) {
-        let record = lock(&self.state).records.get(id).cloned();
+        let record = self.state.lock().records.get(id).cloned();
         for endpoint in record.iter().flat_map(|record| &record.endpoints) {
             // The link may be gone already, or belong to an overlay network.
-            let _ = lock(&self.route).request(link::take_off(&endpoint.link));
+            let _ = self.route.lock().request(link::take_off(&endpoint.link));
         }
     }
 
@@ -91,7 +91,7 @@ impl Core {
             }
         };
 
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let bridge = bridge_link(&state, &info.network_id);
         let sandboxes: Vec<_> = state
             .on_network(&info.network_id)
@@ -104,10 +104,10 @@ impl Core {
             .collect();
         drop(state);
         if let Some(bridge) = bridge {
-            forget(&mut lock(&self.route), &bridge);
+            forget(&mut self.route.lock(), &bridge);
         }
         for (live, interface) in sandboxes {
-            forget(&mut lock(&live.kernel).route, &interface);
+            forget(&mut live.kernel.lock().route, &interface);
         }
     }
 }

@@ -9,7 +9,7 @@ use shoal_proto::error::Failure;
 use crate::core::Core;
 use crate::definition::Bridge;
 use crate::error::Result;
-use crate::state::{Endpoint, SandboxRecord, State, Target, lock};
+use crate::state::{Endpoint, SandboxRecord, State, Target};
 use crate::types::{PortPublish, PublishedPort};
 
 /// Ports that another endpoint of a container publishes now.
@@ -23,19 +23,19 @@ pub(super) struct MovedPorts {
 impl Core {
     /// Publishes ports of a container that has all its networks.
     pub(crate) fn publish(&self, id: &str, ports: Vec<PortPublish>) -> Result<()> {
-        lock(&self.state).keep_waiting(id, ports);
+        self.state.lock().keep_waiting(id, ports);
         self.finish_attach(id)
     }
 
     /// Closes the ports whose address no longer is the default of the container's networks. They wait to be
     /// published again.
     fn withdraw_outdated_ports(&self, id: &str) -> Result<()> {
-        let outdated = lock(&self.state).take_outdated_ports(id);
+        let outdated = self.state.lock().take_outdated_ports(id);
         if outdated.is_empty() {
             return Ok(());
         }
         let closed = self.sync_sandbox(id);
-        lock(&self.state).ports.release(&outdated);
+        self.state.lock().ports.release(&outdated);
         self.sync_host_rules()?;
         self.forget_connections(&outdated, &[]);
         closed
@@ -44,17 +44,17 @@ impl Core {
     /// Publishes the ports of a container on the endpoint of its default route. Returns `None` if they
     /// are there already.
     pub(super) fn place_ports(&self, id: &str) -> Result<Option<MovedPorts>> {
-        if !lock(&self.state).has_misplaced_ports(id) {
+        if !self.state.lock().has_misplaced_ports(id) {
             return Ok(None);
         }
         self.withdraw_outdated_ports(id)?;
-        let moved = self.in_host_namespace(|| lock(&self.state).place_ports(id))??;
+        let moved = self.in_host_namespace(|| self.state.lock().place_ports(id))??;
         Ok(moved)
     }
 
     /// Directs connections to moved ports to their new endpoint.
     pub(super) fn announce_ports(&self, moved: &MovedPorts) -> Result<()> {
-        lock(&self.route).request(link::set_hairpin(&moved.link))?;
+        self.route.lock().request(link::set_hairpin(&moved.link))?;
         self.sync_host_rules()?;
         self.forget_connections(&moved.ports, &[]);
         Ok(())

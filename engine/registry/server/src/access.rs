@@ -7,13 +7,14 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use http::header::{AUTHORIZATION, HeaderMap};
+use parking_lot::Mutex;
 use shoal_image::Digest;
 use shoal_image::reference::glob;
 use tokio::time::Instant;
@@ -129,14 +130,10 @@ impl Access {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Loaded> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current rules. Keeps the old ones if the new files are invalid.
     fn rules(&self) -> Arc<Rules> {
         let now = stamps(&self.files);
-        let mut loaded = self.lock();
+        let mut loaded = self.loaded.lock();
         if loaded.stamps != now {
             loaded.stamps = now;
             match read(&self.files) {
@@ -155,7 +152,7 @@ impl Access {
     }
 
     fn is_checked(&self, header: &Digest) -> bool {
-        let mut loaded = self.lock();
+        let mut loaded = self.loaded.lock();
         loaded.checked.retain(|_, at| at.elapsed() < PASSWORD_LIFE);
         loaded.checked.contains_key(header)
     }
@@ -192,14 +189,14 @@ impl Access {
         let checked =
             tokio::task::spawn_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false));
         if checked.await.unwrap_or(false) && is_known {
-            self.lock().checked.insert(key, Instant::now());
+            self.loaded.lock().checked.insert(key, Instant::now());
             return Ok(user);
         }
         Err(unauthorized("wrong user name or password"))
     }
 
     fn user_of(&self, token: &str) -> Result<String, Refusal> {
-        let loaded = self.lock();
+        let loaded = self.loaded.lock();
         let known = loaded.tokens.get(token);
         let valid = known.filter(|(_, issued)| issued.elapsed() < TOKEN_LIFE + TOKEN_REST);
         let user = valid.map(|(user, _)| user.clone());
@@ -209,7 +206,7 @@ impl Access {
     /// Returns a token for a user. A user gets the same token for a while, so that nobody can fill the
     /// memory with tokens.
     pub(crate) fn token(&self, user: &str) -> String {
-        let mut loaded = self.lock();
+        let mut loaded = self.loaded.lock();
         let tokens = &mut loaded.tokens;
         tokens.retain(|_, (_, issued)| issued.elapsed() < TOKEN_LIFE + TOKEN_REST);
         let young = |issued: &Instant| issued.elapsed() < TOKEN_REST;

@@ -6,12 +6,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::unfold;
 use http::{Method, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::content::ContentError;
 use shoal_image::{ByteStream, Digest};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -76,7 +77,7 @@ impl Cache {
     }
 
     fn loading(&self) -> MutexGuard<'_, HashSet<Digest>> {
-        self.loading.lock().unwrap_or_else(PoisonError::into_inner)
+        self.loading.lock()
     }
 
     /// Returns whether this registry keeps images of others.
@@ -117,7 +118,7 @@ impl Cache {
         origin: &Origin,
         question: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let silent = || self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = || self.silent.lock();
         // One repository can fail while the others of its registry answer.
         let registry = &format!("{}/{}", origin.registry, origin.path);
         if let Some((at, failure)) = silent().get(registry)
@@ -143,14 +144,14 @@ impl Cache {
 
     /// Returns whether the digest of a tag was checked recently.
     fn is_fresh(&self, repository: &str, tag: &str, now: u64) -> bool {
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = self.checked.lock();
         checked.retain(|_, at| at.abs_diff(now) < TAG_LIFE.as_secs());
         checked.contains_key(&(repository.to_owned(), tag.to_owned()))
     }
 
     fn note(&self, repository: &str, tag: &str, now: u64) {
         let key = (repository.to_owned(), tag.to_owned());
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = self.checked.lock();
         checked.insert(key, now);
     }
 }

@@ -2,10 +2,11 @@
 //! a client has deleted an image, and when the quota is used up.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_image::Digest;
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ pub(crate) fn cover(shared: &Shared, space: &mut Reservation, size: u64) -> Resu
     };
     // Requests that wait here use the space that the first one has freed.
     let last = &shared.garbage.last;
-    let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = last.lock();
     let is_recent = last.is_some_and(|last| last.elapsed() < PAUSE);
     if !is_recent || shared.garbage.is_new() {
         shared.uploads.expire(UPLOAD_GRACE);
@@ -117,7 +118,7 @@ fn collect(shared: &Shared, is_pushed: impl Fn(&str, u64) -> bool) -> Result<(),
     shared.garbage.is_new.store(false, Ordering::Relaxed);
     let now = shared.now();
     // No repository gets content between the question what is needed and the deletion.
-    let alone = || shared.links.write().unwrap_or_else(PoisonError::into_inner);
+    let alone = || shared.links.write();
     if let Some(life) = shared.options.untagged_life {
         let mut last = String::new();
         while let Some(repository) = shared.index.repositories(&last, 1, |_| true)?.names.pop() {

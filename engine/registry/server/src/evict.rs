@@ -4,8 +4,8 @@
 //! The times are only in memory, so that a pull writes nothing. After a restart, all copies count as old.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_image::Digest;
 
 use crate::index::Index;
@@ -18,12 +18,8 @@ const IN_USE: u64 = 600;
 pub(crate) struct Uses(Mutex<HashMap<(String, Digest), u64>>);
 
 impl Uses {
-    fn times(&self) -> MutexGuard<'_, HashMap<(String, Digest), u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn note(&self, repository: &str, manifest: Digest, now: u64) {
-        self.times().insert((repository.to_owned(), manifest), now);
+        self.0.lock().insert((repository.to_owned(), manifest), now);
     }
 
     /// Removes the oldest eighth of the manifests that are not in use, so that the search pays off. Returns
@@ -35,7 +31,7 @@ impl Uses {
             stored.extend(manifests.map(|manifest| (repository.clone(), manifest)));
         }
         let mut unused: Vec<_> = {
-            let mut times = self.times();
+            let mut times = self.0.lock();
             times.retain(|key, at| stored.contains(key) || *at + IN_USE > now);
             let with_time = |key| (times.get(&key).copied().unwrap_or(0), key);
             stored.into_iter().map(with_time).collect()

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
     TransactionError, WriteTransaction,
@@ -97,7 +98,7 @@ impl Index {
     }
 
     fn database(&self) -> Result<Arc<Database>> {
-        let mut slot = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.database.lock();
         let database = match slot.take() {
             Some(database) => database,
             None => Arc::new(
@@ -114,7 +115,7 @@ impl Index {
         match database.begin_write() {
             // After one failure, for example on a full disk, the library refuses everything.
             Err(TransactionError::Storage(StorageError::PreviousIo)) => {
-                let mut slot = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut slot = self.database.lock();
                 slot.take_if(|open| Arc::ptr_eq(open, &database));
                 drop((database, slot));
                 Ok(self.database()?.begin_write()?)

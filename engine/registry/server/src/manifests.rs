@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::PoisonError;
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, LOCATION};
 use http::{Response, StatusCode};
@@ -188,7 +187,7 @@ pub(crate) fn keep(
     let pin = space.exchange(|| content.finish())?;
     shared.content.sync_names()?;
     // Nothing is deleted between the check and the entry in the database.
-    let _together = shared.links.read().unwrap_or_else(PoisonError::into_inner);
+    let _together = shared.links.read();
     check(record)?;
     let tag = match name {
         Name::Tag(tag) => Some(tag.as_str()),

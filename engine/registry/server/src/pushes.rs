@@ -1,9 +1,9 @@
 //! Knows to which repositories clients are pushing. The blobs of a push have no manifest until its end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use crate::reply::Refusal;
 
@@ -23,14 +23,10 @@ struct Push {
 pub(crate) struct Pushes(Mutex<BTreeMap<String, Push>>);
 
 impl Pushes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Push>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes a request that belongs to a push. `receiving` has the repositories to which clients are sending
     /// bytes. Returns the time at which the push has begun.
     pub(crate) fn note(&self, repository: &str, now: u64, receiving: &BTreeSet<String>) -> u64 {
-        let mut pushes = self.lock();
+        let mut pushes = self.0.lock();
         pushes.retain(|name, push| push.last + PAUSE >= now || receiving.contains(name));
         let push = pushes.entry(repository.to_owned());
         let push = push.or_insert(Push {
@@ -44,13 +40,13 @@ impl Pushes {
     /// Ends the push to a repository if the registry has refused it for want of space.
     pub(crate) fn refuse(&self, repository: &str, refusal: &Refusal) {
         if refusal.status == StatusCode::FORBIDDEN {
-            self.lock().remove(repository);
+            self.0.lock().remove(repository);
         }
     }
 
     /// Returns the repositories to which clients are pushing, with the time at which each push has begun.
     pub(crate) fn running(&self, now: u64, receiving: &BTreeSet<String>) -> BTreeMap<String, u64> {
-        let pushes = self.lock();
+        let pushes = self.0.lock();
         let running = pushes
             .iter()
             .filter(|(name, push)| push.last + PAUSE >= now || receiving.contains(*name));

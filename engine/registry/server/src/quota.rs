@@ -3,8 +3,9 @@
 //! Stored content counts with its size on disk, so a restart changes nothing: unfinished transfers end
 //! with the process, and their files are deleted.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::content::ContentStore;
 
 use crate::reply::Refusal;
@@ -36,7 +37,7 @@ impl Quota {
     }
 
     fn lock(&self) -> MutexGuard<'_, u64> {
-        self.reserved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reserved.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, LOCATION, RANGE};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::Digest;
 use shoal_image::content::{ContentError, ContentPin, NewContent};
 use tokio::sync::mpsc;
@@ -79,8 +80,7 @@ pub(crate) struct Uploads {
 
 impl Uploads {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Upload>> {
-        let unfinished = self.unfinished.lock();
-        unfinished.unwrap_or_else(PoisonError::into_inner)
+        self.unfinished.lock()
     }
 
     /// Deletes the uploads that nobody has continued for the time `life`.
@@ -269,7 +269,7 @@ fn mount(shared: &Shared, source: &str, repository: &str, blob: &Digest) -> Resu
 /// Adds a stored blob to a repository.
 pub(crate) fn link(shared: &Shared, repository: &str, pin: ContentPin) -> Result<(), Refusal> {
     shared.note_push(repository);
-    let _together = shared.links.read().unwrap_or_else(PoisonError::into_inner);
+    let _together = shared.links.read();
     shared
         .index
         .add_blob(repository, &pin.digest(), shared.now())?;

@@ -2,9 +2,10 @@
 //! this node loads for its own tasks.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::oci::Descriptor;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore};
@@ -120,7 +121,7 @@ impl Drop for Search {
 
 impl Offers {
     fn lock(&self) -> MutexGuard<'_, HashMap<Reference, Offer>> {
-        let mut offers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offers = self.0.lock();
         let now = Instant::now();
         offers.retain(|_, offer| offer.searches > 0 || offer.expires > now);
         offers

@@ -1,8 +1,8 @@
 //! The limit for the bytes that this node sends to other nodes, so that containers keep a part of the link.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Divides the limit among all transfers.
@@ -15,7 +15,7 @@ pub(crate) struct Pace {
 impl Pace {
     /// Returns how long `length` bytes have to wait. `rate` is the limit in bytes per second.
     fn delay(&self, now: Instant, length: usize, rate: u64) -> Duration {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         let begin = next.map_or(now, |next| next.max(now));
         let nanoseconds = length as u128 * 1_000_000_000 / u128::from(rate.max(1));
         *next = Some(begin + Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX)));

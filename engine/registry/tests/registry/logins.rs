@@ -2,8 +2,9 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 use shoal_registry::{Credentials, PushRequest, RegistryOptions};
 
@@ -396,7 +397,7 @@ async fn refusals_without_end_are_given_up() {
     let counted = Arc::clone(&count);
     let realm = format!("http://{}/token", server.address);
     server.on_request(move |seen| {
-        *counted.lock().unwrap() += 1;
+        *counted.lock() += 1;
         if seen.path == "/token" {
             return Some(Reply::new(200, r#"{"token":"t"}"#));
         }
@@ -405,7 +406,7 @@ async fn refusals_without_end_are_given_up() {
     });
     let error = Node::new().pull(&server.name("app:1")).await.unwrap_err();
     assert!(error.starts_with("pull access denied"), "{error}");
-    assert!(*count.lock().unwrap() < 20);
+    assert!(*count.lock() < 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shoal_image::Digest;
 use tokio::net::TcpListener;
@@ -138,11 +139,11 @@ impl Server {
 
     /// Lets `fault` answer the requests for which it returns a reply.
     pub(crate) fn on_request(&self, fault: impl FnMut(&Seen) -> Option<Reply> + Send + 'static) {
-        self.state.lock().unwrap().fault = Some(Box::new(fault));
+        self.state.lock().fault = Some(Box::new(fault));
     }
 
     pub(crate) fn seen(&self) -> Vec<Seen> {
-        self.state.lock().unwrap().seen.clone()
+        self.state.lock().seen.clone()
     }
 
     /// Returns a full reference to an image in this registry.
@@ -154,7 +155,7 @@ impl Server {
         let bytes = bytes.into();
         let digest = Digest::of(&bytes).to_string();
         let descriptor = json!({ "digest": digest, "size": bytes.len() });
-        self.state.lock().unwrap().blobs.insert(digest, bytes);
+        self.state.lock().blobs.insert(digest, bytes);
         descriptor
     }
 
@@ -162,7 +163,7 @@ impl Server {
     pub(crate) fn manifest(&self, repository: &str, tag: &str, kind: &str, text: String) -> Value {
         let digest = Digest::of(text.as_bytes()).to_string();
         let descriptor = json!({ "mediaType": kind, "digest": digest, "size": text.len() });
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         for reference in [tag.to_owned(), digest] {
             let key = (repository.to_owned(), reference);
             let value = (kind.to_owned(), Bytes::from(text.clone()));
@@ -173,7 +174,7 @@ impl Server {
 
     pub(crate) fn stored(&self, repository: &str, reference: &str) -> Option<(String, Bytes)> {
         let key = (repository.to_owned(), reference.to_owned());
-        self.state.lock().unwrap().manifests.get(&key).cloned()
+        self.state.lock().manifests.get(&key).cloned()
     }
 
     /// Stores an image for the given architecture. Returns the descriptor of its manifest.
@@ -226,7 +227,7 @@ where
                 headers: head.headers,
                 body: body.unwrap_or_default(),
             };
-            let reply = state.lock().unwrap().answer(&seen);
+            let reply = state.lock().answer(&seen);
             Ok::<_, Infallible>(response(&seen.method, reply))
         }
     });

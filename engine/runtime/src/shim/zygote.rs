@@ -11,8 +11,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
@@ -62,7 +62,7 @@ impl Zygote {
 
     /// Starts the zygote ahead of time, so that the first container does not wait for it.
     pub(super) fn warm_up(&self) -> io::Result<()> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if running.is_none() {
             *running = Some(self.start()?);
         }
@@ -108,7 +108,7 @@ impl Zygote {
                 "the path of the shim's directory is too long",
             ));
         }
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(zygote) = running.as_ref() {
             match send(&zygote.socket, &text, &control, &log) {
                 Err(error)

@@ -7,8 +7,8 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_proto::error::Failure;
 use shoal_proto::text::decode;
 
@@ -36,7 +36,7 @@ pub(super) fn reset(path: &Path, generated: &str) -> Result<(), Failure> {
 pub(super) fn update(path: &Path, generated: &str, edited: Edited) -> Result<(), Failure> {
     // Linked containers update each other's files. A half-written file would look like a change.
     static UPDATING: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one_at_a_time = UPDATING.lock();
 
     let copy = copy_of(path);
     let previous = match read(&copy) {

@@ -1,7 +1,8 @@
 //! Verifies the certificate of the node that a client connects to.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
@@ -41,11 +42,11 @@ pub(crate) struct Reason(Arc<Mutex<Option<TrustError>>>);
 
 impl Reason {
     pub(crate) fn take(&self) -> Option<TrustError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     fn refuse(&self, error: TrustError) -> rustls::Error {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
+        *self.0.lock() = Some(error.clone());
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
     }
 }

@@ -2,9 +2,10 @@
 
 use std::future::ready;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_agent::{Agent, AgentHandle};
 use shoal_manager::ManagerOptions;
 use shoal_node::address::Interfaces;
@@ -13,7 +14,6 @@ use shoal_proto::error::Failure;
 
 use crate::containers::Engine;
 use crate::disk::Disk;
-use crate::lock;
 use crate::network::Interface;
 
 #[derive(Debug)]
@@ -29,7 +29,8 @@ pub(super) struct SimulatedMachine {
 
 impl SimulatedMachine {
     pub(super) fn has_session(&self) -> bool {
-        lock(&self.agent)
+        self.agent
+            .lock()
             .as_ref()
             .is_some_and(|agent| agent.session().borrow().connected)
     }
@@ -57,7 +58,7 @@ impl Machine for SimulatedMachine {
         engine.set_address(start.data_path_addr);
         let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));
         start.tracker.spawn(agent.run(start.stop));
-        *lock(&self.agent) = Some(handle.clone());
+        *self.agent.lock() = Some(handle.clone());
         (handle, engine)
     }
 

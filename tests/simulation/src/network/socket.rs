@@ -10,7 +10,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 use super::{Content, Network, Socket};
-use crate::lock;
 
 /// Number of connections that may wait for a listener.
 const BACKLOG: usize = 128;
@@ -26,18 +25,18 @@ pub(crate) struct Interface {
 
 impl Interface {
     pub(crate) fn address(&self) -> Ipv4Addr {
-        lock(&self.network.0).addresses[self.host]
+        self.network.0.lock().addresses[self.host]
     }
 
     /// Gives the host an address that no host has had before.
     pub(crate) fn change_address(&self) {
-        let addr = &mut lock(&self.network.0).addresses[self.host];
+        let addr = &mut self.network.0.lock().addresses[self.host];
         *addr = Ipv4Addr::from_bits(addr.to_bits() + 20);
     }
 
     /// Breaks all connections of the host. Each other end notices this when it sends something.
     pub(crate) fn reset(&self) {
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         for socket in state
             .sockets
             .values_mut()
@@ -49,15 +48,15 @@ impl Interface {
 
     pub(crate) fn switch_off(&self) {
         self.reset();
-        lock(&self.network.0).silent.insert(self.host);
+        self.network.0.lock().silent.insert(self.host);
     }
 
     pub(crate) fn switch_on(&self) {
-        lock(&self.network.0).silent.remove(&self.host);
+        self.network.0.lock().silent.remove(&self.host);
     }
 
     pub(crate) fn socket_count(&self) -> usize {
-        let state = lock(&self.network.0);
+        let state = self.network.0.lock();
         state
             .sockets
             .values()
@@ -73,7 +72,7 @@ impl Interface {
         };
         let socket = Socket::new(self.host, (local, OUTGOING_PORT).into(), remote);
 
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         let id = state.next_socket;
         state.next_socket += 2;
         state.sockets.insert(id, socket);
@@ -96,7 +95,7 @@ impl SimulatedNetwork for Interface {
     }
 
     fn listen(&self, addr: SocketAddr) -> io::Result<(SocketAddr, Arrivals)> {
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         let key = (self.host, addr.port());
         if state
             .listeners
@@ -126,7 +125,7 @@ impl Stream {
         cx: &Context<'_>,
         attempt: impl FnOnce(&mut Socket) -> bool,
     ) -> Poll<io::Result<()>> {
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         let socket = state
             .sockets
             .get_mut(&self.id)
@@ -142,7 +141,7 @@ impl Stream {
     }
 
     fn send(&self, content: Content) -> io::Result<()> {
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         state.send(self.id, content);
         let error = state.sockets.get(&self.id).and_then(|socket| socket.error);
         error.map_or(Ok(()), |error| Err(error.into()))
@@ -188,7 +187,7 @@ impl AsyncWrite for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let mut state = lock(&self.network.0);
+        let mut state = self.network.0.lock();
         state.send(self.id, Content::Close);
         if let Some(socket) = state.sockets.get_mut(&self.id) {
             socket.is_dropped = true;

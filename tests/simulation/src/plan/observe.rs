@@ -1,17 +1,18 @@
 //! Applies the checks to the stores, containers and daemons during the whole run.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_manager_core::store::Store;
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use tokio::time::{sleep, timeout};
 
 use crate::checks::{Checks, Overlaps, Violation, check_daemons};
+use crate::clock;
 use crate::host::Host;
 use crate::world::World;
-use crate::{clock, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,7 +38,7 @@ async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Viola
         let store = manager.local();
         check_level(&host, &store)?;
         let mut changes = manager.changes();
-        lock(&checks).observe(host.number(), &store)?;
+        checks.lock().observe(host.number(), &store)?;
 
         // The handle would keep the files and connections of a stopped manager open.
         drop(manager);

@@ -5,9 +5,10 @@
 //! reads its first line, and gives up if it is not found. So the API remembers such tasks for a short time.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_manager_core::store::Store;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
@@ -25,7 +26,7 @@ type Named = VecDeque<(Instant, Arc<Task>)>;
 
 impl NamedTasks {
     fn recent(&self) -> MutexGuard<'_, Named> {
-        let mut named = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.0.lock();
         let old = named.partition_point(|(at, _)| at.elapsed() > MEMORY);
         named.drain(..old);
         named

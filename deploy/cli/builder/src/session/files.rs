@@ -9,10 +9,11 @@ mod walk;
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use shoal_buildkit::filesync::file_sync_server;
 use shoal_buildkit::fsutil::packet::PacketType;
 use shoal_buildkit::fsutil::{Packet, Stat};
@@ -232,10 +233,7 @@ impl Description {
 
     fn describe(&self, stat: Stat, content: Option<Content>) -> Result<(), Stop> {
         // The daemon can ask as soon as it has the description.
-        self.contents
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(content);
+        self.contents.lock().push(content);
         self.put(Packet {
             stat: Some(stat),
             ..packet(PacketType::PacketStat, 0)
@@ -259,7 +257,7 @@ impl Reader {
     fn run(self) {
         let mut buffer = vec![0; PART];
         loop {
-            let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+            let asked = self.asked.lock();
             let number = asked.recv();
             drop(asked);
             let Ok(number) = number else { return };
@@ -276,7 +274,7 @@ impl Reader {
         let unknown = || Status::invalid_argument(format!("no file has the number {number}"));
         let index = usize::try_from(number).map_err(|_| unknown())?;
         let content = {
-            let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut contents = self.contents.lock();
             contents.get_mut(index).and_then(Option::take)
         };
         match content.ok_or_else(unknown)? {

@@ -1,8 +1,7 @@
 //! An archive from standard input that is the build context.
 
-use std::sync::Mutex;
-
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use shoal_buildkit::upload::{BytesMessage, upload_server};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -29,7 +28,7 @@ impl Service {
     }
 
     fn take(&self, path: &str) -> Option<Upload> {
-        let mut upload = self.0.lock().ok()?;
+        let mut upload = self.0.lock();
         let name = path.trim_start_matches('/');
         upload.take_if(|upload| upload.name == name)
     }

@@ -24,7 +24,7 @@ struct Fake {
     /// Configurations by the name of the image.
     images: BTreeMap<String, String>,
     files: BTreeMap<String, String>,
-    warnings: std::sync::Mutex<Vec<crate::Warning>>,
+    warnings: parking_lot::Mutex<Vec<crate::Warning>>,
 }
 
 impl Host for Fake {
@@ -53,7 +53,7 @@ impl Host for Fake {
     }
 
     fn warn(&self, warning: crate::Warning) {
-        self.warnings.lock().unwrap().push(warning);
+        self.warnings.lock().push(warning);
     }
 }
 

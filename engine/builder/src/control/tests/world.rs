@@ -1,11 +1,12 @@
 //! [`World`]: a builder, and a worker whose processes only read their command.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use prost::Message;
 use shoal_buildkit::content::content_client::ContentClient;
 use shoal_buildkit::control::control_client::ControlClient;
@@ -98,7 +99,7 @@ impl World {
     }
 
     pub(crate) fn containers(&self) -> usize {
-        *self.worker.containers.lock().unwrap()
+        *self.worker.containers.lock()
     }
 }
 
@@ -126,7 +127,7 @@ impl Worker for FakeWorker {
         &self,
         _: ContainerRequest,
     ) -> BoxFuture<'_, Result<Arc<dyn WorkerContainer>, Failure>> {
-        *self.containers.lock().unwrap() += 1;
+        *self.containers.lock() += 1;
         let container: Arc<dyn WorkerContainer> = Arc::new(FakeContainer {
             containers: Arc::clone(&self.containers),
             sleeping: self.sleeping.clone(),
@@ -153,7 +154,7 @@ struct FakeContainer {
 
 impl Drop for FakeContainer {
     fn drop(&mut self) {
-        *self.containers.lock().unwrap() -= 1;
+        *self.containers.lock() -= 1;
     }
 }
 
@@ -245,7 +246,7 @@ impl WorkerProcess for FakeProcess {
                 let _sleeping = Sleeping(count.clone());
                 is_over.clone().wait_for(|is_over| *is_over).await.unwrap();
             }
-            let streams = self.streams.lock().unwrap().take();
+            let streams = self.streams.lock().take();
             match streams {
                 Some((input, output)) if self.is_frontend => frontend(input, output).await,
                 Some((mut input, mut output)) => {

@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shoal_engine_sys::fs::{self, Directory};
 use shoal_image::{Digest, ImageStore};
@@ -155,7 +156,7 @@ impl CacheMounts {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.0.mounts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.mounts.lock()
     }
 
     /// Returns the folder for a mount, and makes it if there is none. Waits while a folder that only one

@@ -1,8 +1,9 @@
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use shoal_image::{Digest, ImageStore, ImageStoreOptions};
 use shoal_kit::clock::SystemClock;
 use shoal_registry::{Registry, RegistryOptions};
@@ -65,7 +66,7 @@ impl Worker for WorkerHandle {
         &self,
         request: ContainerRequest,
     ) -> BoxFuture<'_, Result<Arc<dyn WorkerContainer>, Failure>> {
-        self.0.requests.lock().unwrap().push(request);
+        self.0.requests.lock().push(request);
         let container: Arc<dyn WorkerContainer> = Arc::new(FakeContainer(Arc::clone(&self.0)));
         async move { Ok(container) }.boxed()
     }
@@ -85,7 +86,7 @@ impl WorkerContainer for FakeContainer {
         mut process: ProcessRequest,
     ) -> BoxFuture<'_, Result<Arc<dyn WorkerProcess>, Failure>> {
         async move {
-            self.0.environments.lock().unwrap().push(process.meta.env);
+            self.0.environments.lock().push(process.meta.env);
             process.stdout.write_all(b"x").await.unwrap();
             let process: Arc<dyn WorkerProcess> = Arc::new(FakeProcess(Arc::clone(&self.0)));
             Ok(process)
@@ -328,12 +329,12 @@ async fn a_step_shows_its_output_and_returns_its_files() {
     assert_eq!(outputs, ["changed 1", "changed 0", "other"]);
 
     {
-        let environments = fixture.worker.environments.lock().unwrap();
+        let environments = fixture.worker.environments.lock();
         assert_eq!(
             environments[0],
             ["NO_PROXY=localhost", "no_proxy=localhost"]
         );
-        let requests = fixture.worker.requests.lock().unwrap();
+        let requests = fixture.worker.requests.lock();
         let targets = requests[0].mounts.iter().map(|mount| mount.target.as_str());
         assert_eq!(targets.collect::<Vec<_>>(), ["/src", "/", "/fixed", "/new"]);
     }
@@ -443,7 +444,7 @@ async fn a_missing_secret_is_named_unless_it_is_optional() {
     );
 
     fixture.run(step(true)).await.unwrap();
-    let requests = fixture.worker.requests.lock().unwrap();
+    let requests = fixture.worker.requests.lock();
     assert_eq!(requests[0].mounts.len(), 1);
 }
 
@@ -461,7 +462,7 @@ async fn cache_mounts_are_free_after_the_step() {
         .await
         .unwrap();
     {
-        let requests = fixture.worker.requests.lock().unwrap();
+        let requests = fixture.worker.requests.lock();
         assert!(matches!(
             requests[0].mounts[1].source,
             MountSource::Path { .. }
@@ -471,6 +472,6 @@ async fn cache_mounts_are_free_after_the_step() {
         fixture.context.services.cache_mounts.list()[0].is_in_use,
         "the worker has the lease"
     );
-    fixture.worker.requests.lock().unwrap().clear();
+    fixture.worker.requests.lock().clear();
     assert!(!fixture.context.services.cache_mounts.list()[0].is_in_use);
 }

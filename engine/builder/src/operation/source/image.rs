@@ -1,9 +1,10 @@
 //! Images of registries and of this node.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
 use shoal_image::platform::Platform;
@@ -141,7 +142,7 @@ impl KnownImage {
 
 impl FoundImages {
     fn get(&self, job: &Arc<Job>, name: &Reference, platform: &Platform) -> Option<FoundImage> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.retain(|known| known.job.strong_count() > 0);
         let found = known.iter().find(|known| {
             known.job.as_ptr() == Arc::as_ptr(job)
@@ -152,7 +153,7 @@ impl FoundImages {
     }
 
     fn add(&self, job: &Arc<Job>, name: Reference, platform: Platform, image: FoundImage) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.push(KnownImage {
             job: Arc::downgrade(job),
             name,

@@ -3,10 +3,10 @@
 //! A folder is received each time, because only the client knows whether it has changed. Its digest is the key,
 //! so later steps run again only after a real change.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_buildkit::control::VertexStatus;
 use shoal_buildkit::pb;
 use shoal_proto::boolean;
@@ -165,7 +165,7 @@ impl<'a> Transfer<'a> {
     }
 
     fn report(&self, bytes: u64) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.0 = bytes;
         let now = Instant::now();
         if state.1.is_none_or(|last| now - last >= REPORT_EVERY) {
@@ -175,7 +175,7 @@ impl<'a> Transfer<'a> {
     }
 
     fn finish(&self) {
-        let bytes = self.state.lock().unwrap_or_else(PoisonError::into_inner).0;
+        let bytes = self.state.lock().0;
         self.send(bytes, Some(self.context.job.progress.now()));
     }
 

@@ -6,9 +6,10 @@ use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use shoal_buildkit::fsutil::packet::PacketType;
 use shoal_buildkit::fsutil::{Packet, Stat};
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
@@ -96,7 +97,7 @@ impl FileSender {
                 }
             }
             let has_content = metadata.kind == FileKind::File && stat.linkname.is_empty();
-            self.files().push(has_content.then(|| path.clone()));
+            self.files.lock().push(has_content.then(|| path.clone()));
             if !send_stat(to_client, Some(stat)) {
                 return Ok(());
             }
@@ -109,10 +110,6 @@ impl FileSender {
         Ok(())
     }
 
-    fn files(&self) -> std::sync::MutexGuard<'_, Vec<Option<PathBuf>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends the content that a client asks for.
     pub(super) async fn send(
         &self,
@@ -120,7 +117,7 @@ impl FileSender {
         to_client: mpsc::Sender<Packet>,
     ) -> Result<(), BuildError> {
         let number = usize::try_from(id).unwrap_or(usize::MAX);
-        let path = self.files().get_mut(number).and_then(Option::take);
+        let path = self.files.lock().get_mut(number).and_then(Option::take);
         let path = path.ok_or_else(|| {
             BuildError::invalid("the build client asks for a file that does not exist")
         })?;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use shoal_buildkit::filesync::file_sync_server::{FileSync, FileSyncServer};
 use shoal_buildkit::fsutil::packet::PacketType;
 use shoal_buildkit::fsutil::{Packet, Stat};
@@ -70,12 +70,12 @@ impl Sender {
     }
 
     fn set(&self, files: &[Sent]) {
-        *self.files.lock().expect("lock") = files.to_vec();
+        *self.files.lock() = files.to_vec();
     }
 
     /// Returns the files that the client was asked for since the last call.
     fn asked(&self) -> Vec<String> {
-        let mut asked = std::mem::take(&mut *self.asked.lock().expect("lock"));
+        let mut asked = std::mem::take(&mut *self.asked.lock());
         asked.sort();
         asked
     }
@@ -105,8 +105,8 @@ impl FileSync for Sender {
         &self,
         request: Request<Streaming<Packet>>,
     ) -> Result<Response<Packets>, Status> {
-        *self.metadata.lock().expect("lock") = request.metadata().clone();
-        let files = self.files.lock().expect("lock").clone();
+        *self.metadata.lock() = request.metadata().clone();
+        let files = self.files.lock().clone();
         let (out, answers) = mpsc::unbounded_channel();
         for file in &files {
             let stat = Some(file.stat.clone());
@@ -126,7 +126,7 @@ impl FileSync for Sender {
                 }
                 let file = &files[request.id as usize];
                 let path = String::from_utf8_lossy(&file.stat.path).into_owned();
-                sender.asked.lock().expect("lock").push(path);
+                sender.asked.lock().push(path);
                 if sender.stalls {
                     continue;
                 }
@@ -366,7 +366,7 @@ async fn patterns_reach_the_client_in_any_language() {
     };
     let tree = client.session.folder(&services, request, &|_| ()).await;
     tree.expect("an empty folder");
-    let metadata = sender.metadata.lock().expect("lock").clone();
+    let metadata = sender.metadata.lock().clone();
     let all = |key: &str| -> Vec<String> {
         let values = metadata.get_all(key).into_iter();
         values
@@ -426,7 +426,7 @@ async fn a_client_that_leaves_in_the_middle_ends_the_transfer() {
         let services = Arc::clone(&services);
         tokio::spawn(async move { receive(&services, &session).await.map(drop) })
     };
-    while sender.asked.lock().expect("lock").is_empty() {
+    while sender.asked.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     client.client.abort();

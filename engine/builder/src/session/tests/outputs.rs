@@ -5,12 +5,12 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use shoal_buildkit::filesync::BytesMessage;
 use shoal_buildkit::filesync::file_send_server::{FileSend, FileSendServer};
 use shoal_buildkit::filesync::file_sync_server::{FileSync, FileSyncServer};
@@ -67,7 +67,7 @@ impl FileSend for Target {
         assert_eq!(text("exporter-md-image.name"), "a:1");
         let mut messages = request.into_inner();
         while let Some(message) = messages.message().await? {
-            let mut file = self.file.lock().expect("lock");
+            let mut file = self.file.lock();
             file.extend_from_slice(&message.data);
         }
         Ok(Response::new(futures::stream::empty().boxed()))
@@ -103,7 +103,7 @@ impl FileSync for Target {
             let mut missing = 0;
             let mut is_described = false;
             while let Ok(Some(packet)) = messages.message().await {
-                let mut files = target.files.lock().expect("lock");
+                let mut files = target.files.lock();
                 match (packet.r#type(), packet.stat) {
                     (PacketType::PacketStat, Some(stat)) => {
                         if kind(&stat) == Some(FileKind::File) && stat.linkname.is_empty() {
@@ -168,7 +168,7 @@ async fn archives_are_sent_whole_or_not_at_all() {
         .session
         .send_stream(3, &name, Box::pin(io::Cursor::new(content.clone())));
     sent.await.expect("sent");
-    assert_eq!(*target.file.lock().expect("lock"), content);
+    assert_eq!(*target.file.lock(), content);
 
     let damaged = client
         .session
@@ -225,7 +225,7 @@ async fn folders_arrive_with_links_and_strange_names() {
     let tree = tree_of(output);
     let sent = client.session.send_folder(&services, 3, &folder, &tree);
     sent.await.expect("sent");
-    let files = target.files.lock().expect("lock");
+    let files = target.files.lock();
     assert_eq!(files.len(), 2000 + 7 + 3);
     let file = |name: &'static [u8]| &files[&Bytes::from_static(name)];
     assert_eq!(file(b"d3/1333").1, b"1333");

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use shoal_buildkit::{control, pb};
 use shoal_image::{Digest, ImageStore, ImageStoreOptions, Workspace};
@@ -83,7 +84,7 @@ impl World {
         let files = files
             .iter()
             .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()));
-        let mut sources = self.fakes.sources.lock().unwrap();
+        let mut sources = self.fakes.sources.lock();
         sources.insert(source.to_owned(), files.collect());
     }
 
@@ -137,7 +138,7 @@ impl World {
 
     /// Returns the names of the steps that have run since the last call.
     pub(crate) fn take_runs(&self) -> Vec<String> {
-        let mut runs = std::mem::take(&mut *self.fakes.runs.lock().unwrap());
+        let mut runs = std::mem::take(&mut *self.fakes.runs.lock());
         runs.sort();
         runs
     }
@@ -175,7 +176,7 @@ impl Fakes {
     }
 
     pub(crate) fn files(&self, tree: &Tree) -> Files {
-        self.results.lock().unwrap()[&key::of_tree(tree)].clone()
+        self.results.lock()[&key::of_tree(tree)].clone()
     }
 
     /// Makes a layer with these files.
@@ -190,7 +191,7 @@ impl Fakes {
         shoal_engine_sys::fs::set_times(root, (1, 0)).unwrap();
         let tree = Tree::empty().with(Some(workspace.finish().unwrap()));
         let digest = key::of_tree(&tree);
-        self.results.lock().unwrap().insert(digest, files);
+        self.results.lock().insert(digest, files);
         tree
     }
 }
@@ -211,7 +212,7 @@ struct FakeContent {
 impl Source for FakeSource {
     fn resolve<'a>(&'a self, _: &'a StepContext) -> BoxFuture<'a, Result<Resolved, BuildError>> {
         Box::pin(async {
-            let files = self.fakes.sources.lock().unwrap()[&self.name].clone();
+            let files = self.fakes.sources.lock()[&self.name].clone();
             Ok(Resolved {
                 key: serde_json::to_vec(&files).unwrap(),
                 content: Box::new(FakeContent {
@@ -227,7 +228,7 @@ impl Source for FakeSource {
 impl Fetch for FakeContent {
     fn fetch<'a>(&'a self, context: &'a StepContext) -> BoxFuture<'a, Result<Tree, BuildError>> {
         Box::pin(async {
-            self.fakes.runs.lock().unwrap().push(self.name.clone());
+            self.fakes.runs.lock().push(self.name.clone());
             Ok(self
                 .fakes
                 .tree(&context.services.images, self.files.clone()))
@@ -270,7 +271,7 @@ struct Stopped<'a>(Option<&'a Fakes>);
 impl Drop for Stopped<'_> {
     fn drop(&mut self) {
         if let Some(fakes) = self.0 {
-            *fakes.stopped.lock().unwrap() += 1;
+            *fakes.stopped.lock() += 1;
         }
     }
 }
@@ -300,19 +301,19 @@ impl Operation for FakeOperation {
     ) -> BoxFuture<'a, Result<Vec<Tree>, BuildError>> {
         Box::pin(async move {
             let name = &self.words[0];
-            self.fakes.runs.lock().unwrap().push(name.clone());
+            self.fakes.runs.lock().push(name.clone());
             let mut stopped = Stopped(Some(&self.fakes));
             let vertex = context.vertex.to_string();
             context
                 .job
                 .progress
                 .log(&vertex, 1, format!("hello from {name}"));
-            let gate = self.fakes.gates.lock().unwrap().get(name).cloned();
+            let gate = self.fakes.gates.lock().get(name).cloned();
             if let Some(gate) = gate {
                 gate.acquire().await.unwrap().forget();
             }
             stopped.0 = None;
-            if self.fakes.broken.lock().unwrap().contains(name) {
+            if self.fakes.broken.lock().contains(name) {
                 return Err(BuildError::invalid(format!("{name} is broken")));
             }
             let inputs: Vec<_> = inputs.iter().map(|tree| self.fakes.files(tree)).collect();

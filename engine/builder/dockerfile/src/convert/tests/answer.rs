@@ -150,7 +150,7 @@ fn questions_are_described_and_others_refused() {
 fn findings(text: &str, options: &[(&str, &str)]) -> Vec<String> {
     let host = host();
     drop(run(request(text, options), &host));
-    let warnings = host.warnings.into_inner().unwrap();
+    let warnings = host.warnings.into_inner();
     warnings.into_iter().map(|warning| warning.detail).collect()
 }
 

@@ -60,7 +60,7 @@ fn only_the_classic_builder_names_unused_arguments() {
     let warnings = |options| {
         let host = host();
         run(request("FROM base\nARG USED\n", options), &host).unwrap();
-        let warnings = host.warnings.into_inner().unwrap();
+        let warnings = host.warnings.into_inner();
         Vec::from_iter(warnings.into_iter().map(|warning| warning.detail))
     };
     assert_eq!(

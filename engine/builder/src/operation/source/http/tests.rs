@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,7 +35,7 @@ impl Server {
                 }
                 let head = String::from_utf8(head).unwrap().to_lowercase();
                 let path = head.split(' ').nth(1).unwrap().to_owned();
-                let answer = known.lock().unwrap()[&path].clone();
+                let answer = known.lock()[&path].clone();
                 let is_known = head.contains("if-none-match: \"1\"")
                     && String::from_utf8_lossy(&answer).contains("\"1\"");
                 let answer = if is_known {
@@ -42,7 +43,7 @@ impl Server {
                 } else {
                     answer
                 };
-                seen.lock().unwrap().push(head);
+                seen.lock().push(head);
                 stream.write_all(&answer).await.unwrap();
             }
         });
@@ -60,7 +61,7 @@ impl Server {
             "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
         );
         let answer = [head.as_bytes(), body.as_ref()].concat();
-        self.answers.lock().unwrap().insert(path.to_owned(), answer);
+        self.answers.lock().insert(path.to_owned(), answer);
     }
 
     fn source(&self, path: &str, attributes: &[(&str, &str)]) -> HttpSource {
@@ -144,7 +145,7 @@ async fn an_unchanged_file_is_not_sent_again() {
     for _ in 0..2 {
         assert_eq!(get(&world, &source).await.unwrap().1, "one");
     }
-    assert!(server.heads.lock().unwrap()[1].contains("if-none-match: \"1\""));
+    assert!(server.heads.lock()[1].contains("if-none-match: \"1\""));
     server.set("/file", "etag: \"2\"\r\n", "two");
     assert_eq!(get(&world, &source).await.unwrap().1, "two");
 }
@@ -162,7 +163,7 @@ async fn the_time_of_a_file_does_not_decide_whether_it_has_changed() {
         );
         assert_eq!(get(&world, &source).await.unwrap().1, text);
     }
-    let heads = server.heads.lock().unwrap().concat();
+    let heads = server.heads.lock().concat();
     assert!(!heads.contains("if-modified-since"), "{heads}");
 }
 
@@ -174,7 +175,7 @@ async fn a_checksum_is_verified_and_saves_the_request() {
     let digest = Digest::of(b"text").to_string();
     let source = server.source("/file", &[("http.checksum", &digest)]);
     source.resolve(&world.context()).await.unwrap();
-    assert!(server.heads.lock().unwrap().is_empty());
+    assert!(server.heads.lock().is_empty());
     assert_eq!(get(&world, &source).await.unwrap().1, "text");
 
     let other = Digest::of(b"other").to_string();
@@ -194,7 +195,6 @@ async fn errors_name_the_url_without_its_password() {
     server
         .answers
         .lock()
-        .unwrap()
         .insert("/gone".to_owned(), missing.into());
     let mut source = server.source("/gone", &[]);
     source.url.set_username("me").unwrap();
@@ -219,14 +219,13 @@ async fn redirects_to_other_servers_get_no_credentials() {
     first
         .answers
         .lock()
-        .unwrap()
         .insert("/file".to_owned(), redirect.into());
     let mut source = first.source("/file", &[]);
     source.url.set_username("me").unwrap();
     source.url.set_password(Some("secret")).unwrap();
     assert_eq!(get(&world, &source).await.unwrap().1, "text");
-    assert!(first.heads.lock().unwrap()[0].contains("authorization: basic"));
-    assert!(!second.heads.lock().unwrap()[0].contains("authorization"));
+    assert!(first.heads.lock()[0].contains("authorization: basic"));
+    assert!(!second.heads.lock()[0].contains("authorization"));
 }
 
 #[tokio::test]
