@@ -1,5 +1,6 @@
 //! Stores the git commit and the build time in the binary, as the environment variables
-//! `SHOAL_GIT_COMMIT` and `SHOAL_BUILD_TIME` of the compiler.
+//! `SHOAL_GIT_COMMIT` and `SHOAL_BUILD_TIME` of the compiler. `SHOAL_RELEASE` is the version with
+//! the commit, as `--version` prints them.
 //!
 //! Cargo runs this script again after every commit and checkout. For builds from an archive and for
 //! reproducible builds, set `SHOAL_GIT_COMMIT` and `SOURCE_DATE_EPOCH` in the environment.
@@ -20,6 +21,11 @@ fn main() {
         .unwrap_or_default();
     let commit = commit.get(..SHOWN).unwrap_or(&commit);
     println!("cargo::rustc-env=SHOAL_GIT_COMMIT={commit}");
+    let version = env!("CARGO_PKG_VERSION");
+    match commit {
+        "" => println!("cargo::rustc-env=SHOAL_RELEASE={version}"),
+        _ => println!("cargo::rustc-env=SHOAL_RELEASE={version} ({commit})"),
+    }
     println!(
         "cargo::rustc-env=SHOAL_BUILD_TIME={}",
         build_time().unwrap_or_default()

@@ -24,9 +24,13 @@ Example:
     Registry(Box<RegistryArgs>),
 }
 
+fn grammar() -> Grammar {
+    Grammar::with(|command| Local::augment_subcommands(command).version(env!("SHOAL_RELEASE")))
+}
+
 /// Runs the command line and returns the exit code of the process.
 pub(crate) fn main(arguments: &[OsString]) -> i32 {
-    let grammar = Grammar::with(Local::augment_subcommands);
+    let grammar = grammar();
     let matches = match grammar.parse(arguments) {
         Ok(matches) => matches,
         Err(code) => return code,
@@ -71,6 +75,15 @@ async fn run(grammar: Grammar, matches: &ArgMatches) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_is_the_second_word_and_the_commit_follows() {
+        let line = grammar().command().render_version();
+        let mut words = line.split_whitespace();
+        assert_eq!(words.nth(1), Some(env!("CARGO_PKG_VERSION")));
+        let commit = words.next().unwrap_or("()");
+        assert_eq!(commit, concat!("(", env!("SHOAL_GIT_COMMIT"), ")"));
+    }
 
     #[test]
     fn the_whole_grammar_is_consistent_and_explained() {
