@@ -76,9 +76,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     let mut sides = Vec::new();
     for (lab, is_own) in [(&lab, true), (&peer, false)] {
         let socket = lab.socket("m1");
-        let Some(client) = BuildClient::find(&socket)? else {
-            return Ok(());
-        };
+        let client = BuildClient::find(&socket)?;
         let import = client.command(&["import", "-", image::NAME]);
         run_with_input(import, &image::busybox()?)?.ok()?;
         sides.push(Side {
@@ -105,7 +103,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     for (what, (ours, theirs)) in ROWS.iter().zip(ours.times.iter().zip(&theirs.times)) {
         let compare = |what: &str, times: fn(&Times) -> &Vec<f64>| {
             let [ours, theirs] = [ours, theirs].map(|side| median(times(side).clone()));
-            row(what, ours, theirs, "s");
+            row(what, ours, theirs);
         };
         compare(what, |times| &times.whole);
         if !ours.steps.is_empty() {

@@ -11,10 +11,19 @@ use crate::figures::{Docker, row, seconds};
 
 const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
 
+/// Arguments for a lab of dockerd. It needs the kernel module IPVS for virtual addresses, and a
+/// machine may lack that. So its tasks get no network, and it runs without rules and bridge.
+pub(crate) const PEER: [&str; 4] = [
+    "--engine",
+    "dockerd",
+    "--daemon-argument=--iptables=false",
+    "--daemon-argument=--bridge=none",
+];
+
 /// Makes DNS lookups on the hosts fail immediately instead of after a timeout of ten seconds.
 /// dockerd looks up the registry's address before it starts a task, even if the image exists
 /// locally.
-fn refuse_names(lab: &Lab) -> anyhow::Result<()> {
+pub(crate) fn refuse_names(lab: &Lab, hosts: &[&str]) -> anyhow::Result<()> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let servers = text
         .lines()
@@ -25,7 +34,7 @@ fn refuse_names(lab: &Lab) -> anyhow::Result<()> {
             .parse::<std::net::Ipv4Addr>()
             .is_ok_and(|ip| !ip.is_loopback())
     }) {
-        for host in HOSTS {
+        for host in hosts {
             lab.on(host, &["ip", "route", "replace", "unreachable", server])?
                 .ok()?;
         }
@@ -37,22 +46,13 @@ fn refuse_names(lab: &Lab) -> anyhow::Result<()> {
 pub(crate) fn measure() -> anyhow::Result<()> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
-    // dockerd needs the kernel module IPVS for virtual addresses, and a machine may lack it. The
-    // tasks of this benchmark need no network, so dockerd runs without firewall rules and without a
-    // bridge.
-    let peer_arguments = [
-        "--engine",
-        "dockerd",
-        "--daemon-argument=--iptables=false",
-        "--daemon-argument=--bridge=none",
-    ];
     for (name, arguments, figures) in [
         ("bench-deploy", &[][..], &mut ours),
-        ("peer-deploy", &peer_arguments[..], &mut theirs),
+        ("peer-deploy", &PEER[..], &mut theirs),
     ] {
         let lab = Lab::up_with(name, 1, 4, arguments)?;
         lab.load_image(&HOSTS)?;
-        refuse_names(&lab)?;
+        refuse_names(&lab, &HOSTS)?;
         figures.extend(deploy_on(&|args| lab.docker("m1", args))?);
         println!(
             "{name:<44} {:>9.3} s deployed, {:.3} s updated",
@@ -60,17 +60,11 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         );
         lab.down()?;
     }
-    row(
-        "100 replicas on 4 workers, all running",
-        ours[0],
-        theirs[0],
-        "s",
-    );
+    row("100 replicas on 4 workers, all running", ours[0], theirs[0]);
     row(
         "rolling update of 60 tasks, 10 at a time",
         ours[1],
         theirs[1],
-        "s",
     );
     Ok(())
 }

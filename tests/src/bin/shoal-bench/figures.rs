@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use shoal_tests::command::CommandOutput;
 use shoal_tests::wait::now;
 
@@ -13,11 +14,21 @@ pub(crate) fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-pub(crate) fn row(what: &str, ours: f64, peer: f64, unit: &str) {
-    println!(
-        "{what:<44} {ours:>9.3} {unit}   dockerd {peer:>9.3} {unit}   ratio {:>6.1}x",
-        peer / ours
-    );
+/// The seconds that Shoal and dockerd need for one job.
+pub(crate) struct Comparison {
+    pub(crate) what: String,
+    pub(crate) ours: f64,
+    pub(crate) peer: f64,
+}
+
+/// The comparisons that this run has printed.
+pub(crate) static COMPARISONS: Mutex<Vec<Comparison>> = Mutex::new(Vec::new());
+
+pub(crate) fn row(what: &str, ours: f64, peer: f64) {
+    let ratio = peer / ours;
+    println!("{what:<44} {ours:>9.3} s   dockerd {peer:>9.3} s   ratio {ratio:>6.1}x");
+    let what = what.to_owned();
+    COMPARISONS.lock().push(Comparison { what, ours, peer });
 }
 
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {

@@ -76,7 +76,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     }
     for ((what, _), [ours, theirs]) in steps.iter().zip(times) {
         if !what.is_empty() {
-            row(what, median(ours), median(theirs), "s");
+            row(what, median(ours), median(theirs));
         }
     }
     let name = format!("{LOCAL}/bench:large");

@@ -1,11 +1,12 @@
-//! Benchmarks of Shoal relative to Debian's dockerd. Both are measured alternately on the same
-//! machine.
+//! Benchmarks of Shoal relative to the dockerd in `PATH`. Both are measured alternately on the
+//! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
 //! [images] [spread] [builds] [crowded] [ports]`. The default is to run all benchmarks.
 
 mod agents;
 mod builds;
+mod chart;
 mod crowded;
 mod deploy;
 mod failover;
@@ -17,6 +18,9 @@ mod ports;
 mod spread;
 mod start;
 mod steps;
+
+use anyhow::Context;
+use shoal_tests::command::run;
 
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
@@ -36,6 +40,9 @@ const GROUPS: [Group; 12] = [
     ("ports", ports::measure),
 ];
 
+/// The benchmarks whose comparisons the chart shows.
+const CHARTED: [&str; 3] = ["start", "deploy", "failover"];
+
 fn main() -> anyhow::Result<()> {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     if wanted == ["floor"] {
@@ -49,11 +56,37 @@ fn main() -> anyhow::Result<()> {
             names.join(", ")
         );
     }
+
+    let peer = peer()?;
+    println!("the peer is {peer}");
+    let mut charted = Vec::new();
     for (name, measure) in GROUPS {
         if wanted.is_empty() || wanted.iter().any(|word| word == name) {
             println!("-- {name}");
             measure()?;
+            let comparisons = std::mem::take(&mut *figures::COMPARISONS.lock());
+            if CHARTED.contains(&name) {
+                charted.extend(comparisons);
+            }
         }
     }
+
+    if let Ok(path) = std::env::var("SHOAL_CHART")
+        && !charted.is_empty()
+    {
+        std::fs::write(&path, chart::draw(&charted, &peer))
+            .with_context(|| format!("cannot write {path}"))?;
+        println!("the chart is {path}");
+    }
     Ok(())
+}
+
+/// Returns the name and version of the peer, such as `dockerd 28.5.2`.
+fn peer() -> anyhow::Result<String> {
+    let line = run("dockerd", &["--version"])?.ok()?;
+    let version = line.split([' ', ',', '+']).nth(2);
+    Ok(format!(
+        "dockerd {}",
+        version.context("dockerd names no version")?
+    ))
 }

@@ -40,7 +40,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
             }
         }
         let [shoal, dockerd, floor] = times.map(median);
-        row(load.0, shoal, dockerd, "s");
+        row(load.0, shoal, dockerd);
         println!("{:<44} {floor:>9.3} s", "  without a relay");
     }
     lab.down()?;

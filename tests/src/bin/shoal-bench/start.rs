@@ -53,7 +53,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
             a.push(time(&ours, args)?);
             b.push(time(&theirs, args)?);
         }
-        row(what, median(a), median(b), "s");
+        row(what, median(a), median(b));
     }
     let mut a = Vec::new();
     let mut b = Vec::new();
@@ -65,7 +65,6 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         "exec true over the API, without the CLI",
         median(a),
         median(b),
-        "s",
     );
     let mut a = Vec::new();
     let mut b = Vec::new();
@@ -77,7 +76,6 @@ pub(crate) fn measure() -> anyhow::Result<()> {
         "50 containers started at once over the API",
         median(a),
         median(b),
-        "s",
     );
     lab.down()?;
     peer.down()
