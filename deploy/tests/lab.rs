@@ -1,19 +1,11 @@
 //! Tests the command `shoal lab`: starts labs, disconnects hosts, kills daemons, and checks that
 //! `lab down` leaves nothing on the machine, even if parts of the lab are missing.
 //!
-//! The tests need root and run only if `SHOAL_LIVE` is `1`, which `tests/run live` sets. With
-//! `SHOAL_LAB_ENGINE=dockerd`, the hosts of the labs run dockerd instead of Shoal.
+//! The tests need root. With `SHOAL_LAB_ENGINE=dockerd`, the hosts of the labs run dockerd instead
+//! of Shoal.
 
 use std::path::Path;
 use std::process::{Command, Output};
-
-fn live() -> bool {
-    let live = std::env::var("SHOAL_LIVE").is_ok_and(|value| value == "1");
-    if !live {
-        eprintln!("SKIPPED: live test; use ./tests/run live");
-    }
-    live
-}
 
 #[expect(
     clippy::disallowed_methods,
@@ -135,9 +127,6 @@ fn cgroup_roots() -> Vec<String> {
 
 #[test]
 fn hosts_can_be_disconnected_killed_and_added() {
-    if !live() {
-        return;
-    }
     let lab = Lab::up("test-life", "--managers 1 --workers 1");
     assert_eq!(lab.ok("run", "w1 -- hostname").trim(), "w1");
     assert_eq!(lab.run("run", "m1 -- false").status.code(), Some(1));
@@ -183,9 +172,6 @@ fn hosts_can_be_disconnected_killed_and_added() {
 
 #[test]
 fn a_damaged_lab_is_removed_completely() {
-    if !live() {
-        return;
-    }
     let lab = Lab::up("test-half", "--managers 1 --workers 1");
     // Unmount a network namespace, damage the description of the lab, and add an unknown cgroup.
     output("umount", "/run/shoal-lab/test-half/ns/test-half-w1");
@@ -201,9 +187,6 @@ fn a_damaged_lab_is_removed_completely() {
 
 #[test]
 fn missing_labs_and_invalid_options_are_refused() {
-    if !live() {
-        return;
-    }
     for words in [
         "lab status --name test-absent",
         "lab cut --name test-absent w1",

@@ -2,9 +2,7 @@
 //! own with a busybox image.
 //!
 //! The engine starts this program again as the shim of each container (`<program> shim ...`) and as
-//! the network companion, so the standard test harness cannot be used. The program has a small
-//! harness of its own: `container [filter...]` runs the tests whose names contain a filter, and
-//! `--list` prints all names.
+//! the network companion, so the standard test harness cannot be used.
 
 #![expect(
     clippy::unwrap_used,

@@ -31,18 +31,19 @@ pub struct BuildClient {
 }
 
 impl BuildClient {
-    /// Returns the client for the daemon at `host`, such as `unix:///run/docker.sock`. Returns `None` if
-    /// `SHOAL_BUILD_CLIENTS` does not name the folder with the programs, which `tests/run` installs.
+    /// Returns the client for the daemon at `host`, such as `unix:///run/docker.sock`.
     ///
     /// # Errors
-    /// Fails if the folder for the client's settings cannot be made.
-    pub fn find(host: &str) -> anyhow::Result<Option<Self>> {
-        let Some(folder) = std::env::var_os("SHOAL_BUILD_CLIENTS").map(PathBuf::from) else {
-            eprintln!(
-                "SKIPPED: no build clients; use ./tests/run live on a machine with micromamba"
-            );
-            return Ok(None);
-        };
+    /// Fails if `SHOAL_BUILD_CLIENTS` does not name the folder with the programs, which `tests/run`
+    /// installs, or if the folder for the client's settings cannot be made.
+    pub fn find(host: &str) -> anyhow::Result<Self> {
+        let folder = std::env::var_os("SHOAL_BUILD_CLIENTS").map(PathBuf::from);
+        let folder =
+            folder.context("no build clients: ./tests/run installs them with micromamba")?;
+        // Tests that start at the same time would otherwise see half of the settings.
+        let turn = std::fs::File::open(&folder)?;
+        turn.lock()?;
+
         let plugins = folder.join("config/cli-plugins");
         std::fs::create_dir_all(&plugins)?;
         let programs = folder.join("bin");
@@ -64,7 +65,7 @@ impl BuildClient {
         }
         std::fs::set_permissions(&buildx, Permissions::from_mode(0o755))?;
         let host = host.to_owned();
-        Ok(Some(Self { folder, host }))
+        Ok(Self { folder, host })
     }
 
     /// Prepares a command of the docker CLI.

@@ -17,16 +17,6 @@ pub fn binary() -> String {
     })
 }
 
-/// Returns whether tests that need root and a built binary should run. `tests/run live` enables
-/// them.
-pub fn live() -> bool {
-    let live = std::env::var("SHOAL_LIVE").is_ok_and(|value| value == "1");
-    if !live {
-        eprintln!("SKIPPED: live test; use ./tests/run live");
-    }
-    live
-}
-
 /// Several hosts on this machine, each with its own daemon.
 #[derive(Debug)]
 pub struct Lab {

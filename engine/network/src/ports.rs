@@ -415,11 +415,6 @@ mod tests {
 
     #[test]
     fn every_address_is_of_both_versions() {
-        if std::net::TcpListener::bind("[::1]:0").is_err() {
-            eprintln!("SKIPPED: this host has no IPv6");
-            return;
-        }
-
         let mut table = PortTable::default();
         let port = free_port();
         let shown = |ports: &[PublishedPort]| -> Vec<String> {

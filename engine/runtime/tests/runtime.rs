@@ -1,10 +1,8 @@
 //! Conformance tests: real containers, with the built-in runtime and with runc. Both must behave
 //! alike.
 //!
-//! The tests run as root; without root, they are skipped. The test program is also the shim: it
-//! executes itself again. It has a `main` function of its own, because a shim must start before any
-//! thread exists and libtest starts threads. The options `--list` and `--exact` work as with
-//! libtest.
+//! The tests need root. The test program is also the shim: it executes itself again. It has a
+//! `main` function of its own, because a shim must start before any thread exists.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(
@@ -13,7 +11,8 @@
 )]
 
 use std::ffi::OsString;
-use std::panic::AssertUnwindSafe;
+
+use libtest_mimic::{Arguments, Trial};
 
 mod runtime {
     pub(crate) mod attach;
@@ -30,17 +29,18 @@ mod runtime {
     pub(crate) mod sandbox;
 }
 
-use runtime::sandbox::{Backend, Sandbox, patience};
+use runtime::sandbox::{Backend, patience};
 
 /// Name and function of a test. The function gets the runtime that it must use.
 type Test = (&'static str, fn(Backend));
 
-/// A test together with a runtime.
-struct Case {
-    name: String,
-    backend: Backend,
-    test: fn(Backend),
-}
+/// Tests that do not apply to runc.
+const BUILTIN_TESTS: [&[Test]; 4] = [
+    runtime::isolation::BUILTIN_TESTS,
+    runtime::exec::BUILTIN_TESTS,
+    runtime::process::BUILTIN_TESTS,
+    runtime::attack::process::BUILTIN_TESTS,
+];
 
 fn tests() -> Vec<Test> {
     let mut tests: Vec<Test> = Vec::new();
@@ -78,87 +78,28 @@ fn main() {
         return runtime::bench::run(count.unwrap_or(50));
     }
 
-    let mut cases = all_cases();
-    if words.contains(&"--list") {
-        if !words.contains(&"--ignored") {
-            cases
-                .iter()
-                .for_each(|case| println!("{}: test", case.name));
-        }
-        return;
+    let mut trials = Vec::new();
+    for test in tests() {
+        trials.extend(Backend::ALL.map(|backend| trial(test, backend)));
     }
-    cases.retain(|case| is_selected(&case.name, &words));
-    std::process::exit(i32::from(!run(cases)));
-}
-
-fn all_cases() -> Vec<Case> {
-    let mut cases = Vec::new();
-    for (name, test) in tests() {
-        for backend in Backend::ALL {
-            cases.push(Case {
-                name: format!("{}::{name}", backend.name()),
-                backend,
-                test,
-            });
-        }
+    for test in BUILTIN_TESTS.concat() {
+        trials.push(trial(test, Backend::Builtin));
     }
-    cases
+
+    let mut arguments = Arguments::from_args();
+    // Some tests inspect or change the state of the whole process.
+    arguments.test_threads = Some(1);
+    libtest_mimic::run(&arguments, trials).exit();
 }
 
-/// Returns whether the command line selects the test with this name.
-fn is_selected(name: &str, words: &[&str]) -> bool {
-    let is_exact = words.contains(&"--exact");
-    let mut filters = words
-        .iter()
-        .filter(|word| !word.starts_with("--"))
-        .peekable();
-    filters.peek().is_none()
-        || filters.any(|filter| {
-            if is_exact {
-                name == *filter
-            } else {
-                name.contains(filter)
-            }
-        })
-}
-
-/// Runs the tests one after the other, each for at most a minute, times the
-/// patience. Returns whether all have passed.
-fn run(cases: Vec<Case>) -> bool {
-    let mut failed = Vec::new();
-    let count = cases.len();
-    for Case {
-        name,
-        backend,
-        test,
-    } in cases
-    {
-        if !Sandbox::is_possible(backend) {
-            println!("test {name} ... skipped: needs root, busybox and the runtime");
-            continue;
-        }
-        let begun = tokio::time::Instant::now();
-        let (sender, receiver) = std::sync::mpsc::channel();
+/// Runs the test on a thread of its own, so that a test that hangs fails after a minute.
+fn trial((name, test): Test, backend: Backend) -> Trial {
+    Trial::test(format!("{}::{name}", backend.name()), move || {
+        let (sender, passed) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
-            let result = std::panic::catch_unwind(AssertUnwindSafe(|| test(backend)));
-            let _ = sender.send(result.is_ok());
+            test(backend);
+            sender.send(())
         });
-        let passed = receiver.recv_timeout(patience(60)).unwrap_or(false);
-        println!(
-            "test {name} ... {} ({} ms)",
-            if passed { "ok" } else { "FAILED" },
-            begun.elapsed().as_millis()
-        );
-        if !passed {
-            failed.push(name);
-        }
-    }
-    println!(
-        "\ntest result: {}. {} passed; {} failed",
-        if failed.is_empty() { "ok" } else { "FAILED" },
-        count - failed.len(),
-        failed.len()
-    );
-    failed.iter().for_each(|name| println!("    {name}"));
-    failed.is_empty()
+        Ok(passed.recv_timeout(patience(60))?)
+    })
 }

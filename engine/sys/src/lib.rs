@@ -33,16 +33,3 @@ pub mod scheduling;
 pub mod signal;
 pub mod socket;
 pub mod user_namespace;
-
-#[cfg(test)]
-mod testing {
-    /// Returns whether the test runs as root. Otherwise prints that the test is skipped.
-    pub(crate) fn root() -> bool {
-        let is = rustix::process::geteuid().is_root();
-        if !is {
-            eprintln!("SKIPPED: needs root");
-        }
-
-        is
-    }
-}

@@ -445,10 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_layers_are_mounted_on_old_kernels() {
-        if std::env::var_os("SHOAL_LIVE").is_none_or(|live| live == "0") {
-            return;
-        }
+    fn as_root_many_layers_are_mounted_on_old_kernels() {
         let host = tempfile::tempdir().expect("folder");
         let names: Vec<_> = (0..40).map(|number| format!("layer-{number}")).collect();
         for name in &names {

@@ -215,14 +215,9 @@ pub fn read_setting(name: &str) -> io::Result<String> {
 mod tests {
     use super::*;
     use crate::netlink::{Family, NetlinkSocket, link};
-    use crate::testing::root;
 
     #[test]
-    fn a_new_namespace_is_another_one_and_the_caller_stays_where_it_is() {
-        if !root() {
-            return;
-        }
-
+    fn as_root_a_new_namespace_is_another_one_and_the_caller_stays_where_it_is() {
         let before = Namespace::current().unwrap().identity().unwrap();
         let (namespace, links) = Namespace::create(|| {
             link::list(&mut NetlinkSocket::open(Family::Route).unwrap())
@@ -243,11 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_namespace_can_be_opened_until_it_is_unbound() {
-        if !root() {
-            return;
-        }
-
+    fn as_root_a_bound_namespace_can_be_opened_until_it_is_unbound() {
         let folder = std::env::temp_dir().join(format!("shoal-netns-test-{}", std::process::id()));
         prepare_folder(&folder).unwrap();
         prepare_folder(&folder).unwrap();

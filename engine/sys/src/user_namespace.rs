@@ -335,7 +335,6 @@ mod tests {
     use std::os::fd::FromRawFd;
 
     use super::*;
-    use crate::testing::root;
 
     const MAPS: Maps<'static> = Maps {
         uids: "0 300000 1000\n",
@@ -343,11 +342,7 @@ mod tests {
     };
 
     #[test]
-    fn a_namespace_is_kept_by_a_path_and_owns_networks() {
-        if !root() {
-            return;
-        }
-
+    fn as_root_a_namespace_is_kept_by_a_path_and_owns_networks() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("user");
         let (user, network) = UserNamespace::create_with_network(MAPS).unwrap();
@@ -374,11 +369,7 @@ mod tests {
     /// Creating user namespaces must work while other threads run and start child processes,
     /// because the child shares the memory of this process.
     #[test]
-    fn many_are_made_at_once_and_leave_this_process_as_it_was() {
-        if !root() {
-            return;
-        }
-
+    fn as_root_many_are_made_at_once_and_leave_this_process_as_it_was() {
         let dumpable = || rustix::process::dumpable_behavior().unwrap();
         let before = dumpable();
         let work = |number: usize| {
@@ -409,18 +400,16 @@ mod tests {
     }
 
     #[test]
-    fn maps_that_are_none_are_refused() {
-        if root() {
-            UserNamespace::create(Maps {
-                uids: "0 1 0\n",
-                gids: "0 1 1\n",
-            })
-            .unwrap_err();
-            UserNamespace::create(Maps {
-                uids: "nonsense",
-                gids: "0 1 1\n",
-            })
-            .unwrap_err();
-        }
+    fn as_root_maps_that_are_none_are_refused() {
+        UserNamespace::create(Maps {
+            uids: "0 1 0\n",
+            gids: "0 1 1\n",
+        })
+        .unwrap_err();
+        UserNamespace::create(Maps {
+            uids: "nonsense",
+            gids: "0 1 1\n",
+        })
+        .unwrap_err();
     }
 }

@@ -20,15 +20,6 @@ use shoal_engine_sys::nft::{
     Verified, foreign,
 };
 
-fn root() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        eprintln!("SKIPPED: needs root");
-    }
-
-    root
-}
-
 #[expect(clippy::disallowed_methods, reason = "a test runs nft as an oracle")]
 fn start_nft(args: &[&str]) -> Child {
     std::process::Command::new("nft")
@@ -309,10 +300,6 @@ fn networks(ruleset: &mut Ruleset) {
 
 #[test]
 fn the_kernel_reads_both_forms_alike() {
-    if !root() {
-        return;
-    }
-
     let ruleset = everything();
     let (_, text) = Namespace::create(|| {
         nft(&["-f", "-"], &ruleset.to_text("shoal"));
@@ -382,10 +369,6 @@ fn variants() -> Vec<Ruleset> {
 
 #[test]
 fn every_change_leads_to_what_a_fresh_load_gives() {
-    if !root() {
-        return;
-    }
-
     let variants = variants();
     let fresh: Vec<_> = variants
         .iter()
@@ -424,10 +407,6 @@ fn every_change_leads_to_what_a_fresh_load_gives() {
 
 #[test]
 fn tampering_is_found_and_undone_and_strangers_are_left_alone() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
         table.apply(&everything()).unwrap();
@@ -477,10 +456,6 @@ fn tampering_is_found_and_undone_and_strangers_are_left_alone() {
 
 #[test]
 fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         nft(
             &["-f", "-"],
@@ -532,10 +507,6 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
 
 #[test]
 fn rules_of_new_links_follow_the_changes_of_other_programs() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         let chain = "table ip filter { chain FORWARD { \
                      type filter hook forward priority 0; reject; }; }";
@@ -566,10 +537,6 @@ fn rules_of_new_links_follow_the_changes_of_other_programs() {
 
 #[test]
 fn a_table_that_is_created_again_has_another_number() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         let mut socket = NetlinkSocket::open(Family::Netfilter).unwrap();
         let mut number = || foreign::table_handle(&mut socket, "firewalld").unwrap();
@@ -590,9 +557,6 @@ fn a_table_that_is_created_again_has_another_number() {
 
 #[test]
 fn a_chain_that_cannot_be_changed_does_not_keep_others_from_it() {
-    if !root() {
-        return;
-    }
     Namespace::create(|| {
         let mut socket = NetlinkSocket::open(Family::Netfilter).unwrap();
         foreign::drop_forwarded(&mut socket).unwrap();
@@ -632,10 +596,6 @@ fn a_port_number_belongs_to_one_socket() {
 
 #[test]
 fn links_of_a_group_are_removed_together() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         let mut socket = NetlinkSocket::open(Family::Route).unwrap();
         for (name, group) in [("a", 77), ("b", 77), ("c", 78)] {
@@ -660,10 +620,6 @@ fn links_of_a_group_are_removed_together() {
 
 #[test]
 fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
-    if !root() {
-        return;
-    }
-
     let (inner, ()) = Namespace::create(|| ()).unwrap();
     let (_outer, ()) = Namespace::create(|| {
         let mut socket = NetlinkSocket::open(Family::Route).unwrap();
@@ -818,10 +774,6 @@ fn socket_on(name: &str, addr: &str) -> UdpSocket {
 
 #[test]
 fn a_second_sender_with_the_same_mac_does_not_take_the_entry_of_a_port() {
-    if !root() {
-        return;
-    }
-
     Namespace::create(|| {
         let mut route = NetlinkSocket::open(Family::Route).unwrap();
         let create = link::create_bridge("br0", Some([2, 0x42, 10, 0, 0, 1]), 1500, 77);

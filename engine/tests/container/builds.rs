@@ -402,9 +402,6 @@ pub(crate) async fn sockets_lead_to_the_client(host: Host) -> Host {
 
 pub(crate) async fn steps_have_mapped_users(host: Host) -> Host {
     let host = super::remap::remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
     let engine = &host.engine;
     let mut tree = image(engine);
     for _ in 0..2 {

@@ -229,10 +229,6 @@ pub(crate) async fn a_volume_shows_what_the_host_mounts_in_it_later(host: Host) 
 
 pub(crate) async fn a_slice_as_parent_has_the_limits_of_its_unit(host: Host) -> Host {
     let units = Path::new("/run/systemd/system");
-    if !units.exists() || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        eprintln!("SKIPPED: slices need systemd and cgroup v2; `tests/run vm` has both");
-        return host;
-    }
     let systemctl = |words: &[&str]| {
         let mut command = shoal_engine_sys::process::command(Path::new("/bin/systemctl"));
         assert!(command.args(words).status().unwrap().success());

@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -234,10 +233,6 @@ pub(crate) async fn exporters_see_the_devices_of_the_host(host: Host) -> Host {
 /// As systemd and dockerd do in a container, the first process moves to a cgroup of its own, and enables
 /// a controller. The kernel then refuses processes in the container's cgroup.
 pub(crate) async fn execs_enter_containers_with_cgroups_of_their_own(host: Host) -> Host {
-    if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        eprintln!("skipped: needs cgroup v2, see 'tests/run vm'");
-        return host;
-    }
     let script = "cd /sys/fs/cgroup && mkdir init && echo 0 > init/cgroup.procs && \
         until echo +memory > cgroup.subtree_control; do sleep 0.1; done 2>/dev/null && \
         echo nested && exec sleep 1000";

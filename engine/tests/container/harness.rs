@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use libtest_mimic::{Arguments, Failed, Trial};
 use shoal_engine::container::{LogOptions, OutputKind, RemoveOptions, WaitCondition};
 use shoal_engine::image::ImportRequest;
 use shoal_engine::model::{
@@ -180,6 +181,7 @@ const TESTS: &[(&str, Test)] = tests![
     attack::helpers_of_an_image_are_never_run,
     attack::no_socket_of_the_engine_is_reached,
     attack::what_climbs_injects_or_overflows_does_not_start,
+    remap::only_old_kernels_refuse_the_option,
     remap::root_is_nobody_on_the_host,
     remap::files_on_disk_have_mapped_owners,
     remap::archives_have_the_containers_owners,
@@ -492,19 +494,10 @@ pub(crate) fn busybox() -> Vec<u8> {
 
 /// Runs the tests that the command line selects.
 pub(crate) fn run() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if words.iter().any(|word| word == "--list") {
-        TESTS.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    if !rustix::process::geteuid().is_root() {
-        println!(
-            "SKIPPED: container tests need root; none of the {} tests was run",
-            TESTS.len()
-        );
-        return ExitCode::SUCCESS;
-    }
-    if std::env::var_os("SHOAL_TEST_NAMESPACE").is_none() {
+    let mut arguments = Arguments::from_args();
+    // The tests of one process share its namespaces and its cgroup.
+    arguments.test_threads = Some(1);
+    if !arguments.list && std::env::var_os("SHOAL_TEST_NAMESPACE").is_none() {
         return enter_namespace();
     }
     if let Ok(level) = std::env::var("SHOAL_TEST_LOG") {
@@ -518,45 +511,18 @@ pub(crate) fn run() -> ExitCode {
     }
     FIRST_LIMIT
         .get_or_init(|| rustix::process::getrlimit(rustix::process::Resource::Nofile).current);
-    let exact = words.iter().any(|word| word == "--exact");
-    let filters: Vec<_> = words.iter().filter(|word| !word.starts_with('-')).collect();
-    let chosen = |name: &str| {
-        filters.is_empty()
-            || filters.iter().any(|filter| {
-                if exact {
-                    name == filter.as_str()
-                } else {
-                    name.contains(filter.as_str())
-                }
-            })
-    };
-    let mut failed = Vec::new();
-    let mut passed = 0;
-    for (name, test) in TESTS.iter().filter(|(name, _)| chosen(name)) {
-        let started = tokio::time::Instant::now();
-        let outcome = std::panic::catch_unwind(|| one(*test));
-        let took = started.elapsed().as_millis();
-        match outcome {
-            Ok(()) => {
-                passed += 1;
-                println!("test {name} ... ok ({took} ms)");
-            }
-            Err(_) => {
-                end_what_is_left();
-                println!("test {name} ... FAILED ({took} ms)");
-                failed.push(*name);
-            }
-        }
-    }
-    println!(
-        "test result: {passed} passed; {} failed: {failed:?}",
-        failed.len()
-    );
-    if failed.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+
+    let trials = TESTS.iter().map(|&(name, test)| trial(name, test));
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+}
+
+fn trial(name: &str, test: Test) -> Trial {
+    Trial::test(name, move || {
+        std::panic::catch_unwind(|| one(test)).map_err(|_| {
+            end_what_is_left();
+            Failed::without_message()
+        })
+    })
 }
 
 /// Runs this program again in a new network and mount namespace.

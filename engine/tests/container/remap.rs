@@ -33,11 +33,15 @@ fn map() -> IdMap {
     }
 }
 
-/// Opens the engine again with `--userns-remap`. Kernels before Linux 6.15 cannot do that. There, the
-/// engine must refuse the option, and is opened without it.
+/// Opens the engine again with `--userns-remap`, which needs Linux 6.15.
 pub(crate) async fn remapped(mut host: Host) -> Host {
     host.options.remap = Some(map());
     host.options.runtimes.insert("runc".to_owned(), RUNC.into());
+    host.reopen().await
+}
+
+pub(crate) async fn only_old_kernels_refuse_the_option(mut host: Host) -> Host {
+    host.options.remap = Some(map());
     if kernel() >= (6, 15) {
         return host.reopen().await;
     }
@@ -83,10 +87,6 @@ fn runtimes() -> Vec<&'static str> {
 /// Root in a container has no rights on the host's files beyond those of the mapped user.
 pub(crate) async fn root_is_nobody_on_the_host(host: Host) -> Host {
     let host = remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
-
     let shared = host.folder.path().join("shared");
     std::fs::create_dir(&shared).unwrap();
     std::fs::set_permissions(&shared, Permissions::from_mode(0o777)).unwrap();
@@ -186,10 +186,6 @@ pub(crate) async fn root_is_nobody_on_the_host(host: Host) -> Host {
 /// Files on the disk belong to the mapped users, and other users of the host cannot read them.
 pub(crate) async fn files_on_disk_have_mapped_owners(host: Host) -> Host {
     let host = remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
-
     let new = host.folder.path().join("new/data");
     let bind = binds(&[format!("{}:/data", new.display())]);
     assert_eq!(host.run(&["touch", "/data/file"], bind).await.0, 0);
@@ -289,10 +285,6 @@ async fn owners(stream: ByteStream) -> Vec<(String, u64, u64)> {
 /// Archives, changes and committed images use the ids that the container sees.
 pub(crate) async fn archives_have_the_containers_owners(host: Host) -> Host {
     let host = remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
-
     let containers = host.engine.containers();
     let id = host.start("", &["sleep", "1000"]).await;
     host.exec(&id, "echo x > /tmp/x; busybox chown 5:6 /tmp/x")
@@ -387,10 +379,6 @@ pub(crate) async fn archives_have_the_containers_owners(host: Host) -> Host {
 /// `--userns=host` permits them.
 pub(crate) async fn the_hosts_namespaces_need_the_hosts_users(host: Host) -> Host {
     let host = remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
-
     let containers = host.engine.containers();
     let mode = |network: &str, pid: &str, privileged, userns: &str| HostConfig {
         network_mode: network.to_owned(),
@@ -467,10 +455,6 @@ pub(crate) async fn the_hosts_namespaces_need_the_hosts_users(host: Host) -> Hos
 /// daemon restarts.
 pub(crate) async fn namespaces_are_shared_and_survive(host: Host) -> Host {
     let host = remapped(host).await;
-    if host.options.remap.is_none() {
-        return host;
-    }
-
     let config = HostConfig {
         ipc_mode: "shareable".to_owned(),
         ..HostConfig::default()

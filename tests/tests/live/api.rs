@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use shoal_tests::command::{CommandOutput, command, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait;
 
@@ -77,9 +77,6 @@ fn contains(text: &str, part: &str) -> anyhow::Result<()> {
 
 #[test]
 fn both_clis_drive_containers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api", 1, 0)?;
     lab.load_image(&["m1"])?;
     for (number, program) in clis().into_iter().enumerate() {
@@ -139,9 +136,6 @@ fn both_clis_drive_containers() -> anyhow::Result<()> {
 
 #[test]
 fn both_clis_handle_images_volumes_and_networks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-objects", 1, 0)?;
     lab.load_image(&["m1"])?;
     let registry = Registry::start(&lab, "m1", LOCAL, &[])?;
@@ -198,9 +192,6 @@ fn both_clis_handle_images_volumes_and_networks() -> anyhow::Result<()> {
 
 #[test]
 fn bad_requests_get_clear_answers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-bad", 1, 0)?;
     let get = |path: &str| {
         raw(
@@ -251,9 +242,6 @@ fn bad_requests_get_clear_answers() -> anyhow::Result<()> {
 /// docker-py send such an update.
 #[test]
 fn a_new_cluster_does_not_change_its_first_node_afterwards() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-new", 1, 0)?;
     for _ in 0..3 {
         lab.ok("m1", "swarm leave --force")?;
@@ -276,9 +264,6 @@ fn a_new_cluster_does_not_change_its_first_node_afterwards() -> anyhow::Result<(
 
 #[test]
 fn networks_have_any_name() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-name", 1, 0)?;
     lab.load_image(&["m1"])?;
     for name in ["test 01", ".x", "a/b", "Käse"] {
@@ -316,9 +301,6 @@ fn networks_have_any_name() -> anyhow::Result<()> {
 
 #[test]
 fn old_clients_attach_without_an_upgrade_header() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-old", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", &format!("run -d -i --name cc {NAME} cat"))?;
@@ -335,9 +317,6 @@ fn old_clients_attach_without_an_upgrade_header() -> anyhow::Result<()> {
 
 #[test]
 fn an_exec_can_be_started_twice_as_compose_does() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-twice", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", &format!("run -d -i --name cc {NAME} cat"))?;
@@ -357,9 +336,6 @@ fn an_exec_can_be_started_twice_as_compose_does() -> anyhow::Result<()> {
 
 #[test]
 fn a_new_host_name_needs_no_restart() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("api-renamed", 1, 0)?;
     lab.on("m1", &["hostname", "renamed"])?.ok()?;
     contains(&lab.ok("m1", "info --format {{.Name}}")?, "renamed")?;

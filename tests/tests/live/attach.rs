@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::{PAGE, converged};
@@ -40,9 +40,6 @@ fn run(lab: &Lab, host: &str, name: &str, flags: &str) -> anyhow::Result<String>
 
 #[test]
 fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("attach", 3, 2)?;
     lab.load_image(&["m1", "m2", "m3", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay --attachable app")?;
@@ -221,9 +218,6 @@ fn containers_join_services_on_any_node_and_keep_their_addresses() -> anyhow::Re
 
 #[test]
 fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("gateway", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create -d overlay --attachable app")?;
@@ -283,9 +277,6 @@ fn the_route_to_the_outside_ends_with_the_overlay_network() -> anyhow::Result<()
 
 #[test]
 fn attachments_survive_daemons_and_end_with_their_containers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("attachments", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay --attachable app")?;
@@ -385,9 +376,6 @@ fn attachments_survive_daemons_and_end_with_their_containers() -> anyhow::Result
 
 #[test]
 fn the_name_of_an_overlay_network_wins_over_the_id_of_a_local_one() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("prefixes", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     for host in ["m1", "w1"] {
@@ -423,9 +411,6 @@ fn the_name_of_an_overlay_network_wins_over_the_id_of_a_local_one() -> anyhow::R
 
 #[test]
 fn build_steps_reach_containers_on_an_overlay_network() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("stepnet", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     // The name also begins the id of a local network.
@@ -450,9 +435,6 @@ fn build_steps_reach_containers_on_an_overlay_network() -> anyhow::Result<()> {
 
 #[test]
 fn an_overlay_network_is_found_by_a_name_that_begins_several_ids() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("twoids", 1, 0)?;
     lab.load_image(&["m1"])?;
     let mut digits = std::collections::BTreeSet::new();
@@ -480,9 +462,6 @@ fn an_overlay_network_is_found_by_a_name_that_begins_several_ids() -> anyhow::Re
 
 #[test]
 fn a_namesake_replaces_no_overlay_network_that_was_given_by_id() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("overlayid", 1, 0)?;
     lab.load_image(&["m1"])?;
     let create = "network create -d overlay --attachable app";

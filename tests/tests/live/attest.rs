@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 
 const FILE: &str = r#"
@@ -91,13 +91,8 @@ fn packages(statement: &Value) -> Vec<&str> {
 
 #[test]
 fn images_carry_true_attestations() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("attest", 1, 0, &["--no-cluster"])?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return Ok(());
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     run_with_input(client.command(&["import", "-", "base"]), &image::busybox()?)?.ok()?;
     let build = |line: &str| {
         let line = format!("buildx build {line} -");

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use shoal_tests::builds::{BuildClient, projects};
 use shoal_tests::command::{command, run, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
 
 const PROJECTS: [&str; 5] = ["rust", "python", "node", "go", "debian"];
@@ -70,13 +70,8 @@ fn compare(client: &BuildClient, way: &str) -> anyhow::Result<()> {
 
 #[test]
 fn projects_are_built_as_by_dockerd_in_every_way() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("build", 1, 0, &["--no-cluster"])?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return Ok(());
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     prepare(&client)?;
     for project in PROJECTS {
         build(&client, project)?;
@@ -140,9 +135,6 @@ impl Drop for Context {
 
 #[test]
 fn shoal_build_needs_no_other_client() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("client", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let base = image::NAME;
@@ -223,7 +215,7 @@ fn shoal_build_needs_no_other_client() -> anyhow::Result<()> {
 #[ignore = "needs dockerd 28.5 at DOCKER_HOST"]
 fn write_expected() -> anyhow::Result<()> {
     let host = std::env::var("DOCKER_HOST").context("DOCKER_HOST is not set")?;
-    let client = BuildClient::find(&host)?.context("no build clients")?;
+    let client = BuildClient::find(&host)?;
     prepare(&client)?;
     let folder = projects().join("expected");
     std::fs::create_dir_all(&folder)?;

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::{run, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::registry::Registry;
 use shoal_tests::wait::until;
 
@@ -39,13 +39,8 @@ impl Site {
 
 #[test]
 fn builds_get_files_from_every_source() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("sources", 1, 0, &["--no-cluster"])?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return Ok(());
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;
     let root = format!("{}/sources", lab.dir());
     let site = Site { lab, client, root };

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::Registry;
 
 /// Each step that runs again leaves another number.
@@ -27,7 +27,7 @@ struct Builds {
 }
 
 impl Builds {
-    fn client(&self, host: &str) -> anyhow::Result<Option<BuildClient>> {
+    fn client(&self, host: &str) -> anyhow::Result<BuildClient> {
         BuildClient::find(&self.lab.socket(host))
     }
 
@@ -56,9 +56,6 @@ fn forget(client: &BuildClient, name: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_new_daemon_builds_from_the_cache_of_another_one() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let more = [
         "--no-cluster",
         "--daemon-argument",
@@ -74,9 +71,8 @@ fn a_new_daemon_builds_from_the_cache_of_another_one() -> anyhow::Result<()> {
     std::fs::write(format!("{}/token", builds.folder), "very secret")?;
     std::fs::write(format!("{context}/source/main"), "1")?;
     std::fs::write(format!("{context}/Dockerfile"), DOCKERFILE)?;
-    let (Some(first), Some(second)) = (builds.client("m1")?, builds.client("w1")?) else {
-        return Ok(());
-    };
+    let first = builds.client("m1")?;
+    let second = builds.client("w1")?;
     let import = first.command(&["import", "-", image::NAME]);
     run_with_input(import, &image::busybox()?)?.ok()?;
     let base = format!("{}/base.tar", builds.folder);

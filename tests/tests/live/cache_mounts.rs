@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use shoal_tests::command::{CommandOutput, run, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 
 /// Runs a command of `shoal` for the daemon of `host`. `line` is split at spaces.
 fn shoal(lab: &Lab, host: &str, line: &str) -> anyhow::Result<CommandOutput> {
@@ -17,9 +17,6 @@ fn shoal(lab: &Lab, host: &str, line: &str) -> anyhow::Result<CommandOutput> {
 
 #[test]
 fn cache_mounts_move_to_another_machine() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("cache-mounts", 2, 0, &["--no-cluster"])?;
     for host in ["m1", "m2"] {
         let import = lab.docker_command(host, &["import", "-", image::NAME]);

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::converged;
@@ -28,9 +28,6 @@ fn until_backends(lab: &Lab, expected: usize) -> anyhow::Result<()> {
 
 #[test]
 fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("calm", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     lab.ok("m1", "network create -d overlay app")?;
@@ -115,9 +112,6 @@ fn traffic_leaves_a_silent_node_and_tasks_stay_with_their_data() -> anyhow::Resu
 
 #[test]
 fn a_restarted_worker_receives_more_assignments_than_fit_one_message() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("parts", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let on_worker = "--constraint node.role==worker";

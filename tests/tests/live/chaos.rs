@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::{pause, until};
 
 use crate::service::{PAGE, fetch, node_address};
@@ -74,12 +74,8 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn a_cluster_finds_back_from_any_order_of_failures() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let rounds = number("SHOAL_CHAOS_ROUNDS").unwrap_or(6);
-    let seed = number("SHOAL_CHAOS_SEED")
-        .unwrap_or_else(|| u64::from(std::process::id()) * 0x9e37_79b9 + 1);
+    let seed = number("SHOAL_CHAOS_SEED").unwrap_or(0x9e37_79b9);
     let mut choices = Choices(seed.max(1));
     let lab = Lab::up("chaos", 3, 2)?;
     lab.load_image(&HOSTS)?;

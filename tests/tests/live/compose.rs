@@ -8,17 +8,12 @@ use anyhow::{Context as _, ensure};
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 
 #[test]
 fn up_shows_all_output_of_every_run() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("compose-up", 1, 0, &["--no-cluster"])?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return Ok(());
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;
     let script =
         "test -e /tried && echo second && exit; touch /tried; seq 5000; echo first; exit 1";
@@ -36,9 +31,6 @@ fn up_shows_all_output_of_every_run() -> anyhow::Result<()> {
 /// Compose 2.40 crashes if the container is gone.
 #[test]
 fn a_container_is_still_there_when_compose_hears_of_its_exit() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("compose-exit", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let label = "com.docker.compose.project=p";

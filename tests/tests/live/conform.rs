@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 
 mod images;
 mod recorded;
@@ -278,9 +278,6 @@ fn waits(daemon: &Daemon) -> anyhow::Result<()> {
 
 #[test]
 fn answers_are_those_of_dockerd() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let daemon = Daemon::up("conform")?;
     furnish(&daemon)?;
     daemon
@@ -471,9 +468,6 @@ fn copies(daemon: &Daemon, program: &str, folder: &std::path::Path) -> anyhow::R
 
 #[test]
 fn files_go_in_and_out_as_with_dockerd() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let daemon = Daemon::up("files")?;
     let folder = std::env::temp_dir().join(format!("shoal-conform-{}", std::process::id()));
     let programs: &[&str] = if daemon.is_dockerd {
@@ -489,47 +483,14 @@ fn files_go_in_and_out_as_with_dockerd() -> anyhow::Result<()> {
     daemon.down()
 }
 
-/// Returns a Python interpreter that can import `modules`. Installs `packages` from PyPI if
-/// necessary; if that fails, prints the reason and returns `None`.
-fn python_with(name: &str, packages: &[&str], modules: &str) -> Option<String> {
-    let place = std::env::temp_dir()
-        .join(format!("shoal-python-{name}"))
-        .display()
-        .to_string();
-    let python = format!("{place}/bin/python");
-    if run(&python, &["-c", &format!("import {modules}")]).is_ok_and(|said| said.code == 0) {
-        return Some(python);
-    }
-    let made = run("python3", &["-m", "venv", &place])
-        .and_then(CommandOutput::ok)
-        .and_then(|_| {
-            run(
-                &format!("{place}/bin/pip"),
-                &[&["install", "-q"], packages].concat(),
-            )?
-            .ok()
-        });
-    match made {
-        Ok(_) => Some(python),
-        Err(error) => {
-            eprintln!(
-                "SKIPPED: {} cannot be installed for Python: {error:#}",
-                packages.join(" and ")
-            );
-            None
-        }
-    }
+/// Returns the Python interpreter that has the packages of `tests/requirements.txt`.
+fn python() -> anyhow::Result<String> {
+    std::env::var("SHOAL_PYTHON").context("SHOAL_PYTHON is not set: use ./tests/run live")
 }
 
 #[test]
 fn the_sdk_for_python_finds_what_it_expects() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let packages = ["docker", "websocket-client"];
-    let Some(python) = python_with("sdk", &packages, "docker, websocket") else {
-        return Ok(());
-    };
+    let python = python()?;
     let daemon = Daemon::up("sdk")?;
     run(&python, &["-c", PYTHON, &daemon.socket, NAME])?.ok()?;
     daemon.down()

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use shoal_tests::command::run_with_input;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use super::recovery::shoal;
@@ -56,9 +56,6 @@ fn until_kept(lab: &Lab, lost: Option<&str>) -> anyhow::Result<()> {
 
 #[test]
 fn images_outlast_prunes_and_the_node_that_built_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("copies", 3, 1)?;
     build(&lab, "m3", TAG, 1)?;
     let first = create(&lab, "app", TAG)?;
@@ -104,9 +101,6 @@ fn images_outlast_prunes_and_the_node_that_built_them() -> anyhow::Result<()> {
 
 #[test]
 fn a_forced_update_replaces_only_a_digest_from_the_clusters_tag() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("forced", 1, 1)?;
     build(&lab, "m1", TAG, 1)?;
     let first = create(&lab, "tagged", TAG)?;

@@ -20,16 +20,13 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use shoal_tests::command::run;
 use shoal_tests::image;
-use shoal_tests::lab::{binary, live};
+use shoal_tests::lab::binary;
 use shoal_tests::wait::until;
 
 use host::{Daemon, Host};
 
 #[test]
 fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("options")?;
     let dockerd = host.dockerd()?;
     let good = host.write(
@@ -121,9 +118,6 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
 
 #[test]
 fn a_reload_takes_effect_and_a_bad_file_does_not() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("reload")?;
     host.write(
         "a.json",
@@ -282,9 +276,6 @@ fn fetch(host: &Host, port: &str) -> anyhow::Result<String> {
 
 #[test]
 fn two_daemons_on_one_host_do_not_disturb_each_other() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("two")?;
     let one = host.start("one", &["--bip", "10.91.0.1/24"])?;
     let two = host.start("two", &["--bip", "10.92.0.1/24"])?;
@@ -330,9 +321,6 @@ fn two_daemons_on_one_host_do_not_disturb_each_other() -> anyhow::Result<()> {
 
 #[test]
 fn options_reach_containers_and_networks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("reach")?;
     let options = "--bip 10.94.0.1/24 --fixed-cidr 10.94.0.64/28 --icc=false --mtu 1400 \
         --default-ulimit nofile=99:99 --dns 192.0.2.53 --init --no-new-privileges --log-opt \
@@ -416,9 +404,6 @@ fn options_reach_containers_and_networks() -> anyhow::Result<()> {
 
 #[test]
 fn disk_usage_is_measured() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("disk")?;
     let daemon = host.start("a", &["--bridge", "none"])?;
     daemon.load_image()?;
@@ -474,9 +459,6 @@ fn disk_usage_is_measured() -> anyhow::Result<()> {
 
 #[test]
 fn containers_stop_with_the_daemon_without_live_restore() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("ends")?;
     let options = [
         "--live-restore=false",
@@ -537,9 +519,6 @@ fn containers_stop_with_the_daemon_without_live_restore() -> anyhow::Result<()> 
 
 #[test]
 fn metrics_and_dumps_describe_the_daemon() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("metrics")?;
     let daemon = host.start(
         "a",
@@ -714,9 +693,6 @@ fn certificates(host: &Host, authority: &str) -> anyhow::Result<()> {
 
 #[test]
 fn tls_accepts_only_clients_of_the_certificate_authority() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("tls")?;
     certificates(&host, "ours")?;
     certificates(&host, "theirs")?;
@@ -793,10 +769,7 @@ fn tls_accepts_only_clients_of_the_certificate_authority() -> anyhow::Result<()>
 
 #[test]
 fn a_daemon_can_run_a_registry() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("registry")?;
+    let host = Host::new("registries")?;
     let open = r#"{"registry": {"listen": "0.0.0.0:5000"}}"#;
     let open = host.write("open.json", open)?;
     let refused = run(&host.dockerd()?, &["--validate", "--config-file", &open])?.refused()?;

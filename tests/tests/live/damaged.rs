@@ -6,16 +6,13 @@ use anyhow::{Context, ensure};
 use shoal_tests::builds::BuildClient;
 use shoal_tests::command::run;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
 
 use crate::service::{PAGE, converged, fetch, node_address};
 
 #[test]
 fn containers_leave_networks_whose_files_are_lost() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("lostnet", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create local")?;
@@ -53,9 +50,6 @@ fn containers_leave_networks_whose_files_are_lost() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("unsaved", 1, 0)?;
     lab.load_image(&["m1"])?;
     let network = lab.ok("m1", "network create -d overlay --attachable wide")?;
@@ -90,9 +84,6 @@ fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyho
 
 #[test]
 fn a_connection_that_a_crash_has_interrupted_counts_if_it_has_an_endpoint() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("halfnet", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create local")?;
@@ -127,13 +118,8 @@ fn a_connection_that_a_crash_has_interrupted_counts_if_it_has_an_endpoint() -> a
 
 #[test]
 fn the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("badcache", 1, 0, &["--no-cluster"])?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return Ok(());
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;
     let context = format!("{}/context", lab.dir());
     fs::create_dir(&context)?;

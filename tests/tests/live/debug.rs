@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use shoal_tests::command::{command, run, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 
 const DOCKERFILE: &str = "\
 FROM busybox-of-test
@@ -18,9 +18,6 @@ const LOOK: &str =
 
 #[test]
 fn a_failed_step_can_be_entered() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("debug", 1, 0, &["--no-cluster"])?;
     let socket = lab.socket("m1");
     let import = command(

@@ -3,14 +3,11 @@
 use anyhow::ensure;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 #[test]
 fn containers_as_docker_runs_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("eng", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let run = |args: &[&str]| {
@@ -152,9 +149,6 @@ fn containers_as_docker_runs_them() -> anyhow::Result<()> {
 
 #[test]
 fn volumes_keep_files_and_networks_resolve_names() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("vol", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     lab.docker(
@@ -324,9 +318,6 @@ fn volumes_keep_files_and_networks_resolve_names() -> anyhow::Result<()> {
 
 #[test]
 fn containers_keep_running_without_their_daemon() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("restore", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     lab.docker(
@@ -371,9 +362,6 @@ fn containers_keep_running_without_their_daemon() -> anyhow::Result<()> {
 
 #[test]
 fn scripts_that_replace_containers_find_them_and_connect_them_again() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("replace", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     lab.ok(
@@ -417,9 +405,6 @@ fn scripts_that_replace_containers_find_them_and_connect_them_again() -> anyhow:
 
 #[test]
 fn a_build_finds_an_image_by_its_id() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("from-id", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let id = lab.ok("m1", "images -q --no-trunc")?;
@@ -436,9 +421,6 @@ fn a_build_finds_an_image_by_its_id() -> anyhow::Result<()> {
 
 #[test]
 fn a_build_with_pull_needs_the_registry() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("must-pull", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     lab.ok(

@@ -3,7 +3,7 @@
 use anyhow::{Context, anyhow, ensure};
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::{self, NAME};
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait::until;
 
@@ -14,9 +14,6 @@ const LARGE: usize = 30_000_000;
 
 #[test]
 fn an_image_of_one_node_runs_on_every_node() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("exchange", 1, 5)?;
     let import = lab.docker_command("w2", &["import", "-", NAME]);
     run_with_input(import, &image::large(LARGE)?)?.ok()?;
@@ -80,9 +77,6 @@ fn an_image_of_one_node_runs_on_every_node() -> anyhow::Result<()> {
 
 #[test]
 fn a_tag_means_the_same_image_through_every_manager() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("tags", 3, 0)?;
     let tag = "127.0.0.1:9/app:latest";
     let import = |host: &str, length: usize| {
@@ -246,9 +240,6 @@ fn each_service_keeps_its_own_digest(lab: &Lab) -> anyhow::Result<()> {
 
 #[test]
 fn a_trial_build_does_not_replace_the_image_of_a_registry() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("trial", 1, 1)?;
     let registry = Registry::start_shoal(&lab, "m1", LOCAL, &[])?;
     let tag = format!("{LOCAL}/app:latest");

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use hyper_util::rt::TokioIo;
 use shoal_buildkit::control::ListWorkersRequest;
 use shoal_buildkit::control::control_client::ControlClient;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
@@ -42,9 +42,6 @@ async fn client(socket: &str, path: Option<&str>) -> anyhow::Result<ControlClien
 
 #[test]
 fn build_clients_reach_the_builder() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("grpc", 1, 0, &["--no-cluster"])?;
     let socket = lab.socket("m1");
     let socket = socket.trim_start_matches("unix://");

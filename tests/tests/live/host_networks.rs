@@ -6,7 +6,7 @@ use anyhow::ensure;
 use shoal_engine_sys::netns::Namespace;
 use shoal_tests::command::{CommandOutput, run};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
 
 use crate::mesh::shell;
@@ -36,9 +36,6 @@ fn await_problems(lab: &Lab, expected: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn nodes_behind_nat_find_their_addresses_and_work_together() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("nat", 1, 2, &["--no-cluster"])?;
     let hosts = ["m1", "w1", "w2"];
     let mut gateway =
@@ -85,9 +82,6 @@ fn nodes_behind_nat_find_their_addresses_and_work_together() -> anyhow::Result<(
 
 #[test]
 fn faulty_paths_are_shown_and_new_networks_fit_the_hosts() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("paths", 1, 3)?;
     lab.load_image(&["m1"])?;
     let from_manager = format!(
@@ -130,9 +124,6 @@ fn faulty_paths_are_shown_and_new_networks_fit_the_hosts() -> anyhow::Result<()>
 
 #[test]
 fn programs_of_the_host_keep_their_ports() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("kept-port", 1, 0)?;
     lab.load_image(&["m1"])?;
     let own = lab.address("m1")?;

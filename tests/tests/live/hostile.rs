@@ -6,13 +6,10 @@ use anyhow::ensure;
 use serde_json::json;
 use shoal_tests::command::{CommandOutput, command, run_with_input};
 use shoal_tests::image::{self, entry};
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 
 #[test]
 fn invalid_archives_create_no_image() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("tar", 1, 0, &["--no-cluster"])?;
     let load = |verb: &[&str], data: &[u8]| run_with_input(lab.docker_command("m1", verb), data);
     let refused = load(&["load"], b"this is no archive")?.refused()?;
@@ -142,9 +139,6 @@ fn oci_layout(layer: &[u8], digest: &str) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn malicious_archives_write_no_files_outside() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("climb", 1, 0, &["--no-cluster"])?;
     let victim = Victim::new()?;
     let file = victim.path("file");
@@ -213,9 +207,6 @@ fn malicious_archives_write_no_files_outside() -> anyhow::Result<()> {
 
 #[test]
 fn a_layer_with_a_wrong_digest_is_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("digest", 1, 0, &["--no-cluster"])?;
     let layer = archive(&[("hello", b'0', "", b"hello")])?;
     let right = sha256(&layer)?;

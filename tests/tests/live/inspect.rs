@@ -3,16 +3,13 @@
 use anyhow::ensure;
 use serde_json::json;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::node_address;
 
 #[test]
 fn tasks_that_never_ran_have_the_exit_codes_of_dockerd() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("neverran", 1, 0)?;
     lab.load_image(&["m1"])?;
     for (name, flags, program, state, code) in [
@@ -52,9 +49,6 @@ fn tasks_that_never_ran_have_the_exit_codes_of_dockerd() -> anyhow::Result<()> {
 
 #[test]
 fn the_network_host_knows_its_containers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("onhost", 1, 0)?;
     lab.load_image(&["m1"])?;
     let id = lab.ok(
@@ -95,9 +89,6 @@ fn the_network_host_knows_its_containers() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_on_an_overlay_network_is_listed_and_guards_the_subnet() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("listed", 1, 1)?;
     lab.load_image(&["w1"])?;
     lab.ok(

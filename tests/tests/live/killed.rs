@@ -11,11 +11,11 @@ use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 use serde_json::Value;
 use shoal_tests::command::run;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::{pause, until};
 
-/// Usual number of kills. Each takes up to two seconds, and the whole check has 50 minutes.
-const KILLS: u64 = 80;
+/// Number of kills in the check. Each takes up to two seconds; `tests/run long` makes more.
+const KILLS: u64 = 20;
 /// Number of clients that work at the same time.
 const CLIENTS: usize = 4;
 /// Maximum number of containers that the clients keep. The daemon must restore them after each
@@ -33,9 +33,6 @@ struct Known {
 
 #[test]
 fn a_killed_daemon_keeps_acknowledged_containers_and_leaves_no_remains() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let kills: u64 = std::env::var("SHOAL_KILLS")
         .ok()
         .and_then(|text| text.parse().ok())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use shoal_tests::command::run;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::converged;
@@ -23,10 +23,7 @@ fn origins(text: &str) -> Vec<(&str, &str)> {
 
 #[test]
 fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let lab = Lab::up("order", 2, 1)?;
+    let lab = Lab::up("log-order", 2, 1)?;
     lab.load_image(&["m1", "m2", "w1"])?;
     let script =
         "n=0; while [ $n -lt 60 ]; do n=$((n+1)); echo line $n; sleep 0.05; done; exec sleep 1000";
@@ -103,10 +100,7 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
 
 #[test]
 fn a_follower_gets_the_lines_of_later_tasks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let lab = Lab::up("later", 1, 1)?;
+    let lab = Lab::up("log-later", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let options = "--mode global -e ROUND=1 --stop-grace-period 0s";
     lab.service(

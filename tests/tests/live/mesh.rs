@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use shoal_engine_sys::netns::Namespace;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::{PAGE, converged, fetch};
@@ -24,9 +24,6 @@ pub(crate) fn shell(lab: &Lab, host: &str, script: &str) -> anyhow::Result<Strin
 
 #[test]
 fn the_subnet_avoids_the_networks_of_the_first_host() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("mesh-subnet", 1, 0, &["--no-cluster"])?;
     shell(&lab, "m1", "ip route add 10.0.0.0/16 dev eth0")?;
     lab.ok("m1", "swarm init --advertise-addr eth0")?;
@@ -40,9 +37,6 @@ fn the_subnet_avoids_the_networks_of_the_first_host() -> anyhow::Result<()> {
 
 #[test]
 fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-site", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     lab.service("m1", "web", "--mode global -p 8080:80", &["sh", "-c", PAGE])?;
@@ -104,9 +98,6 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
 
 #[test]
 fn a_service_gets_a_port_that_a_container_releases() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-port", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok(
@@ -124,9 +115,6 @@ fn a_service_gets_a_port_that_a_container_releases() -> anyhow::Result<()> {
 
 #[test]
 fn old_tasks_serve_on_their_own_port_while_an_update_changes_it() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-target", 1, 0)?;
     lab.load_image(&["m1"])?;
     // The new task finds no room, so the old one stays.
@@ -148,9 +136,6 @@ fn old_tasks_serve_on_their_own_port_while_an_update_changes_it() -> anyhow::Res
 
 #[test]
 fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-open", 1, 0)?;
     lab.load_image(&["m1"])?;
     // The server exits at once on its stop signal. It needs a second for its answer.
@@ -190,9 +175,6 @@ fn a_task_answers_its_open_requests_before_it_stops() -> anyhow::Result<()> {
 
 #[test]
 fn a_teardown_removes_the_ports_and_secrets_of_services() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-down", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "secret create key /etc/passwd")?;
@@ -224,9 +206,6 @@ fn a_teardown_removes_the_ports_and_secrets_of_services() -> anyhow::Result<()> 
 
 #[test]
 fn options_and_filters_of_overlay_networks_mean_what_they_mean_to_dockerd() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-mtu", 1, 0)?;
     lab.load_image(&["m1"])?;
     let option = "com.docker.network.driver.mtu=1400";
@@ -254,9 +233,6 @@ fn options_and_filters_of_overlay_networks_mean_what_they_mean_to_dockerd() -> a
 #[test]
 fn a_new_network_waits_for_the_subnet_of_a_removed_one_and_shows_it_at_once() -> anyhow::Result<()>
 {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-again", 1, 0)?;
     lab.load_image(&["m1"])?;
     let create = "network create -d overlay --subnet 172.30.7.0/24 fixed";
@@ -285,9 +261,6 @@ fn a_new_network_waits_for_the_subnet_of_a_removed_one_and_shows_it_at_once() ->
 
 #[test]
 fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-sick", 1, 0)?;
     lab.load_image(&["m1"])?;
     let create = "service create -d --no-resolve-image --name web --replicas 2 -p 8080:80 \
@@ -332,9 +305,6 @@ fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow:
 #[test]
 fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -> anyhow::Result<()>
 {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-idle", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create -d overlay --attachable on")?;
@@ -374,9 +344,6 @@ fn datagrams_may_be_sent_to_a_service_without_tasks_and_reach_its_first_task() -
 
 #[test]
 fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh-ended", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     lab.ok("m1", "network create -d overlay --attachable on")?;

@@ -1,7 +1,7 @@
 //! Tests nodes whose addresses change, and nodes that have lost files of the cluster.
 
 use anyhow::{Context, ensure};
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::converged;
@@ -42,9 +42,6 @@ fn shown_at(lab: &Lab, ask: &str, host: &str, addr: &str) -> anyhow::Result<()> 
 
 #[test]
 fn a_single_node_keeps_serving_when_its_address_changes() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("moved", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.service("m1", "s", "", &["sleep", "1000"])?;
@@ -70,9 +67,6 @@ fn a_single_node_keeps_serving_when_its_address_changes() -> anyhow::Result<()> 
 
 #[test]
 fn managers_and_overlay_networks_follow_new_addresses() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("roam", 3, 0)?;
     lab.load_image(&["m1", "m2", "m3"])?;
     lab.ok("m1", "network create -d overlay --attachable app")?;
@@ -113,9 +107,6 @@ fn managers_and_overlay_networks_follow_new_addresses() -> anyhow::Result<()> {
 
 #[test]
 fn a_worker_names_its_missing_file_and_keeps_a_former_state() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("worker-files", 1, 1)?;
     let data = std::path::PathBuf::from(format!("{}/w1/data", lab.dir()));
     let (file, aside) = (data.join("cluster/node.json"), data.join("aside"));
@@ -140,9 +131,6 @@ fn a_worker_names_its_missing_file_and_keeps_a_former_state() -> anyhow::Result<
 
 #[test]
 fn a_missing_file_never_costs_the_cluster() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("missing", 1, 0)?;
     lab.ok("m1", "swarm leave --force")?;
     lab.ok("m1", "swarm init --data-path-port 4790")?;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use shoal_tests::command::{command, run, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::{binary, live};
+use shoal_tests::lab::binary;
 use shoal_tests::wait::until;
 
 const NAMESPACE: &str = "shoal-package";
@@ -47,9 +47,6 @@ fn inside(line: &str) -> anyhow::Result<String> {
 
 #[test]
 fn the_package_installs_runs_and_leaves_nothing() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     // Refuse to run on a machine with an installed Shoal, because the purge would delete its data.
     for trace in TRACES {
         ensure!(
@@ -91,6 +88,12 @@ fn the_package_installs_runs_and_leaves_nothing() -> anyhow::Result<()> {
     ensure!(
         inside("dpkg -V shoal")?.is_empty(),
         "files differ from the package"
+    );
+    let version = inside("/usr/bin/shoal --version")?;
+    let described = inside("dpkg -s shoal")?;
+    ensure!(
+        described.contains(version.trim_start_matches("shoal")),
+        "{described}"
     );
     inside("bash -n /usr/share/bash-completion/completions/shoal")?;
     inside(

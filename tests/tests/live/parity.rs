@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 use shoal_tests::command::run;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{pause, until};
 
 use super::service::converged;
@@ -23,9 +23,6 @@ fn container(lab: &Lab, host: &str, service: &str) -> anyhow::Result<String> {
 
 #[test]
 fn placeholders_limits_and_the_default_log_driver() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("parity", 1, 0)?;
     lab.load_image(&["m1"])?;
     let swarm = lab.get("m1", "/swarm")?;
@@ -104,9 +101,6 @@ fn placeholders_limits_and_the_default_log_driver() -> anyhow::Result<()> {
 
 #[test]
 fn overlay_networks_are_visible_on_the_nodes_that_use_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("overlays", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay front")?;
@@ -153,9 +147,6 @@ fn overlay_networks_are_visible_on_the_nodes_that_use_them() -> anyhow::Result<(
 
 #[test]
 fn a_cluster_may_use_another_port_for_overlays() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("data-port", 1, 1, &["--no-cluster"])?;
     lab.load_image(&["m1", "w1"])?;
     let line = lab
@@ -203,9 +194,6 @@ fn a_cluster_may_use_another_port_for_overlays() -> anyhow::Result<()> {
 
 #[test]
 fn a_completed_rollback_is_a_success() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("rollback", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.ok(
@@ -242,9 +230,6 @@ fn a_completed_rollback_is_a_success() -> anyhow::Result<()> {
 
 #[test]
 fn logs_are_followed_through_a_restart_of_the_nodes_daemon() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("follow", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let count = "n=0; while true; do n=$((n+1)); echo line $n; sleep 0.2; done";

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use shoal_tests::builds::BuildClient;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 
 use crate::service::converged;
@@ -51,13 +51,8 @@ fn has_both(client: &BuildClient, image: &str, version: u8) -> anyhow::Result<()
 
 #[test]
 fn containers_builds_and_tasks_get_the_right_platform() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("platforms", 1, 0)?;
-    let Some(client) = BuildClient::find(&lab.socket("m1"))? else {
-        return lab.down();
-    };
+    let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;
     let _registry = Registry::start_shoal(&lab, "m1", LOCAL, &[])?;
     let name = format!("{LOCAL}/app:1");

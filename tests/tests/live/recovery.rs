@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use shoal_tests::command::{CommandOutput, run};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
 
 use crate::service::{PAGE, converged, fetch};
@@ -47,9 +47,6 @@ fn scales(lab: &Lab, host: &str, replicas: u32) -> anyhow::Result<()> {
 
 #[test]
 fn one_survivor_continues_and_the_others_come_back_as_workers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("survivor", 3, 1)?;
     lab.load_image(&["w1"])?;
     let flags = "--constraint node.hostname==w1";
@@ -84,9 +81,6 @@ fn one_survivor_continues_and_the_others_come_back_as_workers() -> anyhow::Resul
 
 #[test]
 fn a_backup_replaces_managers_that_are_lost_for_good() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("backup", 2, 1)?;
     lab.load_image(&["w1"])?;
     let flags = "--constraint node.hostname==w1";
@@ -185,9 +179,6 @@ fn later_containers_are_connected_again(lab: &Lab) -> anyhow::Result<()> {
 
 #[test]
 fn regular_backups_replace_each_other_and_can_be_restored() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let place = tempfile::tempdir()?;
     let path = |name: &str| format!("{}/{name}", place.path().display());
     let (folder, saved, typed) = (path("backups"), path("saved"), path("typed"));
@@ -231,9 +222,6 @@ fn regular_backups_replace_each_other_and_can_be_restored() -> anyhow::Result<()
 
 #[test]
 fn a_restore_also_dismisses_managers_that_the_backup_does_not_know() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("promoted", 1, 2)?;
     let path = |name: &str| format!("{}/{name}", lab.dir());
     let (key, file) = (path("key"), path("swarm.backup"));
@@ -260,9 +248,6 @@ fn a_restore_also_dismisses_managers_that_the_backup_does_not_know() -> anyhow::
 
 #[test]
 fn after_a_restore_a_task_waits_for_the_port_of_an_unknown_one() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("unknown", 1, 0)?;
     lab.load_image(&["m1"])?;
     let path = |name: &str| format!("{}/{name}", lab.dir());
@@ -286,9 +271,6 @@ fn after_a_restore_a_task_waits_for_the_port_of_an_unknown_one() -> anyhow::Resu
 
 #[test]
 fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("damaged", 3, 0)?;
     lab.ok("m1", "network create -d overlay before")?;
     kill(&lab, &["m3"])?;
@@ -322,9 +304,6 @@ fn a_manager_with_a_damaged_log_gets_the_state_from_the_others() -> anyhow::Resu
 
 #[test]
 fn managers_that_a_restore_displaces_keep_their_tasks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("displace", 3, 0)?;
     lab.load_image(&["m2"])?;
     let flags = "--constraint node.hostname==m2";
@@ -359,9 +338,6 @@ fn pages(mut fetch: impl FnMut() -> anyhow::Result<String>) -> anyhow::Result<BT
 
 #[test]
 fn nodes_without_managers_avoid_tasks_that_have_failed() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("unguided", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay net")?;
@@ -401,9 +377,6 @@ fn nodes_without_managers_avoid_tasks_that_have_failed() -> anyhow::Result<()> {
 
 #[test]
 fn a_slow_network_carries_a_large_config_to_old_and_new_managers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("slow-line", 2, 1)?;
     let slow = "tc qdisc add dev eth0 root handle 1: htb default 1; \
         tc class add dev eth0 parent 1: classid 1:1 htb rate 1500kbit; \

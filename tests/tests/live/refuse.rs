@@ -9,15 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait::{now, pause, until};
 
 #[test]
 fn invalid_services_are_refused_with_a_reason() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("bad", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     lab.service("m1", "taken", "-p 8080:80", &["sleep", "1000"])?;
@@ -102,9 +99,6 @@ fn invalid_services_are_refused_with_a_reason() -> anyhow::Result<()> {
 
 #[test]
 fn a_refused_join_has_a_reason() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("join", 1, 2, &["--no-cluster"])?;
     let address = |host: &str| {
         lab.on(host, &["ip", "-4", "-o", "addr", "show", "dev", "eth0"])?
@@ -181,9 +175,6 @@ fn spec(name: &str, members: &[(&str, Value)]) -> Value {
 
 #[test]
 fn too_large_or_incomplete_bodies_are_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("bad-body", 3, 0)?;
     let writes = |name: &str| {
         let body = json!({ "Name": name, "Data": "eA==" }).to_string();
@@ -252,9 +243,6 @@ fn too_large_or_incomplete_bodies_are_refused() -> anyhow::Result<()> {
 
 #[test]
 fn an_update_with_an_old_version_is_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("stale", 1, 0)?;
     lab.load_image(&["m1"])?;
     let (status, made) = lab.request(
@@ -312,9 +300,6 @@ fn an_update_with_an_old_version_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn invalid_numbers_are_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("negative", 1, 0)?;
     let port = json!([{ "TargetPort": 0, "PublishedPort": 81 }]);
     let cases = [
@@ -364,9 +349,6 @@ fn invalid_numbers_are_refused() -> anyhow::Result<()> {
 
 #[test]
 fn services_take_only_the_local_networks_of_every_node() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("localnet", 1, 0)?;
     lab.ok("m1", "network create own")?;
     for (name, expected) in [("host", 201), ("bridge", 201), ("own", 403)] {
@@ -381,9 +363,6 @@ fn services_take_only_the_local_networks_of_every_node() -> anyhow::Result<()> {
 
 #[test]
 fn tasks_with_a_missing_image_are_retried_with_growing_delays() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("back-off", 1, 0)?;
     let registry = Registry::start(&lab, "m1", LOCAL, &[])?;
     let image = format!("{LOCAL}/nosuch:1");
@@ -436,9 +415,6 @@ fn tasks_with_a_missing_image_are_retried_with_growing_delays() -> anyhow::Resul
 
 #[test]
 fn conflicting_ports_mounts_and_names_are_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("clash", 1, 0)?;
     lab.load_image(&["m1"])?;
     let host_port = |published: u16| json!([{ "TargetPort": 80, "PublishedPort": published, "PublishMode": "host" }]);
@@ -503,9 +479,6 @@ fn conflicting_ports_mounts_and_names_are_refused() -> anyhow::Result<()> {
 
 #[test]
 fn a_refused_update_changes_nothing() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("bad-update", 1, 0)?;
     lab.load_image(&["m1"])?;
     let (status, answer) = lab.request(

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context, ensure};
 use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image::{self, NAME};
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait::until;
 
@@ -120,9 +120,6 @@ fn by_digest(lab: &Lab, host: &str, name: &str) -> anyhow::Result<String> {
 
 #[test]
 fn the_docker_cli_uses_a_registry_with_tls_and_passwords() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("registry", 1, 0, &["--no-cluster"])?;
     let host = lab.address("m1")?;
     let path = |name: &str| format!("{}/{name}", lab.dir());
@@ -195,9 +192,6 @@ fn the_docker_cli_uses_a_registry_with_tls_and_passwords() -> anyhow::Result<()>
 
 #[test]
 fn skopeo_and_shoal_exchange_images() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("skopeo", 1, 0, &["--no-cluster"])?;
     let registry = Registry::start(&lab, "m1", LOCAL, &[])?;
     let skopeo = |words: &[&str]| {
@@ -238,9 +232,6 @@ fn skopeo_and_shoal_exchange_images() -> anyhow::Result<()> {
 
 #[test]
 fn shoal_serves_images_to_other_programs() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("served", 1, 0, &["--no-cluster"])?;
     let host = lab.address("m1")?;
     let address = format!("{host}:5000");
@@ -350,9 +341,6 @@ impl Drop for Containerd {
 
 #[test]
 fn podman_and_containerd_use_one_platform_of_an_image() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("podman", 1, 0, &["--no-cluster"])?;
     let address = "127.0.0.1:5000";
     let registry = Registry::start_shoal(&lab, "m1", address, &[])?;
@@ -417,9 +405,6 @@ fn podman_and_containerd_use_one_platform_of_an_image() -> anyhow::Result<()> {
 
 #[test]
 fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let insecure = ["--daemon-argument", "--insecure-registry=10.201.0.0/16"];
     let lab = Lab::up_with("registry-nodes", 1, 1, &insecure)?;
     let address = format!("{}:5000", lab.address("m1")?);
@@ -485,9 +470,6 @@ fn nodes_pull_the_images_of_services() -> anyhow::Result<()> {
 
 #[test]
 fn a_single_node_keeps_the_digest_while_the_registry_is_away() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with(
         "kept",
         1,
@@ -536,9 +518,6 @@ fn create_with_wrong_password(lab: &Lab, registry: &str, image: &str) -> anyhow:
 /// The credentials of cloud registries expire after some hours. A program on the managers' hosts renews them.
 #[test]
 fn a_manager_renews_the_credentials_of_a_service() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let file = "/tmp/shoal-renewed-logins.json";
     std::fs::write(file, "{}")?;
     let flag = format!("--daemon-argument=--config-file={file}");
@@ -615,9 +594,6 @@ echo '{"Username": "renewed", "Secret": "right"}'
 
 #[test]
 fn the_registries_of_all_daemons_have_the_users_of_the_cluster() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let file = "/tmp/shoal-cluster-users.json";
     let config = r#"{"registry": {"users": "cluster", "rights": "cluster"}}"#;
     std::fs::write(file, config)?;
@@ -665,9 +641,6 @@ fn the_registries_of_all_daemons_have_the_users_of_the_cluster() -> anyhow::Resu
 
 #[test]
 fn the_registry_recovers_from_a_full_disk() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     // The deletion of a blob writes only to the database.
     let script = format!(
         r#"ip link set lo up; mount -t tmpfs -o size=16m small /mnt

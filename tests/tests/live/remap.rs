@@ -6,7 +6,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use shoal_tests::command::{command, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use super::service::{PAGE, converged, fetch, node_address};
@@ -51,9 +51,6 @@ fn again_with_ranges(test: &str) -> anyhow::Result<()> {
 
 #[test]
 fn tasks_run_in_user_namespaces() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     if std::env::var_os(INSIDE).is_none() {
         return again_with_ranges("remap::tasks_run_in_user_namespaces");
     }

@@ -1,16 +1,13 @@
 //! Tests that a node restores packet filter rules that another program has deleted.
 
 use anyhow::ensure;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 use crate::service::{PAGE, converged, fetch, node_address};
 
 #[test]
 fn deleted_packet_filter_rules_are_restored() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("flush", 1, 2)?;
     let hosts = ["m1", "w1", "w2"];
     lab.load_image(&hosts)?;

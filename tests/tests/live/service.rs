@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use serde_json::json;
 use shoal_tests::command::run;
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
 
 const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
@@ -50,9 +50,6 @@ pub(crate) fn node_address(lab: &Lab, host: &str) -> anyhow::Result<String> {
 
 #[test]
 fn a_service_runs_scales_updates_and_is_removed() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("svc", 3, 2)?;
     lab.load_image(&HOSTS)?;
     ensure!(
@@ -127,9 +124,6 @@ fn a_service_runs_scales_updates_and_is_removed() -> anyhow::Result<()> {
 
 #[test]
 fn names_resolve_and_the_client_keeps_its_address() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("net", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.ok("m1", "network create -d overlay app")?;
@@ -222,9 +216,6 @@ fn names_resolve_and_the_client_keeps_its_address() -> anyhow::Result<()> {
 
 #[test]
 fn secrets_and_configs_reach_only_their_tasks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("sec", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let create = |kind: &str, name: &str, data: &[u8]| {
@@ -290,9 +281,6 @@ fn secrets_and_configs_reach_only_their_tasks() -> anyhow::Result<()> {
 
 #[test]
 fn drain_promote_demote_and_global() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("nodes", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.service("m1", "g", "--mode global", &["sleep", "1000"])?;
@@ -359,9 +347,6 @@ fn says_why(text: &str) -> bool {
 
 #[test]
 fn a_failed_update_rolls_back() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("roll", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     lab.service(
@@ -405,9 +390,6 @@ fn a_failed_update_rolls_back() -> anyhow::Result<()> {
 
 #[test]
 fn service_logs_contain_all_tasks() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("logs", 2, 1)?;
     lab.load_image(&["m1", "m2", "w1"])?;
     lab.service(
@@ -466,9 +448,6 @@ fn service_logs_contain_all_tasks() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("stay", 1, 0)?;
     lab.load_image(&["m1"])?;
     lab.service("m1", "s", "", &["sleep", "1000"])?;
@@ -504,9 +483,6 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
 
 #[test]
 fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("again", 1, 1)?;
     lab.load_image(&["w1"])?;
     let flags = "--stop-grace-period 30s --constraint node.role==worker --mount src=data,dst=/data";
@@ -563,9 +539,6 @@ fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Resul
 
 #[test]
 fn requests_may_leave_out_the_log_driver_and_capital_letters() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("loose", 1, 0)?;
     lab.load_image(&["m1"])?;
     let service = serde_json::json!({"Name": "web", "TaskTemplate": {
@@ -596,9 +569,6 @@ fn requests_may_leave_out_the_log_driver_and_capital_letters() -> anyhow::Result
 
 #[test]
 fn the_logs_of_a_service_name_a_task_of_a_removed_node() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("gone-logs", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     let program = ["sh", "-c", "echo hello; exec sleep 1000"];

@@ -2,14 +2,11 @@
 
 use anyhow::ensure;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
 #[test]
 fn a_crash_loop_can_be_killed_and_examined() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("stopped", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let run = "run -d --name loop --restart always --log-opt tag=a/b";

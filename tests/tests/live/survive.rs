@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, ensure};
 use shoal_tests::command::{run, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::wait::{pause, until};
 
 use crate::service::{PAGE, converged, fetch, node_address};
@@ -45,9 +45,6 @@ fn stream_of_updates(lab: &Lab, writer: usize, stop: &AtomicBool) -> Vec<String>
 
 #[test]
 fn acknowledged_writes_survive_the_loss_of_the_leader() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("leader", 3, 0)?;
     lab.load_image(&MANAGERS)?;
     lab.service("m1", "s", "", &["sleep", "1000"])?;
@@ -147,9 +144,6 @@ fn fill(path: &str) -> anyhow::Result<()> {
 
 #[test]
 fn changes_of_containers_on_a_full_disk_are_refused_or_saved_later() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let (lab, filler) = host_with_small_disk("unsaved")?;
     lab.load_image(&["m1"])?;
     lab.ok("m1", "network create lan")?;
@@ -190,9 +184,6 @@ fn changes_of_containers_on_a_full_disk_are_refused_or_saved_later() -> anyhow::
 
 #[test]
 fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let (lab, filler) = host_with_small_disk("full")?;
     lab.ok("m1", "swarm init --advertise-addr eth0")?;
     let secret = |name: &str| {
@@ -271,9 +262,6 @@ fn a_manager_reports_a_full_disk_and_recovers() -> anyhow::Result<()> {
 
 #[test]
 fn tasks_of_a_disconnected_worker_run_elsewhere() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("cut", 1, 2)?;
     lab.load_image(&["m1", "w1", "w2"])?;
     lab.service(
@@ -328,9 +316,6 @@ fn tasks_of_a_disconnected_worker_run_elsewhere() -> anyhow::Result<()> {
 
 #[test]
 fn services_continue_after_a_crash_of_all_daemons() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("blackout", 3, 1)?;
     let hosts = ["m1", "m2", "m3", "w1"];
     lab.load_image(&hosts)?;
@@ -365,9 +350,6 @@ fn services_continue_after_a_crash_of_all_daemons() -> anyhow::Result<()> {
 
 #[test]
 fn replicas_are_correct_after_a_worker_stops_starts_and_leaves() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("leave", 1, 2)?;
     lab.own_cli("m1", "swarm update --node-down-after 2s")?
         .ok()?;
@@ -410,9 +392,6 @@ fn state_of(lab: &Lab, host: &str, expected: &str) -> anyhow::Result<()> {
 
 #[test]
 fn published_ports_of_services_answer_while_daemons_restart() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("mesh", 1, 1)?;
     lab.load_image(&["m1", "w1"])?;
     // One task, so that one of the two nodes has to pass requests on.
@@ -438,9 +417,6 @@ fn published_ports_of_services_answer_while_daemons_restart() -> anyhow::Result<
 
 #[test]
 fn a_lost_majority_is_named_by_docker_info() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("half", 2, 0)?;
     let error = || lab.ok("m1", "info --format {{.Swarm.Error}}");
     ensure!(error()?.is_empty(), "a healthy cluster has no error");
@@ -460,9 +436,6 @@ fn a_lost_majority_is_named_by_docker_info() -> anyhow::Result<()> {
 
 #[test]
 fn the_log_says_once_that_a_manager_is_away_and_back() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up("awaylog", 3, 0)?;
     let leader = leader(&lab, "m1")?;
     let away = if leader == "m3" { "m2" } else { "m3" };

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image;
-use shoal_tests::lab::{Lab, binary, live};
+use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{pause, until};
 
 use crate::service::{PAGE, converged};
@@ -299,12 +299,7 @@ fn steady(cluster: &Cluster) -> Vec<(String, String)> {
 
 #[test]
 fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let Some(released) = released() else {
-        return Ok(());
-    };
+    let released = released()?;
     let cluster = Cluster {
         lab: Lab::up_with("upgrade", 3, 2, &["--program", &released])?,
         released,
@@ -406,12 +401,7 @@ pub(crate) fn checksums(folder: &str) -> anyhow::Result<BTreeSet<String>> {
 
 #[test]
 fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let Some(released) = released() else {
-        return Ok(());
-    };
+    let released = released()?;
     // `lab up` would wait for a ready cluster, so a link selects the program of the next start.
     let link = concat!(env!("CARGO_TARGET_TMPDIR"), "/shoal");
     let install = |program: &str| run("ln", &["-srf", program, link])?.ok();
@@ -471,14 +461,7 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
     lab.down()
 }
 
-/// Returns the program of the old release. The test needs it.
-fn released() -> Option<String> {
-    let program = std::env::var("SHOAL_RELEASED").ok();
-    if program.is_none() {
-        eprintln!(
-            "SKIPPED: SHOAL_RELEASED does not name the program of an old release; use ./tests/run \
-             upgrade PROGRAM"
-        );
-    }
-    program
+/// Returns the program of the old release.
+fn released() -> anyhow::Result<String> {
+    std::env::var("SHOAL_RELEASED").context("SHOAL_RELEASED does not name an old release's program")
 }

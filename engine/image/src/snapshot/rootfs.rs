@@ -152,10 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn mapped_overlays_are_tried_where_they_are_to_be() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
+    fn as_root_mapped_overlays_are_tried_where_they_are_to_be() {
         let user = UserNamespace::create(Maps {
             uids: "0 300000 1000\n",
             gids: "0 400000 1000\n",

@@ -1,5 +1,4 @@
-//! Tests that exchange archives with dockerd, skopeo and umoci. A test is skipped if its programs
-//! are not installed.
+//! Tests that exchange archives with dockerd, skopeo and umoci.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -24,21 +23,6 @@ fn run(program: &str, arguments: &[&str]) -> Output {
         text()
     );
     output
-}
-
-/// Returns whether all programs are installed, and prints the first missing one.
-fn installed(programs: &[&str]) -> bool {
-    #[expect(clippy::disallowed_methods, reason = "the peers of a test")]
-    let missing = programs.iter().find(|program| {
-        std::process::Command::new(program)
-            .arg("--version")
-            .output()
-            .is_err()
-    });
-    if let Some(missing) = missing {
-        eprintln!("left out: {missing} is not installed");
-    }
-    missing.is_none()
 }
 
 fn text(output: Output) -> String {
@@ -154,9 +138,6 @@ fn root() -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dockerd_and_we_read_each_other() {
-    if !installed(&["dockerd", "/usr/bin/docker"]) {
-        return;
-    }
     let dockerd = Dockerd::start();
     let root = root();
     std::fs::write(dockerd.path("root.tar"), &root).unwrap();
@@ -281,9 +262,6 @@ async fn dockerd_and_we_read_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skopeo_and_umoci_and_we_read_each_other() {
-    if !installed(&["skopeo", "umoci"]) {
-        return;
-    }
     let host = tempfile::tempdir().unwrap();
     let path = |name: &str| host.path().join(name).display().to_string();
     let fixture = Fixture::new();

@@ -27,16 +27,11 @@ fn files(number: usize) -> Vec<u8> {
     )
 }
 
-/// Runs in the process that the test kills, and is not a test of its own. Imports, tags and removes
-/// images and prepares containers in an endless loop.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "started by the other test"]
-async fn victim() {
-    let Some(root) = std::env::var_os(VARIABLE) else {
-        return;
-    };
+/// Runs in the process that the test kills. Imports, tags and removes images and prepares
+/// containers in an endless loop.
+async fn victim(root: PathBuf) {
     let options = ImageStoreOptions {
-        root: PathBuf::from(root),
+        root,
         clock: std::sync::Arc::new(SystemClock),
     };
     let store = ImageStore::open(options).unwrap();
@@ -81,11 +76,18 @@ async fn victim() {
     reason = "a process of our own that is killed"
 )]
 async fn a_kill_at_any_instant_leaves_a_whole_store() {
+    if let Some(root) = std::env::var_os(VARIABLE) {
+        return victim(root.into()).await;
+    }
+
     let mut fixture = Fixture::new();
     let root = fixture.host.path().join("image");
     for round in 0..25_u64 {
         let mut victim = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "images::crash::victim"])
+            .args([
+                "--exact",
+                "images::crash::a_kill_at_any_instant_leaves_a_whole_store",
+            ])
             .env(VARIABLE, &root)
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null())

@@ -204,11 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_takes_it() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: needs root");
-            return;
-        }
+    fn as_root_the_kernel_takes_it() {
         let rules = [
             rule(false, LinuxDeviceType::A, (None, None), "rwm"),
             rule(true, LinuxDeviceType::C, (Some(1), Some(5)), "r"),
@@ -220,17 +216,12 @@ mod tests {
 
     /// This test needs a cgroup v2 hierarchy, which hybrid hosts also have.
     #[test]
-    fn it_is_in_force() {
-        let Some(root) = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"]
+    fn as_root_it_is_in_force() {
+        let root = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"]
             .into_iter()
             .map(std::path::Path::new)
-            .find(|root| {
-                rustix::process::geteuid().is_root() && root.join("cgroup.controllers").exists()
-            })
-        else {
-            eprintln!("skipped: needs root and a v2 hierarchy");
-            return;
-        };
+            .find(|root| root.join("cgroup.controllers").exists())
+            .expect("a hierarchy of cgroup v2");
         let directory = root.join(format!("shoal-test-devices-{}", std::process::id()));
         std::fs::create_dir(&directory).unwrap();
         let program = program(&[rule(true, LinuxDeviceType::C, (Some(1), Some(5)), "r")]);

@@ -11,9 +11,7 @@ use super::sandbox::{Backend, Sandbox};
 
 pub(crate) fn run(count: usize) {
     for backend in Backend::ALL {
-        if Sandbox::is_possible(backend) {
-            measure(backend, count);
-        }
+        measure(backend, count);
     }
 }
 

@@ -17,14 +17,6 @@ pub(crate) const TESTS: &[crate::Test] = &[
         an_exec_is_as_confined_as_its_container,
     ),
     (
-        "exec::an_exec_has_the_null_device_of_its_container",
-        an_exec_has_the_null_device_of_its_container,
-    ),
-    (
-        "exec::a_profile_that_cannot_be_applied_is_an_error",
-        a_profile_that_cannot_be_applied_is_an_error,
-    ),
-    (
         "exec::an_exec_has_its_own_user_and_directory",
         an_exec_has_its_own_user_and_directory,
     ),
@@ -44,6 +36,19 @@ pub(crate) const TESTS: &[crate::Test] = &[
     (
         "exec::an_exec_ends_with_its_container",
         an_exec_ends_with_its_container,
+    ),
+];
+
+pub(crate) const BUILTIN_TESTS: &[crate::Test] = &[
+    // runc replaces the null device only for the container's first process.
+    (
+        "exec::an_exec_has_the_null_device_of_its_container",
+        an_exec_has_the_null_device_of_its_container,
+    ),
+    // runc applies the AppArmor profile itself, so its result says nothing about our code.
+    (
+        "exec::a_profile_that_cannot_be_applied_is_an_error",
+        a_profile_that_cannot_be_applied_is_an_error,
     ),
 ];
 
@@ -216,10 +221,6 @@ fn an_exec_is_as_confined_as_its_container(backend: Backend) {
 
 /// Through the host's `/dev/null`, a process could reach the host's `/dev`.
 fn an_exec_has_the_null_device_of_its_container(backend: Backend) {
-    // runc replaces the null device only for the container's first process.
-    if backend == Backend::Runc {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let container = Container::new(&sandbox, |_| {});
     // The script prints the device number of the file system that contains each file.
@@ -241,10 +242,6 @@ fn an_exec_has_the_null_device_of_its_container(backend: Backend) {
 }
 
 fn a_profile_that_cannot_be_applied_is_an_error(backend: Backend) {
-    // runc applies the AppArmor profile itself, so its result says nothing about our code.
-    if backend == Backend::Runc {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let container = Container::new(&sandbox, |_| {});
     let shim = container.prepare_process(&["true"], |process| {

@@ -54,14 +54,6 @@ pub(crate) const TESTS: &[crate::Test] = &[
         the_user_is_that_of_the_specification,
     ),
     ("isolation::mounts_are_as_asked", mounts_are_as_asked),
-    (
-        "isolation::a_subpath_stays_in_its_source",
-        a_subpath_stays_in_its_source,
-    ),
-    (
-        "isolation::the_program_of_the_shim_cannot_be_changed",
-        the_program_of_the_shim_cannot_be_changed,
-    ),
     ("isolation::devices_are_guarded", devices_are_guarded),
     (
         "isolation::privileged_is_privileged",
@@ -70,6 +62,17 @@ pub(crate) const TESTS: &[crate::Test] = &[
     (
         "isolation::sysctls_stay_in_their_namespace",
         sysctls_stay_in_their_namespace,
+    ),
+];
+
+pub(crate) const BUILTIN_TESTS: &[crate::Test] = &[
+    (
+        "isolation::a_subpath_stays_in_its_source",
+        a_subpath_stays_in_its_source,
+    ),
+    (
+        "isolation::the_program_of_the_shim_cannot_be_changed",
+        the_program_of_the_shim_cannot_be_changed,
     ),
 ];
 
@@ -375,9 +378,6 @@ fn the_user_is_that_of_the_specification(backend: Backend) {
 /// Between the check and the mount of a volume's subpath, a container that uses the volume can
 /// replace a directory in the volume by a link. The link must not lead the mount out of the volume.
 fn a_subpath_stays_in_its_source(backend: Backend) {
-    if backend != Backend::Builtin {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let volume = sandbox.dir.path().join("volume");
     for (folder, word) in [
@@ -473,9 +473,6 @@ fn mounts_are_as_asked(backend: Backend) {
 }
 
 fn the_program_of_the_shim_cannot_be_changed(backend: Backend) {
-    if backend == Backend::Runc {
-        return;
-    }
     // CVE-2019-5736: the container makes the runtime execute itself, and opens that program for
     // writing.
     let mut sandbox = Sandbox::new(backend);

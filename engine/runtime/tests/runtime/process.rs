@@ -23,6 +23,21 @@ pub(crate) const TESTS: &[crate::Test] = &[
         an_exec_follows_its_process_object,
     ),
     (
+        "process::signals_reach_the_program",
+        signals_reach_the_program,
+    ),
+    (
+        "process::the_first_process_ignores_unhandled_signals",
+        the_first_process_ignores_unhandled_signals,
+    ),
+    (
+        "process::the_actions_of_a_filter_take_effect",
+        the_actions_of_a_filter_take_effect,
+    ),
+];
+
+pub(crate) const BUILTIN_TESTS: &[crate::Test] = &[
+    (
         "process::scheduling_and_personality_are_as_asked",
         scheduling_and_personality_are_as_asked,
     ),
@@ -41,18 +56,6 @@ pub(crate) const TESTS: &[crate::Test] = &[
     (
         "process::unsupported_settings_are_refused",
         unsupported_settings_are_refused,
-    ),
-    (
-        "process::signals_reach_the_program",
-        signals_reach_the_program,
-    ),
-    (
-        "process::the_first_process_ignores_unhandled_signals",
-        the_first_process_ignores_unhandled_signals,
-    ),
-    (
-        "process::the_actions_of_a_filter_take_effect",
-        the_actions_of_a_filter_take_effect,
     ),
 ];
 
@@ -178,9 +181,6 @@ fn an_exec_follows_its_process_object(backend: Backend) {
 
 /// Runs only with the built-in runtime, because runc 1.1 does not support these settings.
 fn scheduling_and_personality_are_as_asked(backend: Backend) {
-    if backend == Backend::Runc {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     // Prints the niceness and scheduling policy, the I/O class and priority, and the machine type.
     let look = "cut -d ' ' -f 19,41 /proc/self/stat; busybox ionice -p $$; busybox uname -m";
@@ -237,9 +237,6 @@ fn time_offsets() -> Option<HashMap<String, LinuxTimeOffset>> {
 }
 
 fn a_container_can_have_its_own_clocks(backend: Backend) {
-    if backend == Backend::Runc {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let look = "cat /proc/self/timens_offsets | tr -s ' '; cut -d. -f1 /proc/uptime; \
                 readlink /proc/self/ns/time";
@@ -280,9 +277,6 @@ fn a_container_can_have_its_own_clocks(backend: Backend) {
 /// Runs only with the built-in runtime, which creates the time namespace after it has entered the
 /// container's user namespace.
 fn a_container_in_a_user_namespace_can_have_its_own_clocks(backend: Backend) {
-    if backend != Backend::Builtin {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let place = sandbox.dir.path().join("user");
     let user = UserNamespace::create(Maps {
@@ -331,9 +325,6 @@ fn a_container_in_a_user_namespace_can_have_its_own_clocks(backend: Backend) {
 /// A process of the deadline scheduler may not fork, and a scheduler with `SCHED_RESET_ON_FORK` is
 /// lost in a fork. So the runtime must set both after its last fork.
 fn a_scheduler_that_forks_do_not_inherit_is_set(backend: Backend) {
-    if backend != Backend::Builtin {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let deadline = json!({
         "policy": "SCHED_DEADLINE",
@@ -437,9 +428,6 @@ fn started_until(sandbox: &Sandbox, container: &Container, words: &str) -> Strin
 
 /// The built-in runtime refuses a specification that asks for something unsupported.
 fn unsupported_settings_are_refused(backend: Backend) {
-    if backend != Backend::Builtin {
-        return;
-    }
     let sandbox = Sandbox::new(backend);
     let mapping = json!([{"containerID": 0, "hostID": 100_000, "size": 65_536}]);
     for (part, words) in [

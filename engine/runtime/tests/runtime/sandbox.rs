@@ -68,17 +68,6 @@ pub(crate) struct Outcome {
 }
 
 impl Sandbox {
-    pub(crate) fn is_possible(backend: Backend) -> bool {
-        let program = if backend == Backend::Runc {
-            RUNC
-        } else {
-            BUSYBOX
-        };
-        rustix::process::geteuid().is_root()
-            && Path::new(program).exists()
-            && Path::new(BUSYBOX).exists()
-    }
-
     pub(crate) fn new(backend: Backend) -> Self {
         // Containers of the tests need device files, which many systems forbid in `/tmp`.
         Self::new_in(backend, Path::new("/var/tmp"))

@@ -258,11 +258,7 @@ mod tests {
     use crate::netns::Namespace;
 
     #[test]
-    fn the_default_route_is_found_also_behind_the_routes_of_a_vpn() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: needs root");
-            return;
-        }
+    fn as_root_the_default_route_is_found_also_behind_the_routes_of_a_vpn() {
         let open = || NetlinkSocket::open(Family::Route).unwrap();
         let (_namespace, mut socket) = Namespace::create(open).unwrap();
         let bridge = link::create_bridge("uplink", None, 1400, 1);

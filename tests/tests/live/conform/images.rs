@@ -1,10 +1,10 @@
 //! Tests the image calls of the Docker SDK for Python with a registry that asks for a login.
 
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{Lab, live};
+use shoal_tests::lab::Lab;
 use shoal_tests::registry::{LOCAL, Registry};
 
-use super::python_with;
+use super::python;
 
 /// User `tester` with the password `right`, as `htpasswd -B` writes it.
 const USERS: &str = "tester:$2y$05$abcdefghijklmnopqrstuu8xaCxxL82bnl.UY74PMksDxIJShppPC\n";
@@ -76,13 +76,7 @@ assert client.images.prune({'dangling': True})['ImagesDeleted'] in (None, [])
 
 #[test]
 fn the_sdk_for_python_handles_images() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let Some(python) = python_with("sdk", &["docker", "websocket-client"], "docker, websocket")
-    else {
-        return Ok(());
-    };
+    let python = python()?;
     let lab = Lab::up_with("sdk-images", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     let users = format!("{}/users", lab.dir());

@@ -2,9 +2,8 @@
 //! tests.
 
 use shoal_tests::image::NAME;
-use shoal_tests::lab::live;
 
-use super::{Daemon, python_with};
+use super::{Daemon, python};
 
 /// Script that starts two containers on a new network. The second container and the script itself
 /// request a page from the first one.
@@ -51,16 +50,7 @@ left.volumes.get("kept").remove()
 
 #[test]
 fn testcontainers_start_containers_and_remove_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let Some(python) = python_with(
-        "testcontainers",
-        &["testcontainers"],
-        "testcontainers.core.network",
-    ) else {
-        return Ok(());
-    };
+    let python = python()?;
     let daemon = Daemon::up("testcontainers")?;
     // Run the script on the daemon's host, because the published ports are reachable only there.
     daemon

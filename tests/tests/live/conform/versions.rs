@@ -3,7 +3,6 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::live;
 use shoal_tests::registry::{LOCAL, Registry};
 use shoal_tests::wait::until;
 
@@ -261,9 +260,6 @@ fn is(wanted: Option<&str>, found: Option<&Value>, id: &str) -> anyhow::Result<b
 
 #[test]
 fn each_version_has_its_own_answers() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let daemon = Daemon::up("versions")?;
     let speaks = |minor: u32| !daemon.is_dockerd || minor <= OF_DOCKERD;
     daemon.ok("network create aged")?;

@@ -1,10 +1,9 @@
-//! Tests checkpoints with CRIU. The tests are skipped if CRIU is missing or does not support the
-//! running kernel. For example, CRIU 3.17 of Debian 12 does not support recent kernels.
+//! Tests checkpoints with CRIU. `tests/run` skips them if CRIU does not support the running
+//! kernel. For example, CRIU 3.17 of Debian 12 does not support recent kernels.
 
 use anyhow::{Context, ensure};
 use shoal_tests::command::run;
 use shoal_tests::image::NAME;
-use shoal_tests::lab::live;
 use shoal_tests::wait::until;
 
 use super::host::{Daemon, Host};
@@ -12,19 +11,6 @@ use super::host::{Daemon, Host};
 /// Shell script that counts every 0.1 s and writes the number to its output and to a file on a
 /// tmpfs.
 const COUNT: &str = "i=0; while :; do i=$((i+1)); echo $i; echo $i > /memory/i; sleep 0.1; done";
-
-fn criu_runs() -> bool {
-    let why = match run("criu", &["check"]) {
-        Err(error) => error.to_string(),
-        Ok(said) if said.code == 0 => return true,
-        Ok(said) => format!("criu check: {}{}", said.out, said.err),
-    };
-    eprintln!(
-        "SKIPPED: CRIU does not work on this machine: {}",
-        why.trim()
-    );
-    false
-}
 
 /// Returns the numbers in the log of a container.
 fn numbers(daemon: &Daemon<'_>, name: &str) -> anyhow::Result<Vec<u32>> {
@@ -50,9 +36,6 @@ fn grows_beyond(daemon: &Daemon<'_>, name: &str, number: u32) -> anyhow::Result<
 
 #[test]
 fn checkpoints_need_experimental_mode() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("no-checkpoints")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -117,9 +100,6 @@ fn checkpoints_need_experimental_mode() -> anyhow::Result<()> {
 
 #[test]
 fn a_restored_container_continues_from_its_checkpoint() -> anyhow::Result<()> {
-    if !(live() && criu_runs()) {
-        return Ok(());
-    }
     let host = Host::new("checkpoint")?;
     let options = ["--experimental", "--add-runtime", "other=runc"];
     let mut daemon = host.start("a", &options)?;
@@ -238,9 +218,6 @@ fn a_restored_container_continues_from_its_checkpoint() -> anyhow::Result<()> {
 
 #[test]
 fn checkpoints_that_cannot_be_restored_are_refused() -> anyhow::Result<()> {
-    if !(live() && criu_runs()) {
-        return Ok(());
-    }
     let host = Host::new("checkpoint-refused")?;
     let daemon = host.start("a", &["--experimental"])?;
     daemon.load_image()?;

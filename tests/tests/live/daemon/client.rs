@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use anyhow::ensure;
 use shoal_tests::command::{CommandOutput, run_with_input};
 use shoal_tests::image::NAME;
-use shoal_tests::lab::{binary, live};
+use shoal_tests::lab::binary;
 
 use super::certificates;
 use super::host::Host;
@@ -51,10 +51,7 @@ fn works(host: &Host, program: &str, flags: &str) -> anyhow::Result<()> {
 
 #[test]
 fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("client")?;
+    let host = Host::new("own-client")?;
     certificates(&host, "ours")?;
     for folder in ["bin/far", "config", "pem"] {
         std::fs::create_dir_all(host.folder.join(folder))?;
@@ -184,9 +181,6 @@ const HABITS: [(&str, &str); 12] = [
 
 #[test]
 fn scripts_for_docker_work_with_the_command_line() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("scripts")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -205,9 +199,6 @@ fn scripts_for_docker_work_with_the_command_line() -> anyhow::Result<()> {
 
 #[test]
 fn archives_of_sdks_build_as_with_the_classic_builder() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("classic")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -240,9 +231,6 @@ fn archives_of_sdks_build_as_with_the_classic_builder() -> anyhow::Result<()> {
 
 #[test]
 fn lists_have_the_order_of_docker() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("order")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;

@@ -3,13 +3,10 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::{fetch, live, serve, until};
+use super::{fetch, serve, until};
 
 #[test]
 fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("forward")?;
     let run = |words: &[&str]| host.run(words)?.ok();
     let setting = "/proc/sys/net/ipv4/ip_forward";
@@ -72,9 +69,6 @@ fn a_host_that_forwards_for_containers_is_no_router_for_others() -> anyhow::Resu
 
 #[test]
 fn rules_for_loopback_apply_to_published_ports() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("loopback")?;
     let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
     shell("iptables -w -A INPUT ! -i lo -d 127.0.0.0/8 -j REJECT")?;
@@ -91,9 +85,6 @@ fn rules_for_loopback_apply_to_published_ports() -> anyhow::Result<()> {
 
 #[test]
 fn rules_in_docker_user_guard_published_ports() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     ["nft", "legacy"].into_iter().try_for_each(guard_with)
 }
 
@@ -172,10 +163,7 @@ fn guard_with(kind: &str) -> anyhow::Result<()> {
 
 #[test]
 fn translations_of_the_administrator_come_first_and_those_of_docker_last() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("nat")?;
+    let host = Host::new("own-nat")?;
     let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
     shell(
         "ip address add 172.30.8.1/32 dev lo
@@ -222,9 +210,6 @@ fn translations_of_the_administrator_come_first_and_those_of_docker_last() -> an
 
 #[test]
 fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("marked")?;
     let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
     for wrong in ["0", "3/1", "one"] {
@@ -267,9 +252,6 @@ fn marked_packets_enter_networks_before_the_ending_of_a_firewall() -> anyhow::Re
 
 #[test]
 fn a_guard_that_leaves_out_the_mesh_gets_a_warning() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("aliases")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;

@@ -10,13 +10,10 @@ use shoal_tests::image;
 use shoal_tests::lab::binary;
 
 use super::host::Host;
-use super::{fetch, live, serve, until};
+use super::{fetch, serve, until};
 
 #[test]
 fn the_folders_of_docker_are_refused_and_unchanged() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("foreign")?;
     let container = format!("docker/data/containers/{}", "a".repeat(64));
     for folder in [&container, "docker/data/network/files"] {
@@ -37,9 +34,6 @@ fn the_folders_of_docker_are_refused_and_unchanged() -> anyhow::Result<()> {
 
 #[test]
 fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("moving")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -99,9 +93,6 @@ fn running_containers_keep_their_folders_and_their_bridge() -> anyhow::Result<()
 #[test]
 fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -> anyhow::Result<()>
 {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("roots")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -138,9 +129,6 @@ fn the_exec_root_stays_while_containers_run_and_volumes_follow_the_data_root() -
 
 #[test]
 fn acls_and_groups_of_the_host_stay_out_of_images() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("acl")?;
     // Version 2, and then the rights of the owner, user 77, the group, the mask and the others.
     let mut acl = 2_u32.to_le_bytes().to_vec();
@@ -193,10 +181,7 @@ fn acls_and_groups_of_the_host_stay_out_of_images() -> anyhow::Result<()> {
 /// A daemon in a container has its data root on overlayfs, unless it gets a volume.
 #[test]
 fn images_delete_files_on_overlayfs_and_after_a_move_from_there() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
-    let host = Host::new("nested")?;
+    let host = Host::new("in-folder")?;
     let shell = |script: &str| {
         let script = format!("cd {}; {script}", host.path(""));
         host.run(&["sh", "-ec", &script])?.ok()

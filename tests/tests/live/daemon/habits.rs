@@ -8,13 +8,10 @@ use shoal_tests::image::NAME;
 use shoal_tests::lab::binary;
 
 use super::host::Host;
-use super::{live, until};
+use super::until;
 
 #[test]
 fn unusual_options_work_or_are_refused() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("unusual")?;
     let again = format!("--host=unix://{}", host.path("a.sock"));
     let daemon = host.start("a", &[&again, "--bridge=none", "--init-path=tini-static"])?;
@@ -30,9 +27,6 @@ fn unusual_options_work_or_are_refused() -> anyhow::Result<()> {
 
 #[test]
 fn a_signal_is_announced_before_the_exit_that_it_causes() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("signals")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -56,9 +50,6 @@ fn a_signal_is_announced_before_the_exit_that_it_causes() -> anyhow::Result<()> 
 
 #[test]
 fn files_and_flags_work_as_people_write_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("written")?;
     let utf16 = |name: &str, text: &str| {
         let text = format!("\u{feff}{text}\r\n");
@@ -104,9 +95,6 @@ fn files_and_flags_work_as_people_write_them() -> anyhow::Result<()> {
 
 #[test]
 fn odd_networks_work() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("odd")?;
     host.run(&["iptables", "--policy", "FORWARD", "DROP"])?
         .ok()?;
@@ -133,9 +121,6 @@ fn odd_networks_work() -> anyhow::Result<()> {
 
 #[test]
 fn clients_that_read_only_the_status_get_what_they_asked_for() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("status")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -194,9 +179,6 @@ fn clients_that_read_only_the_status_get_what_they_asked_for() -> anyhow::Result
 
 #[test]
 fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("lost")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -218,9 +200,6 @@ fn lost_log_lines_are_reported_in_the_log_of_the_daemon() -> anyhow::Result<()> 
 
 #[test]
 fn images_for_vpns_and_other_old_habits_work() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("images")?;
     // Hardened hosts start the daemon with this umask.
     let program = std::fs::canonicalize(binary())?;
@@ -273,9 +252,6 @@ fn images_for_vpns_and_other_old_habits_work() -> anyhow::Result<()> {
 
 #[test]
 fn requests_of_simple_clients_are_understood() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("simple")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -326,9 +302,6 @@ fn requests_of_simple_clients_are_understood() -> anyhow::Result<()> {
 
 #[test]
 fn shared_mounts_reach_the_host_from_the_disk_of_the_data_root() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("shared")?;
     std::fs::create_dir_all(host.path("disk/fuse/remote"))?;
     let disk = host.path("disk");
@@ -357,9 +330,6 @@ fn shared_mounts_reach_the_host_from_the_disk_of_the_data_root() -> anyhow::Resu
 
 #[test]
 fn a_former_name_stays_if_it_is_an_alias_or_the_host_name() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("renamed")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -383,9 +353,6 @@ fn a_former_name_stays_if_it_is_an_alias_or_the_host_name() -> anyhow::Result<()
 
 #[test]
 fn a_copied_mac_address_cuts_no_container_off() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("copied")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -434,9 +401,6 @@ fn a_copied_mac_address_cuts_no_container_off() -> anyhow::Result<()> {
 fn a_pinned_daemon_does_not_pin_its_containers() -> anyhow::Result<()> {
     use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("pinned")?;
     let all = sched_getaffinity(None)?;
     let mut one = CpuSet::new();
@@ -458,9 +422,6 @@ fn a_pinned_daemon_does_not_pin_its_containers() -> anyhow::Result<()> {
 
 #[test]
 fn an_import_takes_the_architecture_that_uname_prints() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("uname")?;
     let daemon = host.start("a", &[])?;
     let archive = host.path("root.tar");
@@ -475,9 +436,6 @@ fn an_import_takes_the_architecture_that_uname_prints() -> anyhow::Result<()> {
 
 #[test]
 fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("tolerated")?;
     let options = r#"{"bridge": "docker0", "log-opts": {"labels-regex": "^com[\\w-.]+"},
         "default-ulimits": {"as": {"Name": "as", "Soft": 1073741824, "Hard": 1073741824}}}"#;
@@ -494,9 +452,6 @@ fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
 
 #[test]
 fn a_daemon_starts_with_unusable_defaults_and_warns_of_them() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("unusable")?;
     let ipv6 = "--default-network-opt=bridge=com.docker.network.enable_ipv6=true";
     let daemon = host.start("a", &[ipv6, "--log-opt=env-regex=("])?;

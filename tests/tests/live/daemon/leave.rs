@@ -3,13 +3,9 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::live;
 
 #[test]
 fn containers_restart_without_the_overlays_of_a_former_cluster() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("left")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;

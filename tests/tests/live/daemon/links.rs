@@ -4,13 +4,9 @@ use anyhow::ensure;
 use shoal_tests::image::NAME;
 
 use super::host::Host;
-use super::live;
 
 #[test]
 fn a_subpath_never_mounts_the_whole_volume() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("subpath")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -47,9 +43,6 @@ fn a_subpath_never_mounts_the_whole_volume() -> anyhow::Result<()> {
 
 #[test]
 fn copies_reach_mounts_behind_links() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("cp-links")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;

@@ -3,7 +3,6 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::live;
 
 /// A name server that knows no name. It ends by itself if a failed test leaves it behind.
 const SERVER: &str = r"
@@ -18,9 +17,6 @@ while True:
 
 #[test]
 fn the_embedded_name_server_does_not_ask_itself() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("own-dns")?;
     let daemon = host.start("a", &["--dns", "172.30.6.1"])?;
     daemon.load_image()?;

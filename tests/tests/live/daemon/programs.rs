@@ -3,13 +3,10 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::{live, until};
+use super::until;
 
 #[test]
 fn exec_works_after_a_program_has_replaced_the_null_device() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("null")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -25,9 +22,6 @@ fn exec_works_after_a_program_has_replaced_the_null_device() -> anyhow::Result<(
 
 #[test]
 fn a_terminal_outlasts_the_redirection_of_all_streams() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("hangup")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -41,9 +35,6 @@ fn a_terminal_outlasts_the_redirection_of_all_streams() -> anyhow::Result<()> {
 
 #[test]
 fn exec_stays_outside_a_user_namespace_that_the_program_has_made() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("nested")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -61,9 +52,6 @@ fn exec_stays_outside_a_user_namespace_that_the_program_has_made() -> anyhow::Re
 
 #[test]
 fn exec_works_if_the_lists_of_users_are_not_files() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("nolists")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -79,9 +67,6 @@ fn exec_works_if_the_lists_of_users_are_not_files() -> anyhow::Result<()> {
 
 #[test]
 fn exec_gives_no_further_ids_to_a_program_that_controls_the_mounts() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("ownmounts")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -111,9 +96,6 @@ fn exec_gives_no_further_ids_to_a_program_that_controls_the_mounts() -> anyhow::
 
 #[test]
 fn a_redirection_of_dns_in_a_container_outlasts_the_daemon() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("owndns")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;

@@ -8,13 +8,10 @@ use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 
 use super::host::{Daemon, Host};
-use super::{live, until};
+use super::until;
 
 #[test]
 fn containers_start_after_those_that_they_need() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("reboot")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -60,9 +57,6 @@ fn containers_start_after_those_that_they_need() -> anyhow::Result<()> {
 
 #[test]
 fn a_shutdown_of_the_machine_stops_containers_as_they_wish() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("shutdown")?;
     let systemctl = host.write("systemctl", "#!/bin/sh\ncat \"$0.state\"")?;
     host.run(&["chmod", "+x", &systemctl])?.ok()?;
@@ -111,9 +105,6 @@ fn a_shutdown_of_the_machine_stops_containers_as_they_wish() -> anyhow::Result<(
 
 #[test]
 fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("clean")?;
     let options = ["--live-restore=false"];
     let daemon = host.start("a", &options)?;
@@ -148,9 +139,6 @@ fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
 
 #[test]
 fn a_node_that_stops_its_containers_is_down_at_once() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("absent", 1, 1, &["--daemon-argument=--live-restore=false"])?;
     lab.shoal(&["kill", "w1"])?.ok()?;
     let message = lab.ok(
@@ -166,9 +154,6 @@ fn a_node_that_stops_its_containers_is_down_at_once() -> anyhow::Result<()> {
 
 #[test]
 fn containers_start_again_after_the_exec_root_was_emptied() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let lab = Lab::up_with("emptied", 1, 0, &["--no-cluster"])?;
     lab.load_image(&["m1"])?;
     lab.ok(

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use shoal_tests::command::run;
 use shoal_tests::image;
-use shoal_tests::lab::{binary, live};
+use shoal_tests::lab::binary;
 use shoal_tests::wait::until;
 
 use super::host::{Daemon, Host};
@@ -64,9 +64,6 @@ fn finish(daemon: Daemon<'_>, host: &Host) -> anyhow::Result<()> {
 
 #[test]
 fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("released")?;
     unpack(&host, "data-root")?;
     let program = format!("a/data/image/layers/{BASE_LAYER}/files/bin/busybox");
@@ -96,9 +93,6 @@ fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
 
 #[test]
 fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     for sample in ["manager-log-only", "manager-with-snapshot"] {
         let host = Host::new("stored")?;
         let daemon = host.start("a", &[])?;
@@ -135,9 +129,6 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
 
 #[test]
 fn folders_of_a_later_release_are_refused_and_stay_unchanged() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("later")?;
     let refusal = "a newer release of Shoal wrote it in format 99";
 

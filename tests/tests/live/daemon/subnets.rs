@@ -3,13 +3,10 @@
 use anyhow::ensure;
 
 use super::host::Host;
-use super::{fetch, live, serve, until};
+use super::{fetch, serve, until};
 
 #[test]
 fn a_network_leaves_a_subnet_that_was_taken_while_the_daemon_was_stopped() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("rival")?;
     let daemon = host.start("a", &[])?;
     daemon.load_image()?;
@@ -49,9 +46,6 @@ fn a_network_leaves_a_subnet_that_was_taken_while_the_daemon_was_stopped() -> an
 
 #[test]
 fn a_bridge_of_the_administrator_routes_loopback_only_while_rules_guard_it() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("ownbr")?;
     let bridges = "for n in 1 2; do ip link add mine$n up type bridge; \
         ip address add 172.30.$n.1/24 dev mine$n; done";
@@ -93,9 +87,6 @@ fn a_bridge_of_the_administrator_routes_loopback_only_while_rules_guard_it() -> 
 
 #[test]
 fn the_daemon_listens_on_the_address_of_its_own_bridge() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("ownaddr")?;
     let flags = "--bip 172.30.5.1/24 --fixed-cidr 172.30.0.0/16 --metrics-addr 172.30.5.1:9323 \
         --host tcp://172.30.5.1:2375 --tls=false";
@@ -125,9 +116,6 @@ fn the_daemon_listens_on_the_address_of_its_own_bridge() -> anyhow::Result<()> {
 
 #[test]
 fn containers_join_the_network_of_another_router() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("router")?;
     let shell = |script: &str| host.run(&["sh", "-ec", script])?.ok();
     shell("ip link add lan up type bridge; ip address add 172.30.1.9/24 dev lan")?;
@@ -159,9 +147,6 @@ fn containers_join_the_network_of_another_router() -> anyhow::Result<()> {
 
 #[test]
 fn a_daemon_that_has_left_its_cluster_leaves_no_links_and_rules() -> anyhow::Result<()> {
-    if !live() {
-        return Ok(());
-    }
     let host = Host::new("retired")?;
     let links = || host.run(&["ip", "-br", "link"])?.ok();
     let before = links()?;

@@ -13,16 +13,20 @@ use super::{Outside, SECRET, attempt, bind, report_runc, script};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     (
-        "attack::process::an_exec_cannot_be_used_to_overwrite_the_shim",
-        an_exec_cannot_be_used_to_overwrite_the_shim,
-    ),
-    (
         "attack::process::open_descriptors_do_not_lead_to_the_host",
         open_descriptors_do_not_lead_to_the_host,
     ),
     (
         "attack::process::an_exec_has_the_groups_and_capabilities_of_its_user",
         an_exec_has_the_groups_and_capabilities_of_its_user,
+    ),
+];
+
+pub(crate) const BUILTIN_TESTS: &[crate::Test] = &[
+    // With runc, the attack could overwrite the runc program of this machine.
+    (
+        "attack::process::an_exec_cannot_be_used_to_overwrite_the_shim",
+        an_exec_cannot_be_used_to_overwrite_the_shim,
     ),
 ];
 
@@ -60,10 +64,6 @@ fn bring_libraries(sandbox: &Sandbox) {
 }
 
 fn an_exec_cannot_be_used_to_overwrite_the_shim(backend: Backend) {
-    // Skip the attack with runc, because it could overwrite the runc program of this machine.
-    if backend == Backend::Runc {
-        return;
-    }
     let mut sandbox = Sandbox::new(backend);
     let copy = sandbox.dir.path().join("shoal");
     fs::copy("/proc/self/exe", &copy).unwrap();
