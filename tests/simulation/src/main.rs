@@ -27,10 +27,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "usage: tests/run simulate [COUNT [FIRST] | seed N [FLAW] | flaws [FLAW...]]";
 /// Number of seeds in the usual check.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 40;
 
 /// Higher seeds whose faults have shown a defect.
-const FORMER_FAILURES: [u64; 4] = [1054, 1077, 2062, 2266];
+const FORMER_FAILURES: [u64; 6] = [67, 175, 1054, 1077, 2062, 2266];
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -90,7 +90,7 @@ fn packages(statement: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn images_carry_true_attestations() -> anyhow::Result<()> {
+fn with_plugins_images_carry_true_attestations() -> anyhow::Result<()> {
     let lab = Lab::up_with("attest", 1, 0, &["--no-cluster"])?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     run_with_input(client.command(&["import", "-", "base"]), &image::busybox()?)?.ok()?;

@@ -69,7 +69,7 @@ fn compare(client: &BuildClient, way: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn projects_are_built_as_by_dockerd_in_every_way() -> anyhow::Result<()> {
+fn with_plugins_projects_are_built_as_by_dockerd_in_every_way() -> anyhow::Result<()> {
     let lab = Lab::up_with("build", 1, 0, &["--no-cluster"])?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     prepare(&client)?;

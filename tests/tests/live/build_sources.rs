@@ -38,7 +38,7 @@ impl Site {
 }
 
 #[test]
-fn builds_get_files_from_every_source() -> anyhow::Result<()> {
+fn with_plugins_builds_get_files_from_every_source() -> anyhow::Result<()> {
     let lab = Lab::up_with("sources", 1, 0, &["--no-cluster"])?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;

@@ -55,7 +55,7 @@ fn forget(client: &BuildClient, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_new_daemon_builds_from_the_cache_of_another_one() -> anyhow::Result<()> {
+fn with_plugins_a_new_daemon_builds_from_the_cache_of_another_one() -> anyhow::Result<()> {
     let more = [
         "--no-cluster",
         "--daemon-argument",

@@ -11,7 +11,7 @@ use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 
 #[test]
-fn up_shows_all_output_of_every_run() -> anyhow::Result<()> {
+fn with_plugins_up_shows_all_output_of_every_run() -> anyhow::Result<()> {
     let lab = Lab::up_with("compose-up", 1, 0, &["--no-cluster"])?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;

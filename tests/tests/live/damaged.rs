@@ -117,7 +117,7 @@ fn a_connection_that_a_crash_has_interrupted_counts_if_it_has_an_endpoint() -> a
 }
 
 #[test]
-fn the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
+fn with_plugins_the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Result<()> {
     let lab = Lab::up_with("badcache", 1, 0, &["--no-cluster"])?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;

@@ -50,7 +50,7 @@ fn has_both(client: &BuildClient, image: &str, version: u8) -> anyhow::Result<()
 }
 
 #[test]
-fn containers_builds_and_tasks_get_the_right_platform() -> anyhow::Result<()> {
+fn with_plugins_containers_builds_and_tasks_get_the_right_platform() -> anyhow::Result<()> {
     let lab = Lab::up("platforms", 1, 0)?;
     let client = BuildClient::find(&lab.socket("m1"))?;
     lab.load_image(&["m1"])?;

@@ -1,0 +1,126 @@
+# shellcheck shell=bash
+# Part of tests/run: builds the tests, runs those that this machine can run, and counts the results.
+
+passed=0 failed=0 skips=()
+
+# Builds every program and test with clippy as the compiler, because a separate run of clippy would
+# analyse each crate again. It always selects all crates: another selection has other features of the
+# dependencies, and cargo would compile everything again.
+whole() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --all-targets --locked; }
+
+build() {
+  need_compilers
+  say "build"
+  whole build
+  # The debug build shares its parts with the tests, and it stops when a number overflows.
+  SHOAL_BINARY=$(realpath "${SHOAL_BINARY:-$(target_folder)/debug/shoal}")
+  export SHOAL_BINARY
+}
+
+# Runs a command as one test: step NAME COMMAND...
+step() {
+  say "$1"
+  if "${@:2}"; then ((++passed)); else echo "FAILED: $1" && ((++failed)); fi
+}
+
+# Adds the last numbers before "passed" and "failed" in a log: count LOG EXIT-STATUS
+count() {
+  local line bad=0
+  line=$(grep -E '^( +Summary .* run: )?[0-9]+ passed' "$1" | tail -n 1) || true
+  [[ ! $line =~ ([0-9]+)\ passed ]] || passed=$((passed + BASH_REMATCH[1]))
+  [[ ! $line =~ ([0-9]+)\ failed ]] || bad=${BASH_REMATCH[1]}
+  [[ ! $line =~ ([0-9]+)\ timed\ out ]] || bad=$((bad + BASH_REMATCH[1]))
+  # A runner that crashes prints no numbers.
+  failed=$((failed + (bad ? bad : $2 != 0)))
+}
+
+# Notes the tests that nextest lists for these arguments as skipped: note_skips REASON ARGUMENTS...
+note_skips() {
+  local names name
+  names=$(whole nextest list --cargo-quiet --color never --message-format oneline "${@:2}")
+  [ -n "$names" ] || return 0
+  while read -r name; do skips+=("$name: $1"); done <<<"$names"
+}
+
+# Takes tests out of $selected: skip REASON FILTERSET
+skip() {
+  note_skips "$1" --filterset "($selected) & ($2)"
+  selected="($selected) - ($2)"
+}
+
+# A test fails if something that it needs is missing. Only this function may spare it.
+skip_the_impossible() {
+  local cgroup_v2=/sys/fs/cgroup/cgroup.controllers
+  note_skips "measures or writes files, and is run by hand" --run-ignored only --filterset "$selected"
+  [ -n "${SHOAL_RELEASED:-}" ] ||
+    skip "SHOAL_RELEASED names no program of an old release" 'binary(live) & test(/^upgrade::/)'
+  [ -n "${SHOAL_BUILD_CLIENTS:-}" ] ||
+    skip "needs buildx and compose, which only micromamba installs" 'test(::with_plugins_)'
+  criu check >/dev/null 2>&1 ||
+    skip "'criu check' fails on this kernel" 'binary(live) & test(daemon::checkpoint::)'
+  [ -e $cgroup_v2 ] ||
+    skip "needs cgroup v2; tests/run vm runs it" 'test(execs_enter_containers_with_cgroups_of_their_own)'
+  [[ -e $cgroup_v2 && -e /run/systemd/system ]] ||
+    skip "needs systemd and cgroup v2; tests/run vm runs it" 'test(a_slice_as_parent)'
+  [[ -e $cgroup_v2 || -e /sys/fs/cgroup/unified/cgroup.controllers ]] ||
+    skip "needs a hierarchy of cgroup v2" 'test(as_root_it_is_in_force)'
+  dpkg --compare-versions "$(uname -r | cut -d- -f1)" ge 6.15 ||
+    skip "needs Linux 6.15" '(kind(test) & test(/^remap::|steps_have_mapped_users/)) | test(as_root_mapped_)'
+  grep -qs ' lo$' /proc/net/if_inet6 ||
+    skip "needs IPv6" 'test(every_address_is_of_both_versions)'
+}
+
+# Runs the tests that a filterset of nextest selects. .config/nextest.toml says which run side by side.
+run_tests() {
+  local selected=$1 status=0 log
+  log=$(target_folder)/tests.log
+  need_cargo nextest 0.9.132
+  say "tests"
+  skip_the_impossible
+  whole nextest run --cargo-quiet --color never --filterset "$selected" 2>&1 | tee "$log" || status=$?
+  count "$log" "$status"
+}
+
+# Cargo repeats the warnings of a build that is up to date.
+has_no_warnings() {
+  local messages
+  messages=$(whole build --color never 2>&1) && ! grep -A 20 '^warning' <<<"$messages"
+}
+
+lints() {
+  need shellcheck
+  need_cargo deny 0.19.0
+  step clippy has_no_warnings
+  step format cargo fmt --all --check
+  step shellcheck shellcheck .ci/run deploy/{debian/{postinst,postrm,prerm},package,quickstart} \
+    tests/{run,*.sh,vm,vm-*} tests/builds/toolchain/bin/*
+  step "licenses and sources" cargo deny --log-level error --locked check licenses bans sources
+}
+
+# Starts the simulation, which gets the processors only while nothing else needs them: its results do not
+# depend on the load. It has a process group of its own, so that an interrupted check ends it.
+start_simulation() {
+  set -m
+  chrt --idle 0 tests/run simulate "$@" >"$(target_folder)/simulation.log" 2>&1 </dev/null &
+  set +m
+  simulation=$!
+  trap 'kill -- "-$simulation" 2>/dev/null' EXIT
+}
+
+await_simulation() {
+  local status=0 log
+  log=$(target_folder)/simulation.log
+  say "waiting for the simulation"
+  wait "$simulation" || status=$?
+  trap - EXIT
+  grep -v '^ *Compiling ' "$log"
+  count "$log" "$status"
+}
+
+# Prints the skips and the sums, and ends the check.
+report() {
+  say "result"
+  ((!${#skips[@]})) || printf 'skipped %s\n' "${skips[@]}"
+  echo "$passed passed, $failed failed, ${#skips[@]} skipped"
+  exit $((failed > 0))
+}
