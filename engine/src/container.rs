@@ -28,6 +28,7 @@ use shoal_runtime::cgroup::Cgroup;
 pub mod api;
 pub(crate) mod archive;
 pub mod attach;
+pub(crate) mod cgroup;
 pub(crate) mod cgroup_parent;
 mod change;
 mod commit;
@@ -48,7 +49,7 @@ mod inspect;
 pub(crate) mod instance;
 pub(crate) mod launch;
 pub mod lifecycle;
-mod links;
+pub(crate) mod links;
 pub mod list;
 pub mod log_reader;
 pub(crate) mod log_source;
@@ -477,7 +478,7 @@ impl Containers {
     pub async fn top(&self, id: &str, ps_args: &str) -> Result<Top, Failure> {
         let container = self.find_started(id).await?;
         container.running_shim()?;
-        let cgroup = launch::cgroup(&self.inner, &container);
+        let cgroup = cgroup::path(&self.inner, &container);
         let listing = top::Listing::parse(ps_args)?;
         let now = self.inner.now();
         let read = tokio::task::spawn_blocking(move || {

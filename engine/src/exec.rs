@@ -5,6 +5,8 @@
 //! finished exec until its container exits, so that clients can read the exit status after the
 //! session.
 
+mod launch;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::container::instance::Container;
 use crate::container::lifecycle::Phase;
-use crate::container::{AttachStreams, detach, launch, remove, signal, streams};
+use crate::container::{AttachStreams, detach, remove, signal, streams};
 use crate::engine::Inner;
 use shoal_model::{ExecCreate, ExecInspect, ExecProcessConfig, ExecStart};
 use shoal_runtime::shim::client::{AttachEvent, AttachOptions, Shim, ShimError};
@@ -110,7 +112,7 @@ pub(crate) async fn create(
     }
     detach::DetachScanner::parse(&config.detach_keys)?;
     if !config.user.is_empty() {
-        launch::check_exec_user(container, &config.user).await?;
+        launch::check_user(container, &config.user).await?;
     }
 
     let exec = Arc::new(Exec {
@@ -234,7 +236,7 @@ async fn launch_exec(
         attach_stdin: wanted.stdin,
         ..exec.config.clone()
     };
-    let shim = launch::spawn_exec(inner, &exec.container, &exec.id, &config, size).await?;
+    let shim = launch::spawn(inner, &exec.container, &exec.id, &config, size).await?;
     // Attach before the start, so that no output is missed.
     let attachment = if detached {
         None
@@ -424,7 +426,7 @@ pub(crate) async fn probe(
     };
     tell(&format!("exec_create: {text}"), &[]);
     let guard = ProbeFolder { inner, id: &id };
-    let spawned = launch::spawn_exec(inner, container, &id, &config, None).await;
+    let spawned = launch::spawn(inner, container, &id, &config, None).await;
     let shim = spawned.map_err(|error| failure(&error))?;
     tell(&format!("exec_start: {text}"), &[]);
     let mut output = Vec::new();

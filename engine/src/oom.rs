@@ -10,8 +10,8 @@ use shoal_runtime::cgroup::Cgroup;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::container::cgroup;
 use crate::container::instance::Container;
-use crate::container::launch::cgroup_of;
 use crate::container::tell;
 use crate::engine::Inner;
 
@@ -27,7 +27,7 @@ const KILL_PAUSE: Duration = Duration::from_millis(20);
     reason = "the descriptor is owned by what is registered and never replaced, so it stays valid"
 )]
 pub(crate) fn watch(inner: &Arc<Inner>, container: &Arc<Container>) {
-    let path = cgroup_of(inner, &container.record());
+    let path = cgroup::path_of(inner, &container.record());
     let opened = Cgroup::open(&path).and_then(|cgroup| {
         let (notifier, is_priority) = cgroup.oom_notifier()?;
         let interest = if is_priority {

@@ -359,7 +359,7 @@ async fn take(inner: &Arc<Inner>, container: &Arc<Container>) -> Stats {
             ..Stats::default()
         };
     };
-    let cgroup = crate::container::launch::cgroup(inner, container);
+    let cgroup = crate::container::cgroup::path(inner, container);
     let own_network = if mode == Mode::Host { None } else { Some(pid) };
     let sampled = tokio::task::spawn_blocking(move || {
         sample(&Cgroups::of_host(), &cgroup, own_network, &read_host())

@@ -33,7 +33,7 @@ use crate::container::environment::Environment;
 use crate::container::network::Mode;
 use crate::container::record::Record;
 use crate::container::teardown::Teardowns;
-use crate::container::{exec_user, files, launch, network, remove};
+use crate::container::{cgroup, exec_user, files, launch, network, remove};
 use crate::engine::Inner;
 
 /// Container of a step. Dropping the last reference removes it.
@@ -233,7 +233,7 @@ impl Shared {
         let removes_parents = self.removes_parents;
         let of_task = Arc::clone(inner);
         let described = tokio::task::spawn_blocking(move || {
-            launch::activate_parent(&of_task, &record);
+            cgroup::activate_parent(&of_task, &record);
             let disk = files.describe(&of_task, &mut record, removes_parents);
             let disk = disk.and_then(|mut disk| {
                 disk.devices = launch::vendor_devices(&of_task, &record)?;

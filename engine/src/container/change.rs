@@ -92,7 +92,7 @@ pub(crate) async fn update(
     container.check_saving().await?;
     container.record().host_config = host.clone();
     if container.phase().has_process() {
-        let applied = super::launch::apply_limits(inner, container, &host).await;
+        let applied = super::cgroup::apply_limits(inner, container, &host).await;
         if let Err(message) = applied {
             container.record().host_config = before;
             return Err(Failure::new(

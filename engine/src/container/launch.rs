@@ -12,23 +12,20 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_engine_sys::fs::Directory;
 use tokio_util::sync::CancellationToken;
 
-use super::environment::Environment;
 use super::instance::Container;
 use super::record::{MountKind, MountRecord, Record};
-use super::{cgroup_parent, exec_user, files, log_source, network, signal, spec_input};
+use super::{cgroup, files, log_source, network, signal, spec_input};
 use crate::engine::Inner;
 use crate::{apparmor, cdi};
 use shoal_model::options::{DOCKER_RUNTIME, INNER_RUNTIMES};
 use shoal_model::remap::IdMap;
 use shoal_model::rootfs::RootfsMount;
-use shoal_model::{ExecCreate, HostConfig};
 use shoal_network::Sandbox;
-use shoal_runtime::cgroup::Cgroup;
 use shoal_runtime::shim::client::{Shim, ShimError};
 use shoal_runtime::shim::config::{
-    BUNDLE_FILE, ExecConfig, LogSink, Restore, RuntimeKind, SPEC_FILE, ShimConfig, WindowSize,
+    BUNDLE_FILE, LogSink, Restore, RuntimeKind, ShimConfig, WindowSize,
 };
-use shoal_runtime::shim::protocol::{FailureKind, LOG_FAILURE, RuntimeFailure};
+use shoal_runtime::shim::protocol::LOG_FAILURE;
 use shoal_runtime::spec::{self, BuiltSpec, ExecBasis};
 use shoal_runtime::user::{self, ContainerUser};
 
@@ -98,27 +95,6 @@ impl From<ShimError> for LaunchError {
     }
 }
 
-/// Returns the path of the container's cgroup, relative to the root of the cgroup hierarchy.
-pub(crate) fn cgroup(inner: &Inner, container: &Container) -> String {
-    cgroup_of(inner, &container.record())
-}
-
-pub(crate) fn cgroup_of(inner: &Inner, record: &Record) -> String {
-    cgroup_parent::path_of(parent_cgroup(inner, record), &record.id)
-}
-
-/// Prepares the cgroup that is to contain that of a container. Blocks.
-pub(crate) fn activate_parent(inner: &Inner, record: &Record) {
-    cgroup_parent::activate(parent_cgroup(inner, record));
-}
-
-fn parent_cgroup<'a>(inner: &'a Inner, record: &'a Record) -> &'a str {
-    match record.host_config.cgroup_parent.as_str() {
-        "" => &inner.options.cgroup_parent,
-        asked => asked,
-    }
-}
-
 /// A mount whose source is resolved to a path on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ResolvedMount {
@@ -158,7 +134,7 @@ pub(crate) fn prepare_disk(
     )?;
 
     apparmor::load_for(&record.host_config)?;
-    activate_parent(inner, &record);
+    cgroup::activate_parent(inner, &record);
     let rootfs = inner.snapshots.describe(&record.id)?;
     let mut disk = Disk {
         user: user_of(inner, container, &record)?,
@@ -421,15 +397,6 @@ fn console_size([rows, columns]: [u32; 2]) -> Option<WindowSize> {
     (rows > 0 && columns > 0).then_some(WindowSize { columns, rows })
 }
 
-/// Returns the size for an OCI process. All fields of the type have defaults, so building it cannot
-/// fail.
-fn oci_size(size: WindowSize) -> Option<oci_spec::runtime::Box> {
-    let sized = oci_spec::runtime::BoxBuilder::default()
-        .height(size.rows)
-        .width(size.columns);
-    sized.build().ok()
-}
-
 /// Resolves the user of the container's process in the container's `/etc/passwd` and `/etc/group`.
 /// The result is cached for other new containers of the same image. A container that has run before
 /// or has received files may have other users, so the cache is not used for it.
@@ -563,160 +530,7 @@ pub(crate) async fn destroy_without_shim(folder: PathBuf) {
     let Ok(config) = serde_json::from_slice::<ShimConfig>(&bytes) else {
         return;
     };
-    destroy_cgroup(config.cgroup).await;
-}
-
-/// Kills the processes in a cgroup that no shim looks after, and removes the cgroup.
-pub(crate) async fn destroy_cgroup(path: String) {
-    let ended = tokio::task::spawn_blocking(move || {
-        let removed = Cgroup::open(&path).and_then(|cgroup| {
-            let processes = cgroup.processes().len();
-            if processes > 0 {
-                tracing::warn!(
-                    cgroup = path,
-                    processes,
-                    "killing the processes of a container whose shim is gone"
-                );
-            }
-            cgroup.signal_all(signal::KILL);
-            // With cgroup v1, the processes of a paused container die only when they run again.
-            if processes > 0 && cgroup.is_frozen().unwrap_or(false) {
-                cgroup.thaw()?;
-            }
-            cgroup.remove()
-        });
-        if let Err(error) = removed {
-            tracing::warn!(cgroup = path, %error, "cannot kill the remaining processes of a container");
-        }
-    });
-    if let Err(error) = ended.await {
-        tracing::error!(%error, "the cleanup after a shim that has exited panicked");
-    }
-}
-
-pub(crate) async fn spawn_exec(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    id: &str,
-    config: &ExecCreate,
-    console_size: Option<WindowSize>,
-) -> Result<Shim, ShimError> {
-    let refuse =
-        |message: String| ShimError::Runtime(RuntimeFailure::new(FailureKind::Other, message));
-    let record = container.record().clone();
-    let folder = inner.shim_folder(&record.id);
-    let reader = folder.clone();
-    let wanted = config.clone();
-    // If a linked container has stopped since the start, run the exec without the environment
-    // variables of links.
-    let of_links = super::links::environment(inner, &record).unwrap_or_default();
-    let executed = Arc::clone(container);
-    let prepared = tokio::task::spawn_blocking(move || {
-        apparmor::load_for(&record.host_config).map_err(|failure| failure.message)?;
-        let basis = exec_basis(&executed, &reader).map_err(|error| chain(&error))?;
-        exec_process(&basis, &record, &wanted, &of_links)
-            .map(|process| (process, basis.personality()))
-    })
-    .await;
-
-    // As in dockerd, a user who is unknown by now is reported as a command that cannot be executed.
-    let unfit = |message| {
-        ShimError::Runtime(RuntimeFailure::new(
-            FailureKind::CommandNotExecutable,
-            message,
-        ))
-    };
-
-    let (mut process, personality) = prepared
-        .map_err(|error| refuse(error.to_string()))?
-        .map_err(unfit)?;
-    process.set_console_size(console_size.and_then(oci_size));
-    let config = ExecConfig {
-        id: id.to_owned(),
-        container_dir: folder,
-        process,
-        personality,
-        console_size,
-        open_stdin: config.attach_stdin,
-    };
-
-    Shim::spawn_exec(&inner.shim_program, &inner.exec_folder(id), &config).await
-}
-
-/// Returns the settings that an exec inherits from its container. They are read from the OCI
-/// specification once and then cached. Blocks.
-fn exec_basis(container: &Container, folder: &Path) -> std::io::Result<Arc<ExecBasis>> {
-    if let Some(known) = container.exec_basis() {
-        return Ok(known);
-    }
-    let read = Arc::new(ExecBasis::read(&folder.join(SPEC_FILE))?);
-    container.set_exec_basis(Arc::clone(&read));
-    Ok(read)
-}
-
-/// Fails if a running container does not know the user of an exec.
-pub(crate) async fn check_exec_user(container: &Container, name: &str) -> Result<(), Failure> {
-    let pid = container.record().state.pid.into();
-    let name = name.to_owned();
-    let resolved = tokio::task::spawn_blocking(move || exec_user::resolve(pid, &name, &[])).await;
-    let resolved = resolved.map_err(|error| Failure::internal(&error))?;
-    resolved
-        .map(drop)
-        .map_err(|error| Failure::invalid(chain(&error)))
-}
-
-/// Builds the OCI process of an exec. Blocks.
-fn exec_process(
-    basis: &ExecBasis,
-    record: &Record,
-    config: &ExecCreate,
-    of_links: &[String],
-) -> Result<oci_spec::runtime::Process, String> {
-    let name = if config.user.is_empty() {
-        &record.config.user
-    } else {
-        &config.user
-    };
-
-    let groups = record.host_config.group_add.clone().unwrap_or_default();
-    let user = exec_user::resolve(record.state.pid.into(), name, &groups)
-        .map_err(|error| chain(&error))?;
-    let mut seen = record.clone();
-    seen.config.tty = config.tty;
-    let mut environment = Environment::of(&seen, of_links);
-    environment.apply(config.env.iter().flatten());
-    let directory = if config.working_dir.is_empty() {
-        &record.config.working_dir
-    } else {
-        &config.working_dir
-    };
-
-    let command = config.cmd.as_deref().unwrap_or_default();
-    let privileged = config.privileged || record.host_config.privileged;
-    spec::exec_process(
-        basis,
-        command,
-        &environment.into_entries(),
-        directory,
-        &user,
-        (config.tty, privileged),
-    )
-    .map_err(|error| chain(&error))
-}
-
-pub(crate) async fn apply_limits(
-    inner: &Arc<Inner>,
-    container: &Arc<Container>,
-    host: &HostConfig,
-) -> Result<(), String> {
-    let limits = spec_input::limits(host).map_err(|failure| failure.message)?;
-    let cgroup = cgroup(inner, container);
-    let applied =
-        tokio::task::spawn_blocking(move || shoal_runtime::cgroup::update(&cgroup, &limits));
-    applied
-        .await
-        .map_err(|error| chain(&error))?
-        .map_err(|error| chain(&error))
+    cgroup::destroy(config.cgroup).await;
 }
 
 #[cfg(test)]

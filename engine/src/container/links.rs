@@ -242,7 +242,7 @@ fn linked(inner: &Inner, record: &Record) -> Result<Vec<Linked>, Failure> {
 }
 
 /// Returns the environment variables that describe the container's linked containers.
-pub(super) fn environment(inner: &Inner, record: &Record) -> Result<Vec<String>, Failure> {
+pub(crate) fn environment(inner: &Inner, record: &Record) -> Result<Vec<String>, Failure> {
     Ok(linked(inner, record)?
         .iter()
         .flat_map(|linked| variables(&record.name, linked))

@@ -20,7 +20,9 @@ use shoal_proto::time::Timestamp;
 use super::instance::Container;
 use super::lifecycle::{self, Input, Phase, State};
 use super::record::{MountKind, NEW_FILE, REMOVED_FILE, Record};
-use super::{create, end, files, image_mounts, launch, network, remove, signal, start, transition};
+use super::{
+    cgroup, create, end, files, image_mounts, launch, network, remove, signal, start, transition,
+};
 use crate::engine::Inner;
 use crate::health;
 use shoal_runtime::shim::client::{self, Presence, Shim, ShimError};
@@ -237,7 +239,7 @@ async fn kill_unreachable(inner: &Arc<Inner>, all: &[Arc<Container>]) {
     let lost = all
         .iter()
         .filter(|one| one.phase().has_process() && !inner.shim_folder(&one.id).exists());
-    let kills = lost.map(|container| launch::destroy_cgroup(launch::cgroup(inner, container)));
+    let kills = lost.map(|container| cgroup::destroy(cgroup::path(inner, container)));
     futures::future::join_all(kills).await;
 }
 

@@ -113,7 +113,7 @@ pub(crate) fn describe(
         device_cgroup_rules: host.device_cgroup_rules.clone().unwrap_or_default(),
         init: init_program(inner, host)?,
         annotations: host.annotations.clone().unwrap_or_default(),
-        cgroup: super::launch::cgroup_of(inner, record),
+        cgroup: super::cgroup::path_of(inner, record),
         limits: limits(host)?,
     })
 }
