@@ -22,6 +22,7 @@ use tokio::sync::broadcast;
 
 pub use self::observers::Observer;
 use self::observers::Observers;
+use crate::hold::Holds;
 use shoal_model::{Actor, Event, Filters};
 
 /// Number of past events that are kept for `since`. dockerd keeps 256.
@@ -112,23 +113,33 @@ impl Events {
         id: &str,
         attributes: BTreeMap<String, String>,
     ) {
+        self.append(|now| event(scope, kind, action, id, attributes, now));
+    }
+
+    /// Publishes the `die` event of a container. Observers hold the container until they have seen
+    /// the event.
+    pub(crate) fn publish_exit(
+        &self,
+        id: &str,
+        attributes: BTreeMap<String, String>,
+        holds: &Holds,
+    ) {
+        self.append(|now| {
+            let exit = event("local", "container", "die", id, attributes, now);
+            self.inner.observers.expect(&exit, holds);
+            exit
+        });
+    }
+
+    /// Reads the clock under the lock of the history, so that events are ordered by their times.
+    fn append(&self, event_at: impl FnOnce(Timestamp) -> Event) {
         let mut history = self.inner.history.lock();
-        let event = Arc::new(event(
-            scope,
-            kind,
-            action,
-            id,
-            attributes,
-            self.inner.clock.now(),
-        ));
+        let event = Arc::new(event_at(self.inner.clock.now()));
         if history.len() == HISTORY {
             history.pop_front();
         }
         history.push_back(Arc::clone(&event));
         self.inner.published.fetch_add(1, Ordering::Relaxed);
-        if action == "die" {
-            self.inner.observers.expect(&event);
-        }
         let _nobody_listens = self.inner.live.send(event);
     }
 
@@ -141,11 +152,6 @@ impl Events {
     /// Waits until there is an observer for containers with these labels.
     pub async fn until_observer(&self, labels: &BTreeMap<String, String>) {
         self.inner.observers.until_present(labels).await;
-    }
-
-    /// Waits until the observers have seen the exits of a container, or for a few seconds.
-    pub(crate) async fn until_observed(&self, container: &str) {
-        self.inner.observers.until_seen(container).await;
     }
 
     /// Returns all events that match the filters: past events from `since` on, followed by live

@@ -43,6 +43,7 @@ pub mod engine;
 pub mod events;
 pub(crate) mod exec;
 pub mod health;
+pub(crate) mod hold;
 pub mod metrics;
 pub(crate) mod oom;
 pub mod stats;

@@ -102,16 +102,12 @@ pub(super) fn announce(inner: &Arc<Inner>, container: &Arc<Container>) {
     for _ in told..container.oom_kills.swap(0, Ordering::Relaxed) {
         super::tell(inner, container, "oom", &[]);
     }
-    let code = state.exit_code.to_string();
-    let seconds = state
-        .finished_at
-        .since(state.started_at)
-        .as_secs()
-        .to_string();
-    super::tell(
-        inner,
-        container,
-        "die",
-        &[("execDuration", &seconds), ("exitCode", &code)],
-    );
+
+    let seconds = state.finished_at.since(state.started_at).as_secs();
+    let mut attributes = container.record().attributes();
+    attributes.insert("execDuration".to_owned(), seconds.to_string());
+    attributes.insert("exitCode".to_owned(), state.exit_code.to_string());
+    inner
+        .events
+        .publish_exit(&container.id, attributes, &container.holds);
 }

@@ -17,6 +17,7 @@ use super::record::{MountKind, Record};
 use super::restart::Restarts;
 use super::streams::WaitingClient;
 use crate::health::{self, HealthState, HealthStatus};
+use crate::hold::Holds;
 use shoal_runtime::shim::client::Shim;
 use shoal_runtime::spec::ExecBasis;
 
@@ -74,9 +75,7 @@ pub(crate) struct Container {
     pub(crate) unpacking: Arc<tokio::sync::Mutex<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
     pub(crate) opened_files: Mutex<Weak<MountTree>>,
-    /// Number of [`Keep`] values that prevent the automatic removal of the container after its
-    /// exit.
-    kept: AtomicU32,
+    pub(crate) holds: Holds,
     /// Number of `oom` events since the container's start.
     pub(crate) oom_told: AtomicU64,
     /// Number of processes that the kernel killed in a run that has ended.
@@ -88,17 +87,6 @@ pub(crate) struct Container {
     pub(crate) boots: AtomicBool,
     /// Whether a client has begun to wait for the container's exit or removal.
     pub(crate) is_awaited: AtomicBool,
-}
-
-/// Prevents the automatic removal of a container after its exit, until dropped. The option `--rm`
-/// in the container's record does not change, so it applies again after a crash of the daemon.
-#[derive(Debug)]
-pub(crate) struct Keep(Arc<Container>);
-
-impl Drop for Keep {
-    fn drop(&mut self) {
-        self.0.kept.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// Cancellation tokens of a start in progress.
@@ -170,24 +158,13 @@ impl Container {
             file_users: Arc::default(),
             unpacking: Arc::default(),
             opened_files: Mutex::default(),
-            kept: AtomicU32::new(0),
+            holds: Holds::default(),
             oom_told: AtomicU64::new(0),
             oom_kills: AtomicU64::new(0),
             is_pristine: AtomicBool::new(false),
             boots: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
         })
-    }
-
-    /// Prevents the automatic removal of the container while the returned value lives.
-    pub(crate) fn keep(self: &Arc<Self>) -> Keep {
-        self.kept.fetch_add(1, Ordering::Relaxed);
-        Keep(Arc::clone(self))
-    }
-
-    /// Returns whether a [`Keep`] value prevents the automatic removal of the container.
-    pub(super) fn is_kept(&self) -> bool {
-        self.kept.load(Ordering::Relaxed) > 0
     }
 
     /// Marks the container as being started. The caller holds `operation`.

@@ -27,7 +27,7 @@ pub(crate) async fn remove(
 ) -> Result<(), Failure> {
     // Prevent the automatic removal of a container with `--rm` at its exit, because this function
     // removes the container itself.
-    let _kept = container.keep();
+    let _hold = container.holds.for_operation();
     // With `force`, cancel a late start. The start holds the operation lock, and could wait forever
     // for a hook.
     if options.force {
@@ -106,7 +106,7 @@ pub(crate) fn finish<'a>(
         "a removal needs the operation lock"
     );
     Box::pin(async move {
-        inner.events.until_observed(&container.id).await;
+        container.holds.wait_for_clients().await;
         transition::apply(inner, container, Input::RemovalBegun)
             .await
             .map_err(|refused| refusal(container, refused.phase))?;

@@ -31,7 +31,7 @@ pub(super) async fn restart(
     let _in_progress = restarts.in_progress.read().await;
     // The container starts again right after this stop. Therefore the stop must neither remove a
     // container with `--rm` nor release the container's addresses.
-    let kept = container.keep();
+    let hold = container.holds.for_operation();
     let _keeps_addresses = network::hold(inner, container);
 
     let stopping = restarts.turn.read().await;
@@ -39,7 +39,7 @@ pub(super) async fn restart(
     drop(stopping);
 
     let _starting = restarts.turn.write().await;
-    drop(kept);
+    drop(hold);
     unless_done(start::start(inner, container, start::Starter::User).await)?;
     super::tell(inner, container, "restart", &[]);
     Ok(())

@@ -328,7 +328,7 @@ pub(crate) fn restart_after(inner: &Arc<Inner>, container: &Arc<Container>, dela
     tracker.spawn(async move {
         let due = async {
             tokio::time::sleep(delay).await;
-            inner.events.until_observed(&container.id).await;
+            container.holds.wait_for_clients().await;
             dependencies::ready(&inner, &container).await;
         };
         tokio::select! {

@@ -78,7 +78,8 @@ async fn await_late_client(inner: &Inner, container: &Container) {
     let rest = rest_of_life(&container.record().state);
     let is_awaited = container.is_awaited.load(Ordering::Relaxed);
     if !rest.is_zero() && !is_awaited && Period::of(inner) == Period::Serving {
-        tokio::time::sleep(rest).await;
+        let _hold = container.holds.for_client(rest);
+        container.holds.wait_for_clients().await;
     }
 }
 
@@ -133,7 +134,7 @@ impl Container {
         if matches!(period, Some(Period::Opening | Period::Ending)) {
             wishes.restart = &never;
         }
-        wishes.auto_remove &= !self.is_kept();
+        wishes.auto_remove &= !self.holds.has_operation();
         let (state, commands) = lifecycle::step(&record.state, wishes, input)?;
         record.state = state;
         if is_excused {
@@ -180,11 +181,11 @@ mod tests {
             .step(launched.clone(), || Period::Serving)
             .unwrap();
         assert_eq!(phase, Phase::Running);
-        let kept = container.keep();
+        let hold = container.holds.for_operation();
         assert!(!removes_itself());
         assert!(container.record().host_config.auto_remove);
 
-        drop(kept);
+        drop(hold);
         container
             .step(launched, || Period::Serving)
             .map(drop)

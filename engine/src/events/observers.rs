@@ -9,33 +9,32 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_model::{Event, Filters};
 use tokio::sync::watch;
-use tokio::time::Instant;
+
+use crate::hold::{Hold, Holds};
 
 /// Time after an exit for which its container waits at most.
 const PATIENCE: Duration = Duration::from_secs(6);
-
-/// The end of the wait, by the id of a container and the time of its `die` event.
-type Exits = BTreeMap<(String, i64), Instant>;
 
 /// A subscriber for which containers wait after their exit, until it is dropped.
 #[derive(Debug)]
 pub struct Observer {
     filters: Filters,
-    unseen: watch::Sender<Exits>,
+    /// Holds by the id of a container and the time of its `die` event.
+    unseen: Mutex<BTreeMap<(String, i64), Hold>>,
 }
 
 impl Observer {
     /// Lets the container of a `die` event go on.
     pub fn has_seen(&self, exit: &Event) {
-        self.unseen
-            .send_if_modified(|unseen| unseen.remove(&key(exit)).is_some());
+        self.unseen.lock().remove(&key(exit));
     }
 
     /// Lets all containers go on, because their events were lost.
     pub fn has_lost_events(&self) {
-        self.unseen.send_modify(Exits::clear);
+        self.unseen.lock().clear();
     }
 }
 
@@ -52,7 +51,7 @@ impl Observers {
     }
 
     pub(super) fn add(&self, filters: Filters) -> Arc<Observer> {
-        let unseen = watch::Sender::default();
+        let unseen = Mutex::default();
         let observer = Arc::new(Observer { filters, unseen });
         self.0.send_modify(|list| {
             list.retain(|other| other.strong_count() > 0);
@@ -68,29 +67,14 @@ impl Observers {
         let _never_closed = present.await.is_ok();
     }
 
-    /// Notes which observers will receive a `die` event.
-    pub(super) fn expect(&self, exit: &Event) {
-        let now = Instant::now();
+    /// Gives a hold to each observer that will receive a `die` event.
+    pub(super) fn expect(&self, exit: &Event, holds: &Holds) {
         for observer in self.all() {
             if super::passes(exit, &observer.filters) {
-                observer.unseen.send_modify(|unseen| {
-                    unseen.retain(|_, end| *end > now);
-                    unseen.insert(key(exit), now + PATIENCE);
-                });
+                let mut unseen = observer.unseen.lock();
+                unseen.retain(|_, hold| hold.is_active());
+                unseen.insert(key(exit), holds.for_client(PATIENCE));
             }
-        }
-    }
-
-    pub(super) async fn until_seen(&self, id: &str) {
-        let own = (id.to_owned(), i64::MIN)..=(id.to_owned(), i64::MAX);
-        let end_of = |unseen: &Exits| unseen.range(own.clone()).map(|(_, end)| *end).max();
-        let waits = Vec::from_iter(self.all().iter().map(|one| one.unseen.subscribe()));
-        for mut unseen in waits {
-            let Some(end) = end_of(&unseen.borrow()) else {
-                continue;
-            };
-            let seen = unseen.wait_for(|unseen| end_of(unseen).is_none());
-            let _is_too_slow = tokio::time::timeout_at(end, seen).await.is_err();
         }
     }
 }
@@ -113,25 +97,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_exit_waits_for_its_own_observers_but_not_for_ever() {
         let observers = Observers::default();
-        let waits = |id| observers.until_seen(id).now_or_never().is_none();
+        let a = Holds::default();
+        let b = Holds::default();
+        let waits = |holds: &Holds| holds.wait_for_clients().now_or_never().is_none();
         let filters = Filters::parse(r#"{"container":["a"]}"#).unwrap();
         let (first, second) = (observers.add(filters.clone()), observers.add(filters));
-        observers.expect(&exit("a"));
-        observers.expect(&exit("b"));
-        assert!(waits("a") && !waits("b"));
-        observers.until_seen("a").await;
-        assert!(!waits("a"));
+        observers.expect(&exit("a"), &a);
+        observers.expect(&exit("b"), &b);
+        assert!(waits(&a) && !waits(&b));
+        a.wait_for_clients().await;
+        assert!(!waits(&a));
 
-        observers.expect(&exit("a"));
+        observers.expect(&exit("a"), &a);
         first.has_seen(&exit("a"));
-        let mut waiting = Box::pin(observers.until_seen("a"));
+        let mut waiting = Box::pin(a.wait_for_clients());
         assert!((&mut waiting).now_or_never().is_none());
         drop(second);
         assert!(waiting.now_or_never().is_some());
 
-        observers.expect(&exit("a"));
+        observers.expect(&exit("a"), &a);
         first.has_lost_events();
-        assert!(!waits("a"));
+        assert!(!waits(&a));
     }
 
     #[test]
