@@ -25,6 +25,9 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// A run of at least this duration resets the restart delay to [`FIRST_DELAY`].
 const GOOD_RUN: Duration = Duration::from_secs(10);
+/// Time after its start for which a container with `--rm` exists at least, unless a client waits
+/// for it.
+const SHORTEST_LIFE: Duration = Duration::from_millis(500);
 
 /// Phase of a container's life, with the names that Docker uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -138,7 +141,7 @@ pub enum Input {
         at: Timestamp,
     },
     /// The removal of the container begins.
-    RemovalBegun,
+    RemovalBegun { with_volumes: bool },
     /// The removal of the container failed half-way.
     RemovalFailed { error: String },
 }
@@ -167,8 +170,8 @@ pub enum Command {
     /// Remove the shim's folder. Skip this command if [`Command::Persist`] has failed, because the
     /// folder then contains the only record of the exit.
     RemoveShimFolder,
-    /// Remove the container.
-    Remove,
+    /// Hold the container for late clients during this time, and then remove it.
+    RemoveAfter(Duration),
 }
 
 /// Commands in the order in which the engine has to carry them out.
@@ -199,12 +202,47 @@ pub struct Refusal {
     pub phase: Phase,
 }
 
-/// The user's settings for what happens after the container exits.
+/// Period in the life of the daemon. An exit before or after [`Period::Serving`] does not count
+/// against the restart policy. The container starts together with the daemon instead, and its count
+/// begins again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Period {
+    /// The engine restores its containers.
+    Opening,
+    /// As [`Period::Opening`], for a container on a network of the cluster. Such a container shows
+    /// that it is restarting, and so keeps its addresses.
+    WaitingForCluster,
+    Serving,
+    /// The engine stops all containers.
+    Ending,
+}
+
+/// The facts besides its state that decide what happens to a container.
 #[derive(Debug, Clone, Copy)]
-pub struct Wishes<'a> {
+pub struct Context<'a> {
     pub restart: &'a RestartPolicy,
     /// Whether the container is removed when it exits or cannot be started (`docker run --rm`).
     pub auto_remove: bool,
+    pub period: Period,
+    /// Whether an operation holds the container to restart or remove it after the exit.
+    pub is_held: bool,
+    /// Whether a client has begun to wait for the container's exit or removal.
+    pub is_awaited: bool,
+}
+
+impl Context<'_> {
+    fn removes(self) -> bool {
+        self.auto_remove && !self.is_held
+    }
+
+    /// Returns the command for a planned restart; `None` while the engine opens, because it
+    /// schedules the restarts once all containers are restored.
+    fn schedule(self, delay: Duration) -> Option<Command> {
+        match self.period {
+            Period::Opening | Period::WaitingForCluster => None,
+            Period::Serving | Period::Ending => Some(Command::RestartAfter(delay)),
+        }
+    }
 }
 
 /// Returns whether the restart policy restarts a container that exited with `exit_code` after
@@ -248,7 +286,11 @@ fn next_delay(previous_ms: u64, ran: Duration) -> Duration {
 ///
 /// # Errors
 /// The input is not possible in the container's phase.
-pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, Commands), Refusal> {
+pub fn step(
+    state: &State,
+    context: Context<'_>,
+    input: Input,
+) -> Result<(State, Commands), Refusal> {
     let refusal = Refusal { phase: state.phase };
     let mut next = state.clone();
     let commands = match (state.phase, input) {
@@ -273,7 +315,7 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
                 next.exit_code = exit_code;
             }
             next.error = error;
-            launch_failed(&mut next, wishes, at, may_retry)
+            launch_failed(&mut next, context, at, may_retry)
         }
         (Phase::Running, Input::Paused) => {
             next.phase = Phase::Paused;
@@ -310,16 +352,10 @@ pub fn step(state: &State, wishes: Wishes<'_>, input: Input) -> Result<(State, C
                 oom_killed,
                 at,
             },
-        ) => ended(&mut next, wishes, exit_code, oom_killed, at),
-        (Phase::Created | Phase::Exited | Phase::Restarting | Phase::Dead, Input::RemovalBegun) => {
-            next.phase = Phase::Removing;
-            next.restart_at = Timestamp::ZERO;
-            // Do not save the record here. The removal deletes the record, or saves it first if
-            // anonymous volumes have to be removed as well.
-            Commands::from([Command::CancelRestart])
+        ) => ended(&mut next, context, exit_code, oom_killed, at),
+        (phase, Input::RemovalBegun { with_volumes }) if !phase.has_process() => {
+            removal_begun(&mut next, with_volumes)
         }
-        // The previous daemon died during the removal, and this daemon finishes it.
-        (Phase::Removing, Input::RemovalBegun) => Commands::default(),
         (Phase::Removing, Input::RemovalFailed { error }) => {
             next.phase = Phase::Dead;
             next.error = error;
@@ -352,7 +388,12 @@ fn launched(next: &mut State, pid: u32, at: Timestamp, by_user: bool) {
     }
 }
 
-fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, may_retry: bool) -> Commands {
+fn launch_failed(
+    next: &mut State,
+    context: Context<'_>,
+    at: Timestamp,
+    may_retry: bool,
+) -> Commands {
     if next.phase == Phase::Restarting {
         next.finished_at = at;
     }
@@ -362,12 +403,17 @@ fn launch_failed(next: &mut State, wishes: Wishes<'_>, at: Timestamp, may_retry:
     next.pid = 0;
     next.restart_at = Timestamp::ZERO;
 
-    if wishes.auto_remove {
+    if context.removes() {
         // Do not save the record, because the removal deletes it.
-        return Commands::from([NOTIFY, Command::Remove]);
+        return Commands::from([NOTIFY, Command::RemoveAfter(Duration::ZERO)]);
     }
-    if may_retry && let Some(delay) = plan_restart(next, wishes.restart, at, Duration::ZERO) {
-        return Commands::from([Command::Persist, Command::RestartAfter(delay), NOTIFY]);
+    if may_retry
+        && let Some(delay) = plan_counted_restart(next, context.restart, at, Duration::ZERO)
+    {
+        let mut commands = vec![Command::Persist];
+        commands.extend(context.schedule(delay));
+        commands.push(NOTIFY);
+        return Commands(commands);
     }
     Commands::from([Command::Persist, NOTIFY])
 }
@@ -384,47 +430,53 @@ fn plan_restart(
     }
     let delay = next_delay(next.restart_delay_ms, ran);
     next.phase = Phase::Restarting;
-    next.restart_count += 1;
     next.restart_delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
     next.restart_at = at.after(delay);
     Some(delay)
 }
 
+/// As [`plan_restart`], for a restart that counts against the limit of the policy.
+fn plan_counted_restart(
+    next: &mut State,
+    policy: &RestartPolicy,
+    at: Timestamp,
+    ran: Duration,
+) -> Option<Duration> {
+    let delay = plan_restart(next, policy, at, ran)?;
+    next.restart_count += 1;
+    Some(delay)
+}
+
 fn ended(
     next: &mut State,
-    wishes: Wishes<'_>,
+    context: Context<'_>,
     exit_code: i32,
     oom_killed: bool,
     at: Timestamp,
 ) -> Commands {
-    let ran = at.since(next.started_at);
     let notify = Command::NotifyWaiters { run_ended: true };
     next.pid = 0;
     next.exit_code = exit_code;
     next.oom_killed = oom_killed;
     next.finished_at = at;
 
-    if let Some(delay) = plan_restart(next, wishes.restart, at, ran) {
-        return Commands::from([
-            Command::Release,
-            Command::Persist,
-            Command::AnnounceExit,
-            Command::RestartAfter(delay),
-            notify,
-            Command::RemoveShimFolder,
-        ]);
+    if let Some(delay) = plan_restart_after_exit(next, context) {
+        let mut commands = vec![Command::Release, Command::Persist, Command::AnnounceExit];
+        commands.extend(context.schedule(delay));
+        commands.extend([notify, Command::RemoveShimFolder]);
+        return Commands(commands);
     }
 
     next.phase = Phase::Exited;
     next.restart_delay_ms = 0;
-    if wishes.auto_remove {
+    if context.removes() {
         // Do not save the record, because the removal deletes it. If the daemon dies before the
         // removal, the next daemon reads the exit from the shim's folder.
         return Commands::from([
             Command::Release,
             Command::AnnounceExit,
             notify,
-            Command::Remove,
+            Command::RemoveAfter(removal_delay(next, context)),
         ]);
     }
     Commands::from([
@@ -436,380 +488,44 @@ fn ended(
     ])
 }
 
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn policy(name: &str, limit: i64) -> RestartPolicy {
-        RestartPolicy {
-            name: name.to_owned(),
-            maximum_retry_count: limit,
-        }
+/// As [`plan_restart`], with the rules of the daemon's [`Period`].
+fn plan_restart_after_exit(next: &mut State, context: Context<'_>) -> Option<Duration> {
+    let at = next.finished_at;
+    let ran = at.since(next.started_at);
+    if context.period != Period::Serving {
+        next.restart_count = 0;
+        next.interrupted = context.period == Period::Ending;
     }
 
-    fn run(state: &State, restart: &RestartPolicy, input: Input) -> (State, Vec<Command>) {
-        let wishes = Wishes {
-            restart,
-            auto_remove: false,
-        };
-        let (state, commands) = step(state, wishes, input).expect("fits");
-        (state, commands.0)
-    }
-
-    fn run_removed_automatically(state: &State, input: Input) -> (State, Vec<Command>) {
-        let wishes = Wishes {
-            restart: &policy("no", 0),
-            auto_remove: true,
-        };
-        let (state, commands) = step(state, wishes, input).expect("fits");
-        (state, commands.0)
-    }
-
-    fn launch_failed_with(exit_code: i32) -> Input {
-        Input::LaunchFailed {
-            exit_code,
-            error: "nope".to_owned(),
-            at: Timestamp::from_seconds(5),
-            may_retry: false,
-        }
-    }
-
-    #[test]
-    fn a_failed_start_keeps_the_code_of_a_failed_run() {
-        for (before, of_start, after) in [(0, 128, 128), (137, 128, 137), (137, 127, 127)] {
-            let stopped = State {
-                phase: Phase::Exited,
-                exit_code: before,
-                ..State::default()
-            };
-            let (state, _) = run(&stopped, &policy("no", 0), launch_failed_with(of_start));
-            assert_eq!(state.exit_code, after);
-        }
-    }
-
-    #[test]
-    fn the_policy_repeats_a_start_whose_failure_may_pass() {
-        let after = |state: &State, restart: &RestartPolicy, may_retry| {
-            let failed = Input::LaunchFailed {
-                exit_code: 127,
-                error: "nope".to_owned(),
-                at: Timestamp::from_seconds(5),
-                may_retry,
-            };
-            run(state, restart, failed)
-        };
-        let always = policy("always", 0);
-        let waiting = State {
-            phase: Phase::Restarting,
-            restart_count: 2,
-            restart_delay_ms: 200,
-            ..State::default()
-        };
-
-        let (state, commands) = after(&waiting, &always, true);
-        assert_eq!((state.phase, state.restart_count), (Phase::Restarting, 3));
-        assert_eq!((state.exit_code, state.error.as_str()), (127, "nope"));
-        assert!(commands.contains(&Command::RestartAfter(Duration::from_millis(400))));
-
-        let (stopped, _) = run(&waiting, &always, Input::StopAsked);
-        for (state, _) in [
-            after(&waiting, &always, false),
-            after(&waiting, &policy("on-failure", 2), true),
-            after(&stopped, &always, true),
-        ] {
-            assert_eq!(state.phase, Phase::Exited);
-        }
-    }
-
-    fn running(at: i64) -> State {
-        let launched = Input::Launched {
-            pid: 7,
-            at: Timestamp::from_seconds(at),
-            by_user: true,
-        };
-        run(&State::default(), &policy("no", 0), launched).0
-    }
-
-    fn end(code: i32, at: Timestamp) -> Input {
-        Input::Ended {
-            exit_code: code,
-            oom_killed: false,
-            at,
-        }
-    }
-
-    #[test]
-    fn plain_life() {
-        let state = running(10);
-        assert_eq!((state.phase, state.pid), (Phase::Running, 7));
-        let (state, commands) = run(
-            &state,
-            &policy("no", 0),
-            end(3, Timestamp::from_seconds(12)),
-        );
-        assert_eq!(
-            (state.phase, state.exit_code, state.pid),
-            (Phase::Exited, 3, 0)
-        );
-        assert_eq!(
-            commands,
-            [
-                Command::Release,
-                Command::Persist,
-                Command::AnnounceExit,
-                Command::NotifyWaiters { run_ended: true },
-                Command::RemoveShimFolder,
-            ]
-        );
-    }
-
-    #[test]
-    fn an_exit_removes_the_container_after_the_waiters_know() {
-        let ended = end(0, Timestamp::from_seconds(2));
-        let (state, commands) = run_removed_automatically(&running(1), ended);
-        assert_eq!(state.phase, Phase::Exited);
-        assert_eq!(
-            commands,
-            [
-                Command::Release,
-                Command::AnnounceExit,
-                Command::NotifyWaiters { run_ended: true },
-                Command::Remove,
-            ]
-        );
-    }
-
-    #[test]
-    fn a_failed_start_removes_the_container_if_the_user_asked_for_it() {
-        let (_, commands) = run_removed_automatically(&State::default(), launch_failed_with(127));
-        assert_eq!(commands, [NOTIFY, Command::Remove]);
-
-        let (_, commands) = run(&State::default(), &policy("no", 0), launch_failed_with(127));
-        assert_eq!(commands, [Command::Persist, NOTIFY]);
-    }
-
-    #[test]
-    fn a_start_is_saved_before_it_is_announced() {
-        let launched = Input::Launched {
-            pid: 7,
-            at: Timestamp::from_seconds(1),
-            by_user: true,
-        };
-        let (_, commands) = run(&State::default(), &policy("no", 0), launched);
-        assert_eq!(commands, [Command::Persist, Command::AnnounceStart, NOTIFY]);
-    }
-
-    #[test]
-    fn pausing_and_resuming_are_saved() {
-        let no = policy("no", 0);
-        let (paused, commands) = run(&running(1), &no, Input::Paused);
-        assert_eq!(commands, [Command::Persist, NOTIFY]);
-        let (resumed, commands) = run(&paused, &no, Input::Resumed);
-        assert_eq!(commands, [Command::Persist, NOTIFY]);
-        assert_eq!(resumed, running(1));
-    }
-
-    #[test]
-    fn a_stop_of_a_running_container_is_saved_and_can_be_withdrawn() {
-        let always = policy("always", 0);
-        let (asked, commands) = run(&running(1), &always, Input::StopAsked);
-        assert_eq!(commands, [Command::Persist]);
-        let (withdrawn, commands) = run(&asked, &always, Input::StopWithdrawn);
-        assert_eq!(commands, [Command::Persist]);
-        let (state, _) = run(&withdrawn, &always, end(1, Timestamp::from_seconds(2)));
-        assert_eq!(state.phase, Phase::Restarting);
-    }
-
-    #[test]
-    fn a_removal_cancels_the_restart_and_leaves_the_record_to_the_removal() {
-        let always = policy("always", 0);
-        let (restarting, _) = run(&running(1), &always, end(1, Timestamp::from_seconds(2)));
-        let (removing, commands) = run(&restarting, &always, Input::RemovalBegun);
-        assert_eq!(removing.phase, Phase::Removing);
-        assert_eq!(commands, [Command::CancelRestart]);
-        let (_, commands) = run(&removing, &always, Input::RemovalBegun);
-        assert_eq!(commands, [], "a removal that a new daemon finishes");
-
-        let failed = Input::RemovalFailed {
-            error: "busy".to_owned(),
-        };
-        let (dead, commands) = run(&removing, &always, failed);
-        assert_eq!(dead.phase, Phase::Dead);
-        assert_eq!(commands, [Command::Persist, NOTIFY]);
-    }
-
-    #[test]
-    fn pauses_double_up_to_a_minute_and_reset_after_a_good_run() {
-        let always = policy("always", 0);
-        let mut state = running(1);
-        let mut delays = Vec::new();
-        for _ in 0..12 {
-            let at = state.started_at.after(Duration::from_secs(1));
-            let (restarting, commands) = run(&state, &always, end(1, at));
-            let restart = |command: &Command| match command {
-                Command::RestartAfter(delay) => Some(*delay),
-                _ => None,
-            };
-            let delay = commands.iter().find_map(restart).expect("a restart");
-            delays.push(delay.as_millis());
-            let launched = Input::Launched {
-                pid: 8,
-                at: restarting.restart_at,
-                by_user: false,
-            };
-            state = run(&restarting, &always, launched).0;
-        }
-        assert_eq!(delays[..5], [100, 200, 400, 800, 1600]);
-        assert_eq!(delays[10..], [60_000, 60_000]);
-        let (state, _) = run(
-            &state,
-            &always,
-            end(1, state.started_at.after(Duration::from_secs(11))),
-        );
-        assert_eq!((state.restart_delay_ms, state.restart_count), (100, 13));
-    }
-
-    #[test]
-    fn on_failure_counts() {
-        let twice = policy("on-failure", 2);
-        let mut state = running(1);
-        for expected in [Phase::Restarting, Phase::Restarting, Phase::Exited] {
-            let (next, _) = run(&state, &twice, end(1, Timestamp::from_seconds(2)));
-            assert_eq!(next.phase, expected);
-            if expected == Phase::Restarting {
-                let launched = Input::Launched {
-                    pid: 9,
-                    at: Timestamp::from_seconds(2),
-                    by_user: false,
-                };
-                state = run(&next, &twice, launched).0;
-            }
-        }
-        assert_eq!(
-            run(&running(1), &twice, end(0, Timestamp::from_seconds(2)))
-                .0
-                .phase,
-            Phase::Exited
-        );
-    }
-
-    #[test]
-    fn a_stop_beats_the_policy() {
-        let always = policy("always", 0);
-        let (state, _) = run(&running(1), &always, Input::StopAsked);
-        let (state, _) = run(&state, &always, end(143, Timestamp::from_seconds(3)));
-        assert_eq!(state.phase, Phase::Exited);
-        assert!(
-            wants_boot(&always, &state),
-            "always comes back with the daemon"
-        );
-        assert!(!wants_boot(&policy("unless-stopped", 0), &state));
-        assert!(!wants_boot(&always, &State::default()), "never started");
-    }
-
-    #[test]
-    fn a_stop_while_restarting_cancels() {
-        let always = policy("always", 0);
-        let (state, _) = run(&running(1), &always, end(1, Timestamp::from_seconds(2)));
-        let (state, commands) = run(&state, &always, Input::StopAsked);
-        assert_eq!(state.phase, Phase::Exited);
-        assert_eq!(
-            commands,
-            [
-                Command::CancelRestart,
-                Command::Persist,
-                Command::AnnounceExit,
-                NOTIFY
-            ]
-        );
-    }
-
-    #[test]
-    fn failed_first_launch_stays_created() {
-        let failed = launch_failed_with(127);
-        let (state, _) = run(&State::default(), &policy("no", 0), failed);
-        assert_eq!(
-            (state.phase, state.exit_code, state.error.as_str()),
-            (Phase::Created, 127, "nope")
-        );
-    }
-
-    #[test]
-    fn running_containers_are_not_removed() {
-        let wishes = Wishes {
-            restart: &policy("no", 0),
-            auto_remove: false,
-        };
-        assert_eq!(
-            step(&running(1), wishes, Input::RemovalBegun),
-            Err(Refusal {
-                phase: Phase::Running
-            })
-        );
-    }
-
-    fn any_input() -> impl Strategy<Value = Input> {
-        let at = (0i64..1_000_000_000_000).prop_map(Timestamp);
-        prop_oneof![
-            (1u32..99, at.clone(), any::<bool>()).prop_map(|(pid, at, by_user)| Input::Launched {
-                pid,
-                at,
-                by_user
-            }),
-            (at.clone(), any::<bool>()).prop_map(|(at, may_retry)| Input::LaunchFailed {
-                exit_code: 127,
-                error: "e".to_owned(),
-                at,
-                may_retry
-            }),
-            Just(Input::Paused),
-            Just(Input::Resumed),
-            Just(Input::StopAsked),
-            Just(Input::StopWithdrawn),
-            (0i32..3, any::<bool>(), at).prop_map(|(exit_code, oom_killed, at)| Input::Ended {
-                exit_code,
-                oom_killed,
-                at
-            }),
-            Just(Input::RemovalBegun),
-            Just(Input::RemovalFailed {
-                error: "e".to_owned()
-            }),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn every_life_keeps_the_invariants(
-            inputs in prop::collection::vec(any_input(), 0..60),
-            name in prop::sample::select(vec!["no", "always", "on-failure", "unless-stopped"]),
-            auto_remove: bool,
-        ) {
-            let restart = policy(name, 3);
-            let mut state = State::default();
-            for input in inputs {
-                let before = state.clone();
-                let wishes = Wishes { restart: &restart, auto_remove };
-                let Ok((next, Commands(commands))) = step(&state, wishes, input) else { continue };
-                prop_assert_eq!(next.pid != 0, next.phase.has_process());
-                let restarts = next.phase == Phase::Restarting;
-                prop_assert_eq!(next.restart_at != Timestamp::ZERO, restarts);
-                // The record is not saved before a removal, because the removal deletes it.
-                let removes = next.phase == Phase::Removing || commands.contains(&Command::Remove);
-                let saves = removes || commands.contains(&Command::Persist);
-                prop_assert!(next == before || saves, "unsaved change");
-                let lost_process = before.phase.has_process() && !next.phase.has_process();
-                prop_assert_eq!(lost_process, commands.contains(&Command::Release));
-                let shown_before = (before.phase, before.exit_code, &before.error);
-                let is_new = shown_before != (next.phase, next.exit_code, &next.error);
-                let notify = Command::NotifyWaiters { run_ended: lost_process };
-                let notifies = next.phase == Phase::Removing || commands.contains(&notify);
-                prop_assert!(notifies || !is_new, "a change that waiters do not see");
-                prop_assert!(next.restart_delay_ms <= 60_000);
-                state = next;
-            }
-        }
+    match context.period {
+        Period::Opening | Period::Ending => None,
+        Period::WaitingForCluster => plan_restart(next, context.restart, at, ran),
+        Period::Serving => plan_counted_restart(next, context.restart, at, ran),
     }
 }
+
+/// Returns the time for which a container with `--rm` stays after its exit. Docker's Python SDK
+/// asks for the output and the exit status only after the start, and relies on dockerd being slow.
+fn removal_delay(state: &State, context: Context<'_>) -> Duration {
+    if state.stopped_by_user || context.is_awaited || context.period != Period::Serving {
+        return Duration::ZERO;
+    }
+    SHORTEST_LIFE.saturating_sub(state.finished_at.since(state.started_at))
+}
+
+fn removal_begun(next: &mut State, with_volumes: bool) -> Commands {
+    next.removes_volumes = with_volumes;
+    // The previous daemon died during the removal, and this daemon finishes it.
+    if next.phase == Phase::Removing {
+        return Commands::default();
+    }
+
+    next.phase = Phase::Removing;
+    next.restart_at = Timestamp::ZERO;
+    // Do not save the record here. The removal deletes the record, or saves it first if anonymous
+    // volumes have to be removed as well.
+    Commands::from([Command::CancelRestart])
+}
+
+#[cfg(test)]
+mod tests;

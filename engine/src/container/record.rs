@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::id::NetworkId;
 use shoal_proto::time::Timestamp;
 
-use super::lifecycle::{State, Wishes};
+use super::lifecycle::State;
 use crate::health::HealthStatus;
 use shoal_image::Digest;
 use shoal_model::{ContainerConfig, EndpointSettings, HostConfig, InternalOptions, MountPoint};
@@ -239,14 +239,6 @@ impl MountRecord {
 }
 
 impl Record {
-    /// Returns the settings that decide what happens after the container exits.
-    pub fn wishes(&self) -> Wishes<'_> {
-        Wishes {
-            restart: &self.host_config.restart_policy,
-            auto_remove: self.host_config.auto_remove,
-        }
-    }
-
     /// Returns the image's name from the create request, or the image id if the request had no
     /// name.
     pub fn image_name(&self) -> String {

@@ -107,10 +107,9 @@ pub(crate) fn finish<'a>(
     );
     Box::pin(async move {
         container.holds.wait_for_clients().await;
-        transition::apply(inner, container, Input::RemovalBegun)
+        transition::apply(inner, container, Input::RemovalBegun { with_volumes })
             .await
             .map_err(|refused| refusal(container, refused.phase))?;
-        container.record().state.removes_volumes = with_volumes;
         streams::drop_waiting(container);
         // A copy or a commit would silently miss the deleted files. No new one begins in this phase.
         if container.file_users.try_write().is_err() {

@@ -3,17 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use shoal_model::RestartPolicy;
 
 use super::instance::Container;
-use super::lifecycle::{self, Command, Commands, Input, Phase, Refusal, State};
+use super::lifecycle::{self, Command, Commands, Context, Input, Period, Phase, Refusal};
 use super::{end, links, network, remove, start};
 use crate::engine::Inner;
-
-/// Time after its start for which a container with `--rm` exists at least, unless a client waits for it.
-const SHORTEST_LIFE: Duration = Duration::from_millis(500);
 
 /// Applies an input to the container's state machine and carries out the resulting commands in
 /// order. Returns the phase that the input led to.
@@ -26,15 +20,10 @@ pub(crate) async fn apply(
     container: &Arc<Container>,
     input: Input,
 ) -> Result<Phase, Refusal> {
-    // A container that has to wait for its cluster shows that it is restarting, and keeps its addresses.
-    let waits =
+    let waits_for_cluster =
         !inner.boots.is_closed() && network::joins_cluster(inner, &container.record().clone());
-    let period = || match Period::of(inner) {
-        Period::Opening if waits => Period::WaitingForCluster,
-        period => period,
-    };
-    let has_ended = matches!(input, Input::Ended { .. });
-    let (phase, commands) = container.step(input, period)?;
+    let (phase, commands) = container.step(input, || period(inner, waits_for_cluster))?;
+
     let mut saved = true;
     for command in commands {
         match command {
@@ -45,8 +34,6 @@ pub(crate) async fn apply(
                 super::tell(inner, container, "start", &[]);
             }
             Command::AnnounceExit => end::announce(inner, container),
-            // `restore::resume` schedules the restart when all containers are restored.
-            Command::RestartAfter(_) if !inner.boots.is_closed() => {}
             Command::RestartAfter(delay) => start::restart_after(inner, container, delay),
             Command::CancelRestart => {
                 container.set_restart_timer(None);
@@ -61,10 +48,8 @@ pub(crate) async fn apply(
             Command::RemoveShimFolder => {
                 remove::remove_folder_soon(inner, inner.shim_folder(&container.id)).await;
             }
-            Command::Remove => {
-                if has_ended {
-                    await_late_client(inner, container).await;
-                }
+            Command::RemoveAfter(delay) => {
+                let _late_client = container.holds.for_client(delay);
                 let _logged_by_finish = remove::finish(inner, container, true).await;
             }
         }
@@ -72,45 +57,15 @@ pub(crate) async fn apply(
     Ok(phase)
 }
 
-/// Delays the automatic removal of a container that has ended right after its start. Docker's Python SDK asks for
-/// the output and the exit status only after the start, and relies on dockerd being slow.
-async fn await_late_client(inner: &Inner, container: &Container) {
-    let rest = rest_of_life(&container.record().state);
-    let is_awaited = container.is_awaited.load(Ordering::Relaxed);
-    if !rest.is_zero() && !is_awaited && Period::of(inner) == Period::Serving {
-        let _hold = container.holds.for_client(rest);
-        container.holds.wait_for_clients().await;
-    }
-}
-
-fn rest_of_life(state: &State) -> Duration {
-    if state.stopped_by_user {
-        return Duration::ZERO;
-    }
-    SHORTEST_LIFE.saturating_sub(state.finished_at.since(state.started_at))
-}
-
-/// Period in the life of the engine. An exit before or after [`Period::Serving`] does not count against the
-/// restart policy. The container starts together with the daemon instead, and its count begins again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Period {
-    Opening,
-    /// As [`Period::Opening`], for a container on a network of the cluster.
-    WaitingForCluster,
-    Serving,
-    /// The engine stops all containers.
-    Ending,
-}
-
-impl Period {
-    fn of(inner: &Inner) -> Self {
-        if inner.ending.is_cancelled() {
-            Self::Ending
-        } else if inner.boots.is_closed() {
-            Self::Serving
-        } else {
-            Self::Opening
-        }
+fn period(inner: &Inner, waits_for_cluster: bool) -> Period {
+    if inner.ending.is_cancelled() {
+        Period::Ending
+    } else if inner.boots.is_closed() {
+        Period::Serving
+    } else if waits_for_cluster {
+        Period::WaitingForCluster
+    } else {
+        Period::Opening
     }
 }
 
@@ -123,24 +78,16 @@ impl Container {
         period: impl FnOnce() -> Period,
     ) -> Result<(Phase, Commands), Refusal> {
         let mut record = self.record();
-        // Asked under the lock of the record, so that `restore::resume` cannot miss this exit.
-        let period = matches!(input, Input::Ended { .. }).then(period);
-        let is_excused = period.is_some_and(|period| period != Period::Serving);
-        if is_excused {
-            record.state.restart_count = 0;
-        }
-        let never = RestartPolicy::default();
-        let mut wishes = record.wishes();
-        if matches!(period, Some(Period::Opening | Period::Ending)) {
-            wishes.restart = &never;
-        }
-        wishes.auto_remove &= !self.holds.has_operation();
-        let (state, commands) = lifecycle::step(&record.state, wishes, input)?;
+        let context = Context {
+            restart: &record.host_config.restart_policy,
+            auto_remove: record.host_config.auto_remove,
+            // Read under the lock of the record, so that `restore::resume` cannot miss an exit.
+            period: period(),
+            is_held: self.holds.has_operation(),
+            is_awaited: self.is_awaited.load(Ordering::Relaxed),
+        };
+        let (state, commands) = lifecycle::step(&record.state, context, input)?;
         record.state = state;
-        if is_excused {
-            record.state.restart_count = 0;
-            record.state.interrupted = period == Some(Period::Ending);
-        }
         Ok((record.state.phase, commands))
     }
 }
@@ -174,7 +121,7 @@ mod tests {
             let (_, commands) = container.step(ended, || Period::Serving).unwrap();
             commands
                 .into_iter()
-                .any(|command| command == Command::Remove)
+                .any(|command| matches!(command, Command::RemoveAfter(_)))
         };
 
         let (phase, _) = container
@@ -191,21 +138,5 @@ mod tests {
             .map(drop)
             .unwrap();
         assert!(removes_itself());
-    }
-
-    #[test]
-    fn only_a_short_run_that_ended_by_itself_delays_the_removal() {
-        let rest = |millis, stopped_by_user| {
-            let state = State {
-                finished_at: Timestamp::ZERO.after(Duration::from_millis(millis)),
-                stopped_by_user,
-                ..State::default()
-            };
-            rest_of_life(&state).as_millis()
-        };
-        assert_eq!(
-            [rest(20, false), rest(20, true), rest(900, false)],
-            [480, 0, 0]
-        );
     }
 }
