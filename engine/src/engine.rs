@@ -97,6 +97,8 @@ pub(crate) struct Inner {
     pub(crate) cluster: Cluster,
     /// All background tasks of the engine.
     pub(crate) tasks: TaskTracker,
+    /// Background work that ends by itself, see [`Engine::settled`].
+    pub(crate) pending: TaskTracker,
     /// Cancelled to stop the background tasks.
     pub(crate) stopping: CancellationToken,
     /// Lock file that keeps a second daemon from using the same data root.
@@ -258,6 +260,7 @@ impl Engine {
             boots: TaskTracker::new(),
             cluster: Cluster::new(options.joins_cluster),
             tasks: TaskTracker::new(),
+            pending: TaskTracker::new(),
             stopping: CancellationToken::new(),
             lock: Mutex::new(Some(lock)),
             id,
@@ -280,6 +283,15 @@ impl Engine {
     /// networks of the cluster do not count.
     pub async fn booted(&self) {
         self.inner.boots.wait().await;
+    }
+
+    /// Waits for the work that the engine finishes after it has answered: the cleanup after an exit,
+    /// the removal of containers, their files and their network namespaces, and the saving of
+    /// health. Restarts, builds and the work of shims do not count.
+    pub async fn settled(&self) {
+        // Only a closed tracker ends a wait. It still accepts more work.
+        self.inner.pending.close();
+        self.inner.pending.wait().await;
     }
 
     /// Stops all containers. The daemon calls this at its exit if containers must not outlive the

@@ -297,6 +297,7 @@ fn watch(inner: &Arc<Inner>, exec: &Arc<Exec>, shim: Shim) {
 }
 
 async fn ended(inner: &Arc<Inner>, exec: &Arc<Exec>, code: i32) {
+    let _pending = inner.pending.token();
     {
         let mut state = exec.state();
         state.running = false;
@@ -475,8 +476,10 @@ struct ProbeFolder<'a> {
 impl Drop for ProbeFolder<'_> {
     fn drop(&mut self) {
         let folder = self.inner.exec_folder(self.id);
-        self.inner
-            .tasks
-            .spawn_blocking(move || remove::remove_folder(&folder));
+        let pending = self.inner.pending.token();
+        self.inner.tasks.spawn_blocking(move || {
+            remove::remove_folder(&folder);
+            drop(pending);
+        });
     }
 }

@@ -323,7 +323,9 @@ async fn check_periodically(
 fn store_status(inner: &Inner, container: &Arc<Container>) {
     let container = Arc::clone(container);
     let stopping = inner.stopping.clone();
+    let pending = inner.pending.token();
     inner.tasks.spawn(async move {
+        let _pending = pending;
         // Without the lock, the write could bring back a record that a removal has just deleted.
         let _turn = tokio::select! {
             biased;

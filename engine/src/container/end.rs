@@ -54,6 +54,7 @@ pub(crate) fn lost(inner: &Arc<Inner>) -> ExitRecord {
 /// a restart or removes the container, depending on the user's settings.
 #[tracing::instrument(level = "debug", skip_all, fields(container = %container.id, code = exit.code))]
 pub(crate) async fn ended(inner: &Arc<Inner>, container: &Arc<Container>, exit: &ExitRecord) {
+    let _pending = inner.pending.token();
     // A start in progress holds this lock, so the exit is handled after the start has finished.
     let _operation = container.operation.lock().await;
     let shim_was_lost = exit.error.is_some() && exit.code == UNKNOWN_EXIT;

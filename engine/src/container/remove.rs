@@ -169,7 +169,7 @@ async fn delete(
         () = patience => {}
     }
     let id = container.id.clone();
-    tokio::spawn(async move {
+    inner.pending.spawn(async move {
         if let Err(failure) = flat(deletion.await) {
             let error = failure.message;
             tracing::error!(

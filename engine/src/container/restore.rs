@@ -549,7 +549,9 @@ fn finish_removal(inner: &Arc<Inner>, container: &Arc<Container>, auto_remove: b
     let inner = Arc::clone(inner);
     let container = Arc::clone(container);
     let tracker = inner.tasks.clone();
+    let pending = inner.pending.token();
     tracker.spawn(async move {
+        let _pending = pending;
         let _operation = container.operation.lock().await;
         let with_volumes = auto_remove || container.record().state.removes_volumes;
         if let Err(failure) = remove::finish(&inner, &container, with_volumes).await {

@@ -39,7 +39,9 @@ impl Teardowns {
             .send_if_modified(|under_way| under_way.insert(id.clone()));
         let inner = Arc::clone(inner);
         let tracker = inner.tasks.clone();
+        let pending = inner.pending.token();
         tracker.spawn(async move {
+            let _pending = pending;
             if is_shared(&inner, &id) {
                 inner.networks.unplug(&id).await;
             }

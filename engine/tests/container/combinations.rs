@@ -126,8 +126,8 @@ pub(crate) async fn a_new_daemon_removes_what_was_to_run_once(host: Host) -> Hos
     let once = options(json!({"AutoRemove": true}));
     let id = host.create("job", &["true"], once).await;
     let host = host.reopen().await;
-    let is_gone = async || host.engine.containers().inspect(&id, false).await.is_err();
-    host.until("the container is gone", is_gone).await;
+    host.settle().await;
+    assert!(host.engine.containers().inspect(&id, false).await.is_err());
     host
 }
 

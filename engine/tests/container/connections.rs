@@ -244,7 +244,12 @@ pub(crate) async fn links_lead_to_other_containers(host: Host) -> Host {
         .await
         .unwrap();
     let other = host.create("", &["sleep", "100"], on("bridge", &[])).await;
-    start_at(&host, &other, &first).await;
+    host.settle().await;
+    containers.start(&other).await.unwrap();
+    assert_eq!(
+        host.inspect(&other).await.network_settings.ip_address,
+        first
+    );
     containers.start("server").await.unwrap();
     let second = address().await;
     assert_ne!(first, second);
@@ -291,17 +296,4 @@ pub(crate) async fn links_lead_to_other_containers(host: Host) -> Host {
     assert_eq!(code, 0, "{output}");
 
     host
-}
-
-/// Restarts a container until it has the lowest address, which is freed in the background.
-async fn start_at(host: &Host, id: &str, address: &str) {
-    host.until("the container has the address", async || {
-        let at_once = StopOptions {
-            timeout_s: Some(0),
-            ..StopOptions::default()
-        };
-        host.engine.containers().restart(id, at_once).await.unwrap();
-        host.inspect(id).await.network_settings.ip_address == address
-    })
-    .await;
 }

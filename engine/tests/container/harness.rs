@@ -385,6 +385,16 @@ impl Host {
             self.status(id).await == status
         })
         .await;
+        // The status changes before the resources of the run are released.
+        if status == "exited" {
+            self.settle().await;
+        }
+    }
+
+    /// Waits for the engine's background work, as long as [`Self::until`] does.
+    pub(crate) async fn settle(&self) {
+        let settled = tokio::time::timeout(patience(20), self.engine.settled()).await;
+        settled.expect("the background work ends");
     }
 
     /// Returns the paths that the parent cgroup of all containers can have: in each hierarchy of
@@ -578,6 +588,7 @@ fn links() -> Vec<String> {
 /// Removes all containers, and checks that none of their folders, mounts, cgroups and network
 /// interfaces are left.
 async fn leave_nothing(host: Host, links_before: &[String]) {
+    host.settle().await;
     let containers = host.engine.containers();
     let all = shoal_engine::container::ListOptions {
         all: true,
@@ -594,58 +605,14 @@ async fn leave_nothing(host: Host, links_before: &[String]) {
             .await
             .expect("removed");
     }
-    let mut left: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    host.settle().await;
+
+    // Shims and the steps of builds clean up on their own.
     let deadline = tokio::time::Instant::now() + patience(5);
-    loop {
-        left.clear();
-        for folder in ["shim", "exec", "netns", "files"] {
-            let entries = std::fs::read_dir(host.options.exec_root.join(folder))
-                .into_iter()
-                .flatten()
-                .flatten();
-            let names: Vec<_> = entries
-                .map(|entry| entry.path().display().to_string())
-                .collect();
-            if !names.is_empty() {
-                left.insert(folder, names);
-            }
-        }
-        for folder in ["containers", "image/snapshots"] {
-            let entries = std::fs::read_dir(host.options.data_root.join(folder))
-                .into_iter()
-                .flatten()
-                .flatten();
-            let names: Vec<_> = entries
-                .map(|entry| entry.path())
-                .filter(|path| path.file_name().is_some_and(|name| name.len() >= 64))
-                .map(|path| path.display().to_string())
-                .collect();
-            if !names.is_empty() {
-                left.insert(folder, names);
-            }
-        }
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-        let folder = host.folder.path().to_string_lossy().into_owned();
-        let mounts: Vec<_> = mounts
-            .lines()
-            .filter(|line| line.contains(&folder))
-            .map(str::to_owned)
-            .collect();
-        if mounts.iter().any(|line| !line.contains("/netns")) {
-            left.insert("mounts", mounts);
-        }
-        let cgroups: Vec<_> = host
-            .cgroup_left()
-            .iter()
-            .map(|path| path.display().to_string())
-            .collect();
-        if !cgroups.is_empty() {
-            left.insert("cgroups", cgroups);
-        }
-        if left.is_empty() || tokio::time::Instant::now() > deadline {
-            break;
-        }
+    let mut left = leftovers(&host);
+    while !left.is_empty() && tokio::time::Instant::now() <= deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
+        left = leftovers(&host);
     }
     assert!(left.is_empty(), "left behind: {left:#?}");
 
@@ -667,4 +634,54 @@ async fn leave_nothing(host: Host, links_before: &[String]) {
         after.is_empty(),
         "network interfaces left behind: {after:?}"
     );
+}
+
+/// Returns the folders, mounts and cgroups of containers, by their kind.
+fn leftovers(host: &Host) -> BTreeMap<&'static str, Vec<String>> {
+    let mut left = BTreeMap::new();
+    for folder in ["shim", "exec", "netns", "files"] {
+        let entries = std::fs::read_dir(host.options.exec_root.join(folder))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let names: Vec<_> = entries
+            .map(|entry| entry.path().display().to_string())
+            .collect();
+        if !names.is_empty() {
+            left.insert(folder, names);
+        }
+    }
+    for folder in ["containers", "image/snapshots"] {
+        let entries = std::fs::read_dir(host.options.data_root.join(folder))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let names: Vec<_> = entries
+            .map(|entry| entry.path())
+            .filter(|path| path.file_name().is_some_and(|name| name.len() >= 64))
+            .map(|path| path.display().to_string())
+            .collect();
+        if !names.is_empty() {
+            left.insert(folder, names);
+        }
+    }
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
+    let folder = host.folder.path().to_string_lossy().into_owned();
+    let mounts: Vec<_> = mounts
+        .lines()
+        .filter(|line| line.contains(&folder))
+        .map(str::to_owned)
+        .collect();
+    if mounts.iter().any(|line| !line.contains("/netns")) {
+        left.insert("mounts", mounts);
+    }
+    let cgroups: Vec<_> = host
+        .cgroup_left()
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect();
+    if !cgroups.is_empty() {
+        left.insert("cgroups", cgroups);
+    }
+    left
 }

@@ -286,8 +286,8 @@ pub(crate) async fn auto_remove_leaves_nothing(host: Host) -> Host {
         ErrorKind::NotFound
     );
     let folder = host.options.data_root.join("containers").join(&id);
-    host.until("the files are deleted", async || !folder.exists())
-        .await;
+    host.settle().await;
+    assert!(!folder.exists());
 
     // The name of the removed container is free again.
     host.create("gone", &["true"], HostConfig::default()).await;
@@ -515,6 +515,7 @@ pub(crate) async fn a_failed_start_leaves_nothing(host: Host) -> Host {
     let failure = host.engine.containers().start(&id).await.unwrap_err();
     assert!(failure.message.contains("/dev/does-not-exist"), "{failure}");
 
+    host.settle().await;
     for folder in ["shim", "netns"] {
         let left =
             std::fs::read_dir(host.options.exec_root.join(folder)).map_or(0, Iterator::count);

@@ -233,6 +233,7 @@ pub(crate) async fn images_are_mounted(host: Host) -> Host {
         )
         .await
         .unwrap();
+    host.settle().await;
     assert_eq!(of_holder(), 0);
 
     host

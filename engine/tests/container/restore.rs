@@ -453,10 +453,8 @@ pub(crate) async fn a_removal_that_was_begun_is_finished(mut host: Host) -> Host
     record["state"]["phase"] = "removing".into();
     std::fs::write(&file, serde_json::to_vec(&record).unwrap()).unwrap();
     host.engine = Engine::open(host.options.clone()).await.unwrap();
-    host.until("the container is removed", async || {
-        host.engine.containers().inspect(&id, false).await.is_err()
-    })
-    .await;
+    host.settle().await;
+    assert!(host.engine.containers().inspect(&id, false).await.is_err());
 
     host
 }
@@ -481,10 +479,8 @@ pub(crate) async fn an_interrupted_removal_still_includes_the_volumes(mut host: 
     assert!(early.is_err());
     drop((copy, containers));
     host = host.reopen().await;
-    host.until("the container is removed", async || {
-        host.engine.containers().inspect(&id, false).await.is_err()
-    })
-    .await;
+    host.settle().await;
+    assert!(host.engine.containers().inspect(&id, false).await.is_err());
     assert!(host.engine.volumes().inspect(&volume).await.is_err());
     host
 }
