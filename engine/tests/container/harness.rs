@@ -391,6 +391,18 @@ impl Host {
         }
     }
 
+    pub(crate) async fn until_output(&self, id: &str, text: &str) {
+        let has_written = async || self.output(id).await.contains(text);
+        self.until(&format!("{id} writes {text:?}"), has_written)
+            .await;
+    }
+
+    /// Returns the path on the host of a file in a running container.
+    pub(crate) async fn path_in(&self, id: &str, path: &str) -> PathBuf {
+        let pid = self.inspect(id).await.state.pid;
+        PathBuf::from(format!("/proc/{pid}/root{path}"))
+    }
+
     /// Waits for the engine's background work, as long as [`Self::until`] does.
     pub(crate) async fn settle(&self) {
         let settled = tokio::time::timeout(patience(20), self.engine.settled()).await;

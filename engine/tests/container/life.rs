@@ -104,11 +104,11 @@ pub(crate) async fn stop_asks_and_then_kills(host: Host) -> Host {
             &[
                 "sh",
                 "-c",
-                "trap 'exit 7' TERM; while :; do sleep 0.05; done",
+                "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done",
             ],
         )
         .await;
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    host.until_output(&polite, "ready").await;
     containers
         .stop("polite", StopOptions::default())
         .await
@@ -124,10 +124,14 @@ pub(crate) async fn stop_asks_and_then_kills(host: Host) -> Host {
     let deaf = host
         .start(
             "deaf",
-            &["sh", "-c", "trap '' TERM; while :; do sleep 0.05; done"],
+            &[
+                "sh",
+                "-c",
+                "trap '' TERM; echo ready; while :; do sleep 0.05; done",
+            ],
         )
         .await;
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    host.until_output(&deaf, "ready").await;
     let started = tokio::time::Instant::now();
     containers
         .stop(
@@ -198,9 +202,14 @@ pub(crate) async fn a_restart_gives_a_new_process(host: Host) -> Host {
 
 pub(crate) async fn pause_freezes(host: Host) -> Host {
     let containers = host.engine.containers();
-    let id = host
-        .start("p1", &["sh", "-c", "while :; do echo x; sleep 0.02; done"])
+    // The log would not do: the shim may still add a line to it after the pause.
+    let script = "while :; do echo x >> /ticks; sleep 0.02; done";
+    let id = host.start("p1", &["sh", "-c", script]).await;
+    let ticks = host.path_in(&id, "/ticks").await;
+    host.until("the container writes", async || ticks.exists())
         .await;
+    let written = || std::fs::metadata(&ticks).unwrap().len();
+
     containers.pause("p1").await.unwrap();
     let state = host.inspect(&id).await.state;
     assert_eq!(
@@ -208,9 +217,9 @@ pub(crate) async fn pause_freezes(host: Host) -> Host {
         ("paused", true, true)
     );
 
-    let before = host.output(&id).await.len();
+    let before = written();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert_eq!(host.output(&id).await.len(), before);
+    assert_eq!(written(), before);
     assert_eq!(
         containers.pause("p1").await.unwrap_err().message,
         format!("container {id} is already paused")
@@ -225,10 +234,8 @@ pub(crate) async fn pause_freezes(host: Host) -> Host {
     );
 
     containers.unpause("p1").await.unwrap();
-    host.until("the container writes again", async || {
-        host.output(&id).await.len() > before
-    })
-    .await;
+    host.until("the container writes again", async || written() > before)
+        .await;
     assert_eq!(
         containers.unpause("p1").await.unwrap_err().message,
         format!("container {id} is not paused")

@@ -59,17 +59,7 @@ pub(crate) async fn running_containers_survive(host: Host) -> Host {
         .unwrap();
     assert_eq!(read_all(streams.output).await, format!("{}\n", &id[..12]));
 
-    while containers
-        .logs(&id, LogOptions::default())
-        .await
-        .unwrap()
-        .collect::<Vec<_>>()
-        .await
-        .len()
-        < 3
-    {
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    host.until_output(&id, "\n2\n").await;
     let waiting = containers
         .begin_wait(&id, WaitCondition::NotRunning)
         .unwrap();
@@ -171,13 +161,13 @@ pub(crate) async fn ends_while_away_are_known(mut host: Host) -> Host {
 /// The exit status must not be lost if the daemon cannot write the container's `config.json`, for
 /// example because the disk is full.
 pub(crate) async fn an_end_that_cannot_be_recorded_is_not_lost(mut host: Host) -> Host {
-    let id = host
-        .start("brief", &["sh", "-c", "sleep 0.5; exit 6"])
-        .await;
+    let script = "until [ -e /go ]; do sleep 0.02; done; exit 6";
+    let id = host.start("brief", &["sh", "-c", script]).await;
     let record = record_file(&host, &id);
     let aside = record.with_extension("aside");
     std::fs::rename(&record, &aside).unwrap();
     std::fs::create_dir(&record).unwrap();
+    std::fs::write(host.path_in(&id, "/go").await, "").unwrap();
     host.until_status(&id, "exited").await;
     assert_eq!(host.inspect(&id).await.state.exit_code, 6);
 
@@ -477,6 +467,13 @@ pub(crate) async fn an_interrupted_removal_still_includes_the_volumes(mut host: 
     let removal = containers.remove(&id, options);
     let early = tokio::time::timeout(Duration::from_millis(100), removal).await;
     assert!(early.is_err());
+    let file = record_file(&host, &id);
+    let is_saved = async || {
+        std::fs::read_to_string(&file)
+            .unwrap()
+            .contains("\"removing\"")
+    };
+    host.until("the removal is recorded", is_saved).await;
     drop((copy, containers));
     host = host.reopen().await;
     host.settle().await;

@@ -598,7 +598,10 @@ pub(crate) async fn stats_and_top(host: Host) -> Host {
     let id = host
         .start("worker", &["sh", "-c", "sleep 100 & while :; do :; done"])
         .await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    let has_forked = async || containers.top(&id, "").await.unwrap().processes.len() == 2;
+    host.until("the shell has started its child", has_forked)
+        .await;
+
     let stats = containers.stats(&id, false).await.unwrap();
     assert!(
         stats.cpu_stats.cpu_usage.total_usage > stats.precpu_stats.cpu_usage.total_usage,
