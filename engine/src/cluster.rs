@@ -2,7 +2,7 @@
 //! not tasks, so the engine has to request their addresses from the cluster.
 //!
 //! ## Design notes
-//! The engine does not store which containers need an address. [`Engine::needs_place`] derives this
+//! The engine does not store which containers need an address. [`Engine::needs_address`] derives this
 //! from the current state of the containers, so a crash of the daemon cannot leave an address
 //! allocated. When a container may no longer need its address, the engine notifies the cluster. The
 //! cluster then releases all addresses that no container needs.
@@ -28,7 +28,7 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Address of a container on a cluster network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct ClusterAddress {
     pub network: NetworkId,
     pub network_name: String,
     pub addr: Ipv4Addr,
@@ -39,7 +39,7 @@ pub trait ClusterNetworks: std::fmt::Debug + Send + Sync {
     /// Requests an address for a container on a network, and returns the address when the network
     /// exists on this node. If the container already has an address on the network, returns that
     /// address.
-    fn attach(&self, wish: AttachmentWish) -> BoxFuture<'_, Result<Place, Failure>>;
+    fn attach(&self, request: AttachmentWish) -> BoxFuture<'_, Result<ClusterAddress, Failure>>;
 
     /// Asks the cluster to release all addresses that no container needs any more. Does not block.
     fn poke(&self);
@@ -198,7 +198,7 @@ impl Engine {
     /// Returns whether a container needs its address on a network. This is the case while the
     /// container runs or waits for its restart, while an operation on the container is in progress,
     /// and while its network namespace is being removed.
-    pub fn needs_place(&self, container_id: &str, network: NetworkId) -> bool {
+    pub fn needs_address(&self, container_id: &str, network: NetworkId) -> bool {
         let inner = self.inner();
         if inner.cluster.busy().contains_key(container_id)
             || inner.teardowns.is_under_way(container_id)

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use shoal_agent::AgentHandle;
 use shoal_agent::assignments::NetworkView;
 use shoal_engine::Engine;
-use shoal_engine::cluster::{ClusterNetworks, Place};
+use shoal_engine::cluster::{ClusterAddress, ClusterNetworks};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::entropy::Entropy;
 use shoal_proto::control::AttachmentWish;
@@ -63,13 +63,13 @@ impl Held {
         self.attachments.values().map(place).collect()
     }
 
-    fn place(&self, attachment: &Attachment) -> Place {
+    fn place(&self, attachment: &Attachment) -> ClusterAddress {
         let network_name = self
             .networks
             .get(&attachment.network)
             .cloned()
             .unwrap_or_default();
-        Place {
+        ClusterAddress {
             network: attachment.network,
             network_name,
             addr: attachment.addr.addr(),
@@ -177,7 +177,7 @@ impl Attachments {
             if !releasing.contains_key(id)
                 && !self
                     .engine
-                    .needs_place(&attachment.container_id, attachment.network)
+                    .needs_address(&attachment.container_id, attachment.network)
             {
                 releasing.insert(*id, false);
             }
@@ -191,7 +191,7 @@ impl Attachments {
 
     /// Returns the existing attachment of the container to the network. If that attachment is being
     /// released, waits until the release is complete.
-    async fn settled(&self, request: &AttachmentWish) -> Option<(Arc<Attachment>, Place)> {
+    async fn settled(&self, request: &AttachmentWish) -> Option<(Arc<Attachment>, ClusterAddress)> {
         let mut held = self.held.clone();
         let is_settled = |held: &HeldPlaces| {
             let Some(held) = held else { return false };
@@ -203,7 +203,7 @@ impl Attachments {
             .map(|found| (Arc::clone(found), held.place(found)))
     }
 
-    async fn obtain(&self, request: AttachmentWish) -> Result<Place, Failure> {
+    async fn obtain(&self, request: AttachmentWish) -> Result<ClusterAddress, Failure> {
         if let Some((found, place)) = self.settled(&request).await {
             let same_names = found.name == request.name && found.aliases == request.aliases;
             if same_names && request.addr.is_none_or(|wanted| wanted == place.addr) {
@@ -273,7 +273,7 @@ fn refused(network: &str, failure: &Failure) -> Failure {
 }
 
 impl ClusterNetworks for Attachments {
-    fn attach(&self, request: AttachmentWish) -> BoxFuture<'_, Result<Place, Failure>> {
+    fn attach(&self, request: AttachmentWish) -> BoxFuture<'_, Result<ClusterAddress, Failure>> {
         async move {
             match tokio::time::timeout(PATIENCE + Duration::from_secs(1), self.obtain(request))
                 .await
@@ -299,7 +299,7 @@ impl ClusterNetworks for Attachments {
             let is_released = |held: &HeldPlaces| {
                 let unneeded = |found: &Arc<Attachment>| {
                     found.container_id == container_id
-                        && !self.engine.needs_place(container_id, found.network)
+                        && !self.engine.needs_address(container_id, found.network)
                 };
                 !held
                     .iter()

@@ -32,7 +32,7 @@ use shoal_runtime::user::{self, ContainerUser};
 /// Longest time to wait for a shim to kill its processes, and for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of resolved users in the cache.
-const USERS_KEPT: usize = 1_000;
+const MAX_CACHED_USERS: usize = 1_000;
 
 /// Exit statuses of a start whose program is missing or cannot be executed.
 const NOT_EXECUTABLE: [i32; 2] = [126, 127];
@@ -419,7 +419,7 @@ fn user_of(
     // Ask again, because a copy may have begun meanwhile.
     if is_pristine() {
         let mut users = inner.users.lock();
-        if users.len() >= USERS_KEPT {
+        if users.len() >= MAX_CACHED_USERS {
             users.clear();
         }
         users.insert(key, found.clone());

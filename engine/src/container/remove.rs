@@ -139,7 +139,7 @@ pub(crate) fn finish<'a>(
 
 /// Time that a removal waits for the deletion of the container's files. While the disk is busy with a new
 /// image, the deletion can take seconds.
-const PATIENCE: Duration = Duration::from_millis(50);
+const DELETE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Deletes everything that the container has on disk. The rest of a slow deletion continues in the background
 /// if the next daemon would also complete it.
@@ -154,9 +154,9 @@ async fn delete(
         let container = Arc::clone(container);
         spawn_blocking(move || remove_from_disk(&inner, &container, with_volumes, tell))
     };
-    let patience = async {
+    let timeout = async {
         match is_forgotten.await {
-            Ok(()) => tokio::time::sleep(PATIENCE).await,
+            Ok(()) => tokio::time::sleep(DELETE_TIMEOUT).await,
             Err(_) => std::future::pending().await,
         }
     };
@@ -166,7 +166,7 @@ async fn delete(
     tokio::select! {
         biased;
         done = &mut deletion => return flat(done),
-        () = patience => {}
+        () = timeout => {}
     }
     let id = container.id.clone();
     inner.pending.spawn(async move {

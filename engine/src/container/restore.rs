@@ -38,7 +38,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Status of a container's shim.
-enum Found {
+enum ShimCondition {
     /// The container's process runs.
     Running(Shim, protocol::ShimStatus),
     /// The shim has created the container, but has not started the container's program.
@@ -48,7 +48,7 @@ enum Found {
     /// The shim's process exists, but does not answer.
     Silent,
     /// The container has no shim.
-    Nothing,
+    Absent,
 }
 
 /// Restores all containers.
@@ -80,7 +80,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     .await;
     let live: BTreeSet<String> = found
         .iter()
-        .filter(|(_, found)| matches!(found, Found::Running(..) | Found::Silent))
+        .filter(|(_, found)| matches!(found, ShimCondition::Running(..) | ShimCondition::Silent))
         .map(|(container, _)| container.id.clone())
         .collect();
     inner.networks.restore(&live).await?;
@@ -243,18 +243,18 @@ async fn kill_unreachable(inner: &Arc<Inner>, all: &[Arc<Container>]) {
     futures::future::join_all(kills).await;
 }
 
-async fn look(inner: &Arc<Inner>, container: Arc<Container>) -> (Arc<Container>, Found) {
+async fn look(inner: &Arc<Inner>, container: Arc<Container>) -> (Arc<Container>, ShimCondition) {
     let folder = inner.shim_folder(&container.id);
     let found = look_at(&folder).await;
     (container, found)
 }
 
-async fn look_at(folder: &Path) -> Found {
+async fn look_at(folder: &Path) -> ShimCondition {
     if !folder.exists() {
-        return Found::Nothing;
+        return ShimCondition::Absent;
     }
     if let Ok(Some(exit)) = ExitRecord::read(folder) {
-        return Found::Ended(exit);
+        return ShimCondition::Ended(exit);
     }
     let ask = async {
         let shim = Shim::connect(folder).await?;
@@ -264,10 +264,10 @@ async fn look_at(folder: &Path) -> Found {
     match tokio::time::timeout(ANSWER_TIMEOUT, ask).await {
         Ok(Ok((shim, status))) => {
             return match (status.phase, &status.exit) {
-                (protocol::Phase::Created, _) => Found::Created(shim),
-                (protocol::Phase::Running, _) => Found::Running(shim, status),
-                (protocol::Phase::Exited, Some(exit)) => Found::Ended(exit.clone()),
-                (protocol::Phase::Exited, None) => Found::Nothing,
+                (protocol::Phase::Created, _) => ShimCondition::Created(shim),
+                (protocol::Phase::Running, _) => ShimCondition::Running(shim, status),
+                (protocol::Phase::Exited, Some(exit)) => ShimCondition::Ended(exit.clone()),
+                (protocol::Phase::Exited, None) => ShimCondition::Absent,
             };
         }
         Ok(Err(error)) => {
@@ -280,9 +280,9 @@ async fn look_at(folder: &Path) -> Found {
     // between the two steps.
     let presence = client::presence(folder);
     match ExitRecord::read(folder) {
-        Ok(Some(exit)) => Found::Ended(exit),
-        _ if presence == Presence::There => Found::Silent,
-        _ => Found::Nothing,
+        Ok(Some(exit)) => ShimCondition::Ended(exit),
+        _ if presence == Presence::There => ShimCondition::Silent,
+        _ => ShimCondition::Absent,
     }
 }
 
@@ -298,7 +298,7 @@ fn ask_later(inner: &Arc<Inner>, container: &Arc<Container>) {
                 () = tokio::time::sleep(RETRY_DELAY) => {}
             }
             match look_at(&inner.shim_folder(&container.id)).await {
-                Found::Silent => {}
+                ShimCondition::Silent => {}
                 found => return reconcile(&inner, &container, found).await,
             }
         }
@@ -312,8 +312,8 @@ fn is_recorded(state: &State, exit: &ExitRecord) -> bool {
 }
 
 /// Updates the container's state from its shim's status, at once or as soon as the shim answers.
-async fn adopt(inner: &Arc<Inner>, container: &Arc<Container>, found: Found) {
-    if matches!(found, Found::Silent) {
+async fn adopt(inner: &Arc<Inner>, container: &Arc<Container>, found: ShimCondition) {
+    if matches!(found, ShimCondition::Silent) {
         tracing::warn!(container = %container.id, "the container's shim does not answer; trying again");
         ask_later(inner, container);
         return;
@@ -323,13 +323,15 @@ async fn adopt(inner: &Arc<Inner>, container: &Arc<Container>, found: Found) {
 
 /// Updates the container's state from its shim's status, and removes what an interrupted start has
 /// left behind.
-async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: Found) {
+async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: ShimCondition) {
     let had_process = container.phase().has_process();
     let shim_folder = inner.shim_folder(&container.id);
     match found {
-        Found::Silent => {}
-        Found::Running(shim, status) => adopt_running(inner, container, shim, &status).await,
-        Found::Created(shim) => {
+        ShimCondition::Silent => {}
+        ShimCondition::Running(shim, status) => {
+            adopt_running(inner, container, shim, &status).await
+        }
+        ShimCondition::Created(shim) => {
             // The previous daemon died while it started the container. Undo the start as if it had
             // never been requested.
             launch::destroy(&shim).await;
@@ -338,13 +340,13 @@ async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: Found)
                 end::ended(inner, container, &end::lost(inner)).await;
             }
         }
-        Found::Ended(exit) if is_recorded(&container.record().state, &exit) => {
+        ShimCondition::Ended(exit) if is_recorded(&container.record().state, &exit) => {
             remove::remove_folder_soon(inner, shim_folder).await;
         }
-        Found::Ended(exit) if exit.error.is_some() && !had_process => {
+        ShimCondition::Ended(exit) if exit.error.is_some() && !had_process => {
             start::clean_up(inner, container).await;
         }
-        Found::Ended(exit) => {
+        ShimCondition::Ended(exit) => {
             if !had_process {
                 let _operation = container.operation.lock().await;
                 // The shim does not report the process id after the exit. Use 1, because the state
@@ -353,13 +355,13 @@ async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: Found)
             }
             end::ended(inner, container, &exit).await;
         }
-        Found::Nothing if had_process => {
+        ShimCondition::Absent if had_process => {
             if shim_folder.exists() {
                 launch::destroy_without_shim(shim_folder).await;
             }
             end::ended(inner, container, &end::lost(inner)).await;
         }
-        Found::Nothing => {
+        ShimCondition::Absent => {
             if shim_folder.exists() {
                 launch::destroy_without_shim(shim_folder).await;
                 start::clean_up(inner, container).await;

@@ -73,13 +73,13 @@ async fn within(limit: Option<Duration>, event: impl Future<Output = ()>) -> boo
 }
 
 /// Waits until a start in progress has finished. Cancels the start if it takes longer than the
-/// grace period and [`wait::START_PATIENCE`]. Returns whether the start was cancelled and the
+/// grace period and [`wait::START_TIMEOUT`]. Returns whether the start was cancelled and the
 /// container does not run.
 async fn cancel_late_start(container: &Arc<Container>, grace_s: i64) -> bool {
     let Some(over) = container.start_over() else {
         return false;
     };
-    let limit = grace(grace_s).map(|limit| limit.max(wait::START_PATIENCE));
+    let limit = grace(grace_s).map(|limit| limit.max(wait::START_TIMEOUT));
     if within(limit, over.cancelled()).await {
         return false;
     }

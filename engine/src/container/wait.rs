@@ -13,13 +13,13 @@ use crate::health::HealthStatus;
 use shoal_model::{WaitError, WaitResponse};
 
 /// Time for which other requests wait for a start in progress. A hook can delay a start forever.
-pub(super) const START_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits for a start in progress. dockerd locks a container meanwhile, so some clients send their
 /// next request before the start is answered.
 pub(super) async fn for_start(container: &Container) {
     if let Some(over) = container.start_over() {
-        drop(tokio::time::timeout(START_PATIENCE, over.cancelled()).await);
+        drop(tokio::time::timeout(START_TIMEOUT, over.cancelled()).await);
     }
 }
 

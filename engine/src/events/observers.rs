@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::hold::{Hold, Holds};
 
 /// Time after an exit for which its container waits at most.
-const PATIENCE: Duration = Duration::from_secs(6);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A subscriber for which containers wait after their exit, until it is dropped.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Observers {
             if super::passes(exit, &observer.filters) {
                 let mut unseen = observer.unseen.lock();
                 unseen.retain(|_, hold| hold.is_active());
-                unseen.insert(key(exit), holds.for_client(PATIENCE));
+                unseen.insert(key(exit), holds.for_client(HOLD_TIMEOUT));
             }
         }
     }

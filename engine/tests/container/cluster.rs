@@ -298,7 +298,7 @@ pub(crate) async fn a_lost_place_is_known_and_left(host: Host) -> Host {
     assert_eq!(controller.endpoints("guest"), []);
     assert_eq!(controller.endpoints("task").len(), 1);
     assert!(
-        !host.engine.needs_place("guest", network()),
+        !host.engine.needs_address("guest", network()),
         "there is no such container"
     );
     for id in ["task", "guest"] {

@@ -29,7 +29,7 @@ const DEEPEST: usize = 250;
 
 /// Maximum number of directories whose modification times are kept in memory. When the limit is
 /// reached, the times are set before the extraction continues.
-const MOST_TIMES: usize = 200_000;
+const MAX_TIMES: usize = 200_000;
 
 /// State of one extraction.
 pub(super) struct Extraction<'a> {
@@ -252,7 +252,7 @@ impl<'a> Extraction<'a> {
         let made = made.map_err(|error| write_failed("mkdir", &path, &error))?;
         self.finish(&made, entry)
             .map_err(|error| write_failed("chown", &path, &error))?;
-        if self.times.len() >= MOST_TIMES {
+        if self.times.len() >= MAX_TIMES {
             self.flush_times()?;
         }
         self.times.insert(path, entry.modified);

@@ -16,7 +16,7 @@ use super::super::record::{ClusterEndpoint, Record};
 use super::assigned::undo_connection;
 use super::names::{SHORT_ID, gone, is_local, is_prefix, note_overlay, overlay_id};
 use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
-use crate::cluster::{Busy, Cluster, Place};
+use crate::cluster::{Busy, Cluster, ClusterAddress};
 use crate::engine::Inner;
 use shoal_model::EndpointSettings;
 use shoal_network::{EndpointInfo, OverlayAttachment, PortPublish};
@@ -68,7 +68,7 @@ async fn attach_by_name(
     let Some(cluster) = inner.cluster.networks().await else {
         return Ok(None);
     };
-    let wish = AttachmentWish {
+    let request = AttachmentWish {
         network: name.to_owned(),
         container_id: record.id.clone(),
         name: record.name.clone(),
@@ -76,7 +76,7 @@ async fn attach_by_name(
         addr: None,
         last_addr: None,
     };
-    match cluster.attach(wish).await {
+    match cluster.attach(request).await {
         Ok(place) => Ok((place.network_name == name).then_some(ClusterEndpoint {
             network: place.network,
             addr: place.addr,
@@ -243,7 +243,7 @@ async fn obtain(
     inner: &Inner,
     record: &Record,
     asked: &str,
-) -> Result<(Place, OverlayAttachment), Failure> {
+) -> Result<(ClusterAddress, OverlayAttachment), Failure> {
     let settings = record.networks.get(asked).cloned().unwrap_or_default();
     let request = request(record, asked, &settings)?;
     let aliases = request.aliases.clone();

@@ -148,11 +148,14 @@ pub(super) fn primary(record: &Record) -> Option<&str> {
     Some(name)
 }
 
-/// Adds the wishes of an earlier request for the same network where `settings` has none.
+/// Adds the settings of an earlier request for the same network where `settings` has none.
 pub(super) fn complete(settings: &mut EndpointSettings, earlier: &EndpointSettings) {
-    fn or<T: Clone + Default + PartialEq>(wish: &mut Option<T>, earlier: &Option<T>) {
-        if wish.as_ref().is_none_or(|wish| *wish == T::default()) {
-            wish.clone_from(earlier);
+    fn or<T: Clone + Default + PartialEq>(setting: &mut Option<T>, earlier: &Option<T>) {
+        if setting
+            .as_ref()
+            .is_none_or(|setting| *setting == T::default())
+        {
+            setting.clone_from(earlier);
         }
     }
     or(&mut settings.ipam_config, &earlier.ipam_config);

@@ -11,7 +11,7 @@ use shoal_model::HostConfig;
 /// Minimum memory limit in bytes. A container cannot start with less memory.
 const LEAST_MEMORY: i64 = 6 * 1024 * 1024;
 /// Maximum CPU weight (`cpu.shares`) of the kernel.
-const MOST_SHARES: i64 = 262_144;
+const MAX_SHARES: i64 = 262_144;
 /// Highest number of a processor or memory node that dockerd accepts.
 const HIGHEST_NUMBER: u32 = 8192;
 /// Files that list the available processors. The first file with content is used.
@@ -45,8 +45,8 @@ pub(super) fn check(host: &HostConfig) -> Result<(), Failure> {
     if host.cpu_shares == 1 {
         return invalid("the minimum allowed cpu-shares is 2");
     }
-    if host.cpu_shares > MOST_SHARES {
-        return invalid(format!("the maximum allowed cpu-shares is {MOST_SHARES}"));
+    if host.cpu_shares > MAX_SHARES {
+        return invalid(format!("the maximum allowed cpu-shares is {MAX_SHARES}"));
     }
     if host.cpu_shares < 0 {
         return invalid(format!(
