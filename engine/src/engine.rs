@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::build::EngineWorker;
+use crate::builder::EngineWorker;
 use crate::cluster::Cluster;
 use crate::container::file_watch::FileWatch;
 use crate::container::fills::Fills;

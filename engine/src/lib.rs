@@ -34,7 +34,7 @@
 //! `container/restore.rs` finds the running containers again after a restart of the daemon.
 
 pub(crate) mod apparmor;
-pub(crate) mod build;
+pub mod builder;
 pub mod cdi;
 pub mod checkpoint;
 pub mod cluster;
@@ -50,7 +50,6 @@ pub mod stats;
 pub mod volume;
 
 pub use engine::Engine;
-pub use shoal_build as builder;
 pub use shoal_image::{self as image, snapshot};
 pub use shoal_model::options::{self, EngineOptions};
 pub use shoal_model::{self as model, remap};

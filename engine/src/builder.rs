@@ -1,11 +1,12 @@
-//! [`EngineWorker`], which runs the steps of builds in containers of this engine.
+//! The builder of images: all of [`shoal_build`], and the worker that runs the steps of builds in
+//! containers of this engine.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use shoal_build::worker::{ContainerRequest, Worker, WorkerContainer};
+use shoal_build::worker::{ContainerRequest, WorkerContainer};
 use shoal_proto::error::Failure;
 
 use crate::engine::Inner;
@@ -17,6 +18,7 @@ mod process;
 mod stubs;
 
 use container::StepContainer;
+pub use shoal_build::*;
 
 /// Creates the containers of builds.
 #[derive(Debug, Default)]
