@@ -13,15 +13,27 @@ const UNITS: [(&str, f64); 8] = [
     ("h", 3600e9),
 ];
 
-/// Parses a duration such as `1m30s` into nanoseconds.
+/// Reason why a text is no duration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ParseError<'a> {
+    /// A number is malformed, or the duration is longer than 292 years.
+    InvalidNumber,
+    MissingUnit,
+    UnknownUnit(&'a str),
+}
+
+/// Parses a duration such as `1m30s` into nanoseconds. The error is a message for the user.
 pub fn nanoseconds(text: &str) -> Result<i64, String> {
-    let invalid = || {
+    parse(text, f64::trunc).map_err(|_| {
         format!(
             "invalid duration '{text}' (expected numbers with units ns, us, ms, s, m or h, for \
              example 1m30s)"
         )
-    };
+    })
+}
 
+/// Parses a duration into nanoseconds. `round` turns a fraction into whole nanoseconds.
+pub fn parse(text: &str, round: fn(f64) -> f64) -> Result<i64, ParseError<'_>> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -32,27 +44,28 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
     }
 
     if rest.is_empty() {
-        return Err(invalid());
+        return Err(ParseError::InvalidNumber);
     }
 
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     let mut total: i64 = 0;
     while !rest.is_empty() {
-        let end = rest
-            .find(|character: char| !character.is_ascii_digit() && character != '.')
-            .ok_or_else(invalid)?;
-        let (number, tail) = rest.split_at(end);
-        let unit_end = tail
-            .find(|character: char| character.is_ascii_digit() || character == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let scale = UNITS
-            .iter()
-            .find(|(name, _)| *name == unit)
-            .map(|(_, scale)| *scale)
-            .ok_or_else(invalid)?;
-        total = total
-            .checked_add(scaled(number, scale).ok_or_else(invalid)?)
-            .ok_or_else(invalid)?;
+        let end = rest.find(|character| !is_numeric(character));
+        let (number, tail) = rest.split_at(end.unwrap_or(rest.len()));
+        if number.parse::<f64>().is_err() {
+            return Err(ParseError::InvalidNumber);
+        }
+
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let scale = match UNITS.iter().find(|(name, _)| *name == unit) {
+            Some((_, scale)) => *scale,
+            None if unit.is_empty() => return Err(ParseError::MissingUnit),
+            None => return Err(ParseError::UnknownUnit(unit)),
+        };
+
+        total = scaled(number, scale, round)
+            .and_then(|part| total.checked_add(part))
+            .ok_or(ParseError::InvalidNumber)?;
         rest = tail;
     }
 
@@ -65,12 +78,8 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
     clippy::cast_possible_truncation,
     reason = "the scale is a whole number and the fraction is below it"
 )]
-fn scaled(number: &str, scale: f64) -> Option<i64> {
+fn scaled(number: &str, scale: f64, round: fn(f64) -> f64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-        return None;
-    }
-
     let whole: i64 = if whole.is_empty() {
         0
     } else {
@@ -85,7 +94,7 @@ fn scaled(number: &str, scale: f64) -> Option<i64> {
 
     whole
         .checked_mul(scale as i64)?
-        .checked_add((fraction * scale) as i64)
+        .checked_add(round(fraction * scale) as i64)
 }
 
 /// Formats a duration as Go does: `1h0m0s`, `1.5s`, `200ms`.

@@ -53,7 +53,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-kit", "shoal-image", "shoal-registry"],
     ),
     ("shoal-buildkit", &[]),
-    ("shoal-syntax", &["shoal-buildkit", "shoal-model"]),
+    (
+        "shoal-syntax",
+        &["shoal-buildkit", "shoal-model", "shoal-proto"],
+    ),
     ("shoal-sbom", &["shoal-proto"]),
     (
         "shoal-dockerfile",

@@ -1,7 +1,6 @@
 //! Parsers for the values of flags. A parser returns the value or an error message that states the
 //! expected format.
 
-pub(crate) mod csv;
 pub(crate) mod limit;
 pub(crate) mod mount;
 pub(crate) mod optional;
@@ -12,4 +11,4 @@ pub(crate) mod time;
 pub(crate) mod volume;
 pub(crate) mod words;
 
-pub(crate) use shoal_proto::duration;
+pub(crate) use shoal_proto::{csv, duration};

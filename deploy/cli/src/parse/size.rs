@@ -10,32 +10,13 @@ pub(crate) fn bytes(text: &str) -> Result<i64, String> {
         )
     };
 
-    let trimmed = text.trim();
-    let digits = trimmed
-        .find(|character: char| !character.is_ascii_digit() && character != '.')
-        .unwrap_or(trimmed.len());
-    let (number, unit) = trimmed.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| invalid())?;
-    let power = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 1,
-        "m" | "mb" | "mib" => 2,
-        "g" | "gb" | "gib" => 3,
-        "t" | "tb" | "tib" => 4,
-        "p" | "pb" | "pib" => 5,
-        _ => return Err(invalid()),
-    };
-
-    let bytes = number * 1024_f64.powi(power);
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "checked against the limits of the type"
-    )]
-    if bytes.is_finite() && bytes < 9.0e18 {
-        Ok(bytes as i64)
-    } else {
-        Err(invalid())
+    // The daemon's options may have a sign or an exponent; flags may not.
+    if text.contains(['+', '-', 'e', 'E']) {
+        return Err(invalid());
     }
+
+    let bytes = shoal_proto::size::bytes(text).ok_or_else(invalid)?;
+    i64::try_from(bytes).map_err(|_| invalid())
 }
 
 /// Parses the value of `--memory-swap`: a size, or -1 for "unlimited".

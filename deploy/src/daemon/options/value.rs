@@ -124,27 +124,8 @@ fn pool(text: &str) -> Result<Value, String> {
 
 /// Parses a size such as `64m` or `1.5g`. As in go-units, the units are powers of 1024.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
-    let lower = text.trim().to_ascii_lowercase();
-    let number = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let factor: f64 = match lower[number.len()..]
-        .trim_end_matches('b')
-        .trim_end_matches('i')
-    {
-        "" => 1.0,
-        "k" => 1024.0,
-        "m" => 1024.0 * 1024.0,
-        "g" => 1024.0 * 1024.0 * 1024.0,
-        "t" => 1024.0 * 1024.0 * 1024.0 * 1024.0,
-        _ => return Err(format!("invalid size: '{text}'")),
-    };
-    match number.trim().parse::<f64>() {
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "the cast saturates at a size that no memory has"
-        )]
-        Ok(number) if number >= 0.0 && number.is_finite() => Ok((number * factor) as i64),
-        _ => Err(format!("invalid size: '{text}'")),
-    }
+    let bytes = shoal_proto::size::bytes(text).ok_or_else(|| format!("invalid size: '{text}'"))?;
+    Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 /// Checks the JSON type of a value in the configuration file. Returns a description of the expected

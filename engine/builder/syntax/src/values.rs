@@ -1,6 +1,7 @@
 //! Values of instructions: ports, durations, signals and health checks. The messages are those of dockerd.
 
 use shoal_model::HealthConfig;
+use shoal_proto::duration::{self, ParseError};
 
 use crate::ast::{Command, Healthcheck};
 
@@ -36,46 +37,13 @@ pub fn ports(text: &str) -> Result<Vec<String>, String> {
 /// # Errors
 /// Fails if the text is no duration, or longer than 292 years.
 pub fn duration(text: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
-    let (is_negative, unsigned) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if unsigned == "0" {
-        return Ok(0);
-    }
-    if unsigned.is_empty() {
-        return Err(invalid());
-    }
-
-    let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let mut rest = unsigned;
-    let mut total = 0.0_f64;
-    while !rest.is_empty() {
-        let digits = rest.find(|letter| !is_number(letter)).unwrap_or(rest.len());
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let end = rest.find(is_number).unwrap_or(rest.len());
-        let size = match &rest[..end] {
-            "ns" => 1.0,
-            "us" | "µs" | "μs" => 1e3,
-            "ms" => 1e6,
-            "s" => 1e9,
-            "m" => 6e10,
-            "h" => 3.6e12,
-            "" => return Err(format!("time: missing unit in duration {text:?}")),
-            unit => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
-        };
-        total += number * size;
-        rest = &rest[end..];
-    }
-
-    if total > 9e18 {
-        return Err(invalid());
-    }
-    #[expect(clippy::cast_possible_truncation, reason = "checked above")]
-    let nanos = total.round() as i64;
-    Ok(if is_negative { -nanos } else { nanos })
+    duration::parse(text, f64::round).map_err(|error| match error {
+        ParseError::InvalidNumber => format!("time: invalid duration {text:?}"),
+        ParseError::MissingUnit => format!("time: missing unit in duration {text:?}"),
+        ParseError::UnknownUnit(unit) => {
+            format!("time: unknown unit {unit:?} in duration {text:?}")
+        }
+    })
 }
 
 /// Checks a signal: a number, or a name with or without `SIG`.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use shoal_proto::boolean;
 use shoal_proto::error::Failure;
+use shoal_proto::size;
 
 use shoal_model::LogConfig;
 use shoal_runtime::logs::remote::Buffer;
@@ -245,7 +246,7 @@ fn files(
         None if json => None,
         None => Some(LOCAL_SIZE),
         Some("" | "-1" | "0") if json => None,
-        Some(text) => match parse_size(text) {
+        Some(text) => match size::bytes(text) {
             Some(0) => return invalid("max size should be a positive number"),
             Some(size) => Some(size),
             None => return invalid(format!("invalid size: '{text}'")),
@@ -295,7 +296,7 @@ fn buffer(given: &Given) -> Result<Buffer, Failure> {
             invalid("logger: max-buffer-size option is only supported with 'mode=non-blocking'")
         }
         None | Some("" | "blocking") => Ok(Buffer::Blocking),
-        Some("non-blocking") => match size.map(|text| (text, parse_size(text))) {
+        Some("non-blocking") => match size.map(|text| (text, size::bytes(text))) {
             None => Ok(Buffer::Dropping {
                 max_bytes: BUFFER_BYTES,
             }),
@@ -306,33 +307,6 @@ fn buffer(given: &Given) -> Result<Buffer, Failure> {
         },
         Some(other) => invalid(format!("logger: logging mode not supported: {other}")),
     }
-}
-
-/// Parses a size such as `10m`, `1.5g` or `512kb`. The units are powers of 1024, as in Docker's
-/// go-units library.
-fn parse_size(text: &str) -> Option<u64> {
-    let lower = text.trim().to_ascii_lowercase();
-    let number = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let factor = match lower[number.len()..]
-        .trim_end_matches('b')
-        .trim_end_matches('i')
-    {
-        "" => 1,
-        "k" => 1 << 10,
-        "m" => 1 << 20,
-        "g" => 1 << 30,
-        "t" => 1u64 << 40,
-        _ => return None,
-    };
-
-    let number: f64 = number.trim().parse().ok()?;
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a size"
-    )]
-    (number >= 0.0 && number.is_finite()).then_some((number * factor as f64) as u64)
 }
 
 #[cfg(test)]

@@ -191,33 +191,7 @@ fn invalid(name: &str, value: Option<&str>, reason: &str) -> Error {
 
 /// Parses a size in bytes, such as `100m` or `1.5GiB`.
 fn bytes(text: &str) -> Option<i64> {
-    let text = text.to_lowercase();
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let unit = text[digits.len()..]
-        .trim_end_matches('b')
-        .trim_end_matches('i');
-    let shift = match unit {
-        "" => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        "t" => 40,
-        _ => return None,
-    };
-    if let Ok(number) = digits.trim().parse::<i64>() {
-        return number.checked_mul(1 << shift).filter(|size| *size >= 0);
-    }
-    let (whole, fraction) = digits.trim().split_once('.')?;
-    let unit = 1_i64 << shift;
-    let fraction: String = fraction.chars().take(9).collect();
-    let scale = 10_i64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-    let part = i128::from(unit) * i128::from(fraction.parse::<u32>().ok()?) / i128::from(scale);
-    let whole = whole
-        .parse::<u32>()
-        .ok()
-        .map(i64::from)?
-        .checked_mul(unit)?;
-    whole.checked_add(i64::try_from(part).ok()?)
+    shoal_proto::size::bytes(text)?.try_into().ok()
 }
 
 #[cfg(test)]

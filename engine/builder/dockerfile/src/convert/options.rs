@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use shoal_buildkit::pb;
 use shoal_proto::boolean;
+use shoal_proto::csv;
 use shoal_proto::time::Timestamp;
 
 use super::platform;
@@ -60,12 +61,14 @@ impl Options {
             options.collect()
         };
 
-        let platforms = fields(text("platform"));
+        let platforms = csv::lenient_fields(text("platform"));
         let platforms: Vec<_> = platforms
             .iter()
             .map(|name| platform::parse(name))
             .collect::<Result<_, _>>()?;
-        let no_cache = options.get("no-cache").map(|stages| fields(stages));
+        let no_cache = options
+            .get("no-cache")
+            .map(|stages| csv::lenient_fields(stages));
 
         Ok(Self {
             is_multi_platform: multi_platform(
@@ -104,29 +107,11 @@ impl Options {
     }
 }
 
-/// Splits a line of comma-separated values, some of which can have quotes.
-pub(super) fn fields(line: &str) -> Vec<String> {
-    if line.is_empty() {
-        return Vec::new();
-    }
-    let mut fields = vec![String::new()];
-    let mut is_quoted = false;
-    for letter in line.chars() {
-        match letter {
-            '"' => is_quoted = !is_quoted,
-            ',' if !is_quoted => fields.push(String::new()),
-            _ => {
-                if let Some(field) = fields.last_mut() {
-                    field.push(letter);
-                }
-            }
-        }
-    }
-    fields
-}
-
 fn parse_all<T>(line: &str, parse: fn(&str) -> Result<T, Error>) -> Result<Vec<T>, Error> {
-    fields(line).iter().map(|field| parse(field)).collect()
+    csv::lenient_fields(line)
+        .iter()
+        .map(|field| parse(field))
+        .collect()
 }
 
 fn number<T: std::str::FromStr + Default>(name: &str, text: &str) -> Result<T, Error> {

@@ -2,10 +2,10 @@
 
 use shoal_buildkit::pb;
 use shoal_proto::boolean;
+use shoal_proto::csv;
 
 use super::environment::Environment;
 use super::mount::{Mount, MountKind};
-use super::options::fields;
 use super::stage::{Command, Stage};
 use super::{Converter, path, settings};
 use crate::ast::{self, Run};
@@ -441,7 +441,7 @@ fn device(text: &str) -> Result<pb::CdiDevice, Error> {
         name: String::new(),
         optional: true,
     };
-    for field in fields(text) {
+    for field in csv::lenient_fields(text) {
         match field.split_once('=') {
             None if field == "required" => device.optional = false,
             Some(("required", value)) => {
