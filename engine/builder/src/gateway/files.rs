@@ -15,7 +15,7 @@ use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_proto::error::Failure;
 
 use super::Bridge;
-use crate::operation::file::pattern::Glob;
+use crate::operation::file::pattern::name_glob;
 use crate::session::go_mode;
 use crate::tree::blocking;
 use crate::{BuildError, Tree};
@@ -110,7 +110,7 @@ fn read_dir(root: &Directory, path: &str, pattern: &str) -> Result<Vec<Stat>, Bu
         return Err(BuildError::invalid("the pattern of file names is too long"));
     }
     let pattern = Some(pattern).filter(|pattern| !pattern.is_empty());
-    let glob = pattern.map(Glob::parse).transpose()?;
+    let glob = pattern.map(name_glob).transpose()?;
     let cannot = |error: io::Error| failed("open", path, &error);
     let directory = root.open_dir(&relative(path)).map_err(cannot)?;
     let mut names: Vec<OsString> = directory

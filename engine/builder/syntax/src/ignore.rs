@@ -4,12 +4,12 @@
 //! The last line that matches a path, or a folder above it, decides. An exception therefore works below an
 //! ignored folder, too.
 
-mod glob;
 mod index;
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use crate::glob::clean;
 use crate::{Error, range, text};
 use index::Index;
 
@@ -152,29 +152,6 @@ impl Rule {
             pattern: pattern.to_owned(),
             is_exception,
         })
-    }
-}
-
-/// Removes `.`, `..` and needless slashes.
-fn clean(path: &str) -> String {
-    let is_absolute = path.starts_with('/');
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." if parts.last().is_some_and(|last| *last != "..") => {
-                parts.pop();
-            }
-            ".." if is_absolute => {}
-            part => parts.push(part),
-        }
-    }
-
-    let joined = parts.join("/");
-    match (is_absolute, joined.is_empty()) {
-        (true, _) => format!("/{joined}"),
-        (false, true) => ".".to_owned(),
-        (false, false) => joined,
     }
 }
 

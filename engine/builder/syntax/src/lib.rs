@@ -2,11 +2,12 @@
 //!
 //! - `parse` reads a file into the instructions of [`ast`]. `text` decodes what editors save.
 //! - `expand` replaces variables, and `values` reads ports, durations and signals.
-//! - `ignore` applies `.dockerignore`.
+//! - `ignore` applies `.dockerignore`. `glob` matches its wildcards and those of `COPY`.
 
 mod archive;
 pub mod ast;
 pub mod expand;
+pub mod glob;
 pub mod ignore;
 pub mod parse;
 pub mod text;

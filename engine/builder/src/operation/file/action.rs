@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use shoal_buildkit::pb;
 use shoal_engine_sys::fs::{self, Directory, FileKind, ProcLinks};
 use shoal_image::layer::stream::Limits;
+use shoal_syntax::glob::clean;
 use tokio_util::sync::CancellationToken;
 
 use super::copy::{Copier, Settings};
 use super::linked::LinkedCopy;
 use super::mode::Mode;
-use super::pattern::{Selection, clean, has_wildcard};
+use super::pattern::{Selection, has_wildcard};
 use super::select::{self, Found};
 use super::single::{FileCopier, Written};
 use super::target::{Made, ParentSettings, Parents};

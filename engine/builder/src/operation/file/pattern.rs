@@ -1,49 +1,8 @@
-//! Wildcards in paths, as Go's `filepath.Match` and the patterns of `.dockerignore` have them.
+//! [`Selection`], the lists of patterns that include files in a copy or exclude them.
 
-use std::iter::Peekable;
-use std::str::Chars;
+use shoal_syntax::glob::{Dialect, Glob, clean};
 
 use crate::BuildError;
-
-/// A pattern without `**`, which matches one name. `*` matches any text, `?` one letter that is no slash, and
-/// `[a-z]` a class. A backslash takes the meaning from the next letter.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Glob(Vec<Token>);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
-    Letter(char),
-    /// `?`
-    One,
-    /// `*`
-    Many,
-    /// `**/`, no text or any text that ends with a slash. [`Token::InFolders`] follows.
-    Folders,
-    InFolders,
-    /// `**` at the end.
-    Rest,
-    Class {
-        is_negated: bool,
-        ranges: Vec<(char, char)>,
-    },
-}
-
-impl Token {
-    /// Returns whether a token for a single letter matches.
-    fn has(&self, letter: char) -> bool {
-        match self {
-            Self::Letter(own) => *own == letter,
-            Self::One => letter != '/',
-            Self::Class { is_negated, ranges } => {
-                let is_inside = ranges
-                    .iter()
-                    .any(|(first, last)| (*first..=*last).contains(&letter));
-                letter != '/' && is_inside != *is_negated
-            }
-            Self::Many | Self::Folders | Self::InFolders | Self::Rest => false,
-        }
-    }
-}
 
 /// Returns whether a path contains wildcards.
 pub(crate) fn has_wildcard(path: &str) -> bool {
@@ -58,123 +17,17 @@ pub(crate) fn has_wildcard(path: &str) -> bool {
     false
 }
 
-impl Glob {
-    /// # Errors
-    /// Fails if a class is not closed, or if nothing follows a backslash.
-    pub(crate) fn parse(text: &str) -> Result<Self, BuildError> {
-        Self::parse_with(text, false)
-    }
-
-    fn parse_with(text: &str, has_folders: bool) -> Result<Self, BuildError> {
-        let invalid = || BuildError::invalid(format!("syntax error in the pattern {text:?}"));
-        let mut tokens = Vec::new();
-        let mut rest = text.chars().peekable();
-        while let Some(letter) = rest.next() {
-            let token = match letter {
-                '*' if has_folders && rest.peek() == Some(&'*') => {
-                    rest.next();
-                    rest.next_if_eq(&'/');
-                    if rest.peek().is_none() {
-                        Token::Rest
-                    } else {
-                        tokens.push(Token::Folders);
-                        Token::InFolders
-                    }
-                }
-                '*' => Token::Many,
-                '?' => Token::One,
-                '[' => class(&mut rest).ok_or_else(invalid)?,
-                '\\' => Token::Letter(rest.next().ok_or_else(invalid)?),
-                other => Token::Letter(other),
-            };
-            tokens.push(token);
-        }
-        Ok(Self(tokens))
-    }
-
-    /// Returns whether the pattern matches the whole text.
-    pub(crate) fn matches(&self, text: &[u8]) -> bool {
-        self.follow(text)[self.0.len()]
-    }
-
-    /// Returns whether the pattern can match files in a folder.
-    fn leads_below(&self, folder: &[u8]) -> bool {
-        self.follow(&[folder, b"/"].concat()).contains(&true)
-    }
-
-    /// Returns the positions in the pattern that a text leads to.
-    fn follow(&self, text: &[u8]) -> Vec<bool> {
-        let mut states = vec![false; self.0.len() + 1];
-        states[0] = true;
-        self.skip(&mut states);
-        for letter in letters(text) {
-            let mut next = vec![false; states.len()];
-            for (position, token) in self.0.iter().enumerate() {
-                if !states[position] {
-                    continue;
-                }
-                match token {
-                    Token::Many => next[position] |= letter != '/',
-                    Token::Rest => next[position] = true,
-                    Token::InFolders => {
-                        next[position] = true;
-                        next[position + 1] |= letter == '/';
-                    }
-                    token => next[position + 1] |= token.has(letter),
-                }
-            }
-            states = next;
-            self.skip(&mut states);
-        }
-        states
-    }
-
-    /// Adds the positions behind tokens that can match no text.
-    fn skip(&self, states: &mut [bool]) {
-        for (position, token) in self.0.iter().enumerate() {
-            if !states[position] {
-                continue;
-            }
-            match token {
-                Token::Many | Token::Rest => states[position + 1] = true,
-                Token::Folders => {
-                    states[position + 1] = true;
-                    states[position + 2] = true;
-                }
-                _ => {}
-            }
-        }
-    }
+/// Parses a pattern for one name.
+///
+/// # Errors
+/// Fails if a class is not closed, or if nothing follows a backslash.
+pub(crate) fn name_glob(text: &str) -> Result<Glob, BuildError> {
+    parse_glob(text, Dialect::Name)
 }
 
-/// Returns the letters of a file name. As in Go, each byte that is not UTF-8 counts as one letter.
-fn letters(name: &[u8]) -> impl Iterator<Item = char> {
-    name.utf8_chunks().flat_map(|chunk| {
-        let invalid = std::iter::repeat_n(char::REPLACEMENT_CHARACTER, chunk.invalid().len());
-        chunk.valid().chars().chain(invalid)
-    })
-}
-
-/// Parses a class behind its opening bracket.
-fn class(rest: &mut Peekable<Chars<'_>>) -> Option<Token> {
-    let is_negated = rest.next_if_eq(&'^').is_some();
-    let mut ranges = Vec::new();
-    while ranges.is_empty() || rest.next_if_eq(&']').is_none() {
-        let first = class_letter(rest)?;
-        let last = match rest.next_if_eq(&'-') {
-            Some(_) => class_letter(rest)?,
-            None => first,
-        };
-        ranges.push((first, last));
-    }
-    Some(Token::Class { is_negated, ranges })
-}
-
-fn class_letter(rest: &mut Peekable<Chars<'_>>) -> Option<char> {
-    match rest.next()? {
-        '\\' => rest.next(),
-        letter => Some(letter),
-    }
+fn parse_glob(text: &str, dialect: Dialect) -> Result<Glob, BuildError> {
+    Glob::new(text, dialect)
+        .map_err(|_| BuildError::invalid(format!("syntax error in the pattern {text:?}")))
 }
 
 /// A list of patterns, of which the last that matches a path decides. `!` in front of a pattern takes back what
@@ -270,7 +123,7 @@ impl Patterns {
             }
             let cleaned = clean(text);
             rules.push(Rule {
-                glob: Glob::parse_with(cleaned.trim_start_matches('/'), true)?,
+                glob: parse_glob(cleaned.trim_start_matches('/'), Dialect::Path)?,
                 is_exception,
             });
         }
@@ -299,67 +152,9 @@ impl Patterns {
     }
 }
 
-/// Resolves `.`, `..` and repeated slashes in a path, as Go's `filepath.Clean` does.
-pub(crate) fn clean(path: &str) -> String {
-    let is_absolute = path.starts_with('/');
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
-            ".." if is_absolute => {}
-            part => parts.push(part),
-        }
-    }
-    match (is_absolute, parts.join("/")) {
-        (true, path) => format!("/{path}"),
-        (false, path) if path.is_empty() => ".".to_owned(),
-        (false, path) => path,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn matches(pattern: &str, path: &str) -> bool {
-        Glob::parse(pattern).unwrap().matches(path.as_bytes())
-    }
-
-    #[test]
-    fn names_match_as_in_go() {
-        for (pattern, path, expected) in [
-            ("*.txt", "a.txt", true),
-            ("*.txt", ".txt", true),
-            ("*.txt", "a/b.txt", false),
-            ("a?c", "abc", true),
-            ("a?c", "a/c", false),
-            ("gr?n", "grün", true),
-            ("gr??n", "grün", false),
-            ("[äü]ber", "über", true),
-            ("[^ü]ber", "über", false),
-            ("[а-я]", "ж", true),
-            ("[[]id]", "[id]", true),
-            ("[a-c]x", "bx", true),
-            ("[^a-c]x", "bx", false),
-            ("[^a-c]x", "dx", true),
-            ("[\\]]", "]", true),
-            ("[]a]", "a", true),
-            ("\\*", "*", true),
-            ("\\*", "a", false),
-            ("yarn.loc[k]", "yarn.lock", true),
-            ("a*b*c", "axxbyyc", true),
-            ("a*b*c", "axxbyy", false),
-            ("", "", true),
-            ("*", "", true),
-        ] {
-            assert_eq!(matches(pattern, path), expected, "{pattern} {path}");
-        }
-        assert!(Glob::parse("caf??").unwrap().matches(b"caf\xe2\x82"));
-        for pattern in ["[", "[a", "a\\", "[]", "[a-"] {
-            assert!(Glob::parse(pattern).is_err(), "{pattern}");
-        }
-    }
 
     fn selected(patterns: &[&str], path: &str) -> bool {
         let patterns: Vec<_> = patterns.iter().map(|text| (*text).to_owned()).collect();
@@ -435,20 +230,6 @@ mod tests {
                 (is_copied, has_more),
                 "{include:?} {exclude:?} {path}"
             );
-        }
-    }
-
-    #[test]
-    fn paths_are_cleaned_as_in_go() {
-        for (path, expected) in [
-            ("/a//b/./c/", "/a/b/c"),
-            ("/../a", "/a"),
-            ("a/../..", ".."),
-            ("../a", "../a"),
-            ("", "."),
-            ("/", "/"),
-        ] {
-            assert_eq!(clean(path), expected, "{path}");
         }
     }
 }

@@ -6,8 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::fs::{self, Directory, Metadata, ProcLinks};
+use shoal_syntax::glob::{Glob, clean};
 
-use super::pattern::{Glob, clean, has_wildcard};
+use super::pattern::{has_wildcard, name_glob};
 use crate::BuildError;
 
 /// Returns the paths that match, in alphabetical order and relative to `root`. Without wildcards, this is the
@@ -31,7 +32,7 @@ pub(crate) fn expand(
         }
         let text = part.to_string_lossy();
         if has_wildcard(&text) {
-            let glob = Glob::parse(&text)?;
+            let glob = name_glob(&text)?;
             let mut next = Vec::new();
             for folder in &found {
                 next.extend(matching(root, folder, &glob)?);

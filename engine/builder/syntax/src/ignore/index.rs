@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use super::glob::Glob;
+use crate::glob::{Dialect, Glob};
 
 /// Letters with a meaning in patterns.
 const SPECIAL: [char; 4] = ['*', '?', '[', '\\'];
@@ -52,7 +52,7 @@ impl Index {
             self.others.push(Other {
                 rule,
                 beginning: pattern[..end].to_owned(),
-                glob: Glob::new(pattern)?,
+                glob: Glob::new(pattern, Dialect::IgnoreFile)?,
             });
             return Ok(());
         };
@@ -102,7 +102,9 @@ impl Other {
     /// Returns whether the pattern matches the path or a folder above it.
     fn matches(&self, path: &str) -> bool {
         let folders = path.match_indices('/').map(|(index, _)| &path[..index]);
-        folders.chain([path]).any(|path| self.glob.matches(path))
+        folders
+            .chain([path])
+            .any(|path| self.glob.matches(path.as_bytes()))
     }
 }
 
@@ -127,7 +129,7 @@ mod tests {
                 let other = Other {
                     rule,
                     beginning: String::new(),
-                    glob: Glob::new(pattern).unwrap(),
+                    glob: Glob::new(pattern, Dialect::IgnoreFile).unwrap(),
                 };
                 expected = other.matches(&path).then_some(rule).or(expected);
             }
