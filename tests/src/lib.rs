@@ -10,3 +10,5 @@ pub mod wait;
 
 #[cfg(test)]
 mod manifests;
+#[cfg(test)]
+mod modules;

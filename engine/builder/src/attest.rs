@@ -6,57 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
-use serde_json::value::RawValue;
-use shoal_buildkit::{gateway, pb};
-use shoal_image::Attestation;
-use shoal_proto::error::Failure;
+use shoal_buildkit::pb;
 
 use crate::export::BuildResult;
 use crate::job::Build;
-use crate::{BuildError, Services, Tree};
+use crate::{BuildError, Services};
 
 mod bundle;
 pub(crate) mod provenance;
 mod software;
 mod steps;
-
-pub(crate) use software::of_frontend;
-
-/// Type of a list of software.
-const SPDX: &str = "https://spdx.dev/Document";
-
-/// A statement about the result for one platform.
-#[derive(Debug, Clone)]
-pub struct Statement {
-    pub attestation: Attestation,
-    /// Name of the file in outputs that are files, such as `provenance.json`.
-    pub file_name: String,
-    /// Whether only images get the statement.
-    pub is_inline_only: bool,
-}
-
-impl Statement {
-    fn new(predicate_type: &str, predicate: &Value, file_name: String) -> Result<Self, BuildError> {
-        let text = RawValue::from_string(predicate.to_string());
-        Ok(Self {
-            attestation: Attestation {
-                predicate_type: predicate_type.to_owned(),
-                predicate: text.map_err(|error| Failure::internal(&error))?,
-                layers: None,
-            },
-            file_name,
-            is_inline_only: false,
-        })
-    }
-}
-
-/// Files from which a statement is made, as a frontend names them.
-#[derive(Debug, Clone)]
-pub struct AttestedFiles {
-    pub message: gateway::Attestation,
-    pub tree: Tree,
-}
 
 /// Makes the statements that the client wants. `definitions` has the graph for each platform.
 ///

@@ -1,31 +1,22 @@
 //! [`Builder`], the entry point of this crate.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use shoal_image::ImageStore;
-use shoal_kit::clock::Clock;
 use shoal_proto::error::Failure;
 use shoal_registry::Registry;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
-use crate::Worker;
 use crate::cache::Cache;
 use crate::control;
 use crate::history::History;
 use crate::operation::exec::cache_mounts::CacheMounts;
+use crate::operation::source::git;
 use crate::session::Sessions;
 use crate::solver::Solver;
 use crate::tree::Digests;
-
-/// Options of the builder.
-#[derive(Debug, Clone)]
-pub struct BuilderOptions {
-    /// Folder for the cache, the history and build contexts: `<data root>/build`.
-    pub root: PathBuf,
-    pub clock: Arc<dyn Clock>,
-}
+use crate::{BuilderOptions, Worker};
 
 /// What the parts of the builder share.
 #[derive(Debug)]
@@ -74,6 +65,10 @@ impl Builder {
         registry: Registry,
         worker: Arc<dyn Worker>,
     ) -> Result<Self, Failure> {
+        if let Err(error) = git::clean(&options.root) {
+            tracing::warn!(root = %options.root.display(), %error, "cannot delete old folders of git");
+        }
+
         let services = Arc::new(Services {
             sessions: Sessions::open(&options)?,
             cache: Cache::open(&options, &images)?,

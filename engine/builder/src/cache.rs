@@ -1,6 +1,6 @@
 //! The results of earlier steps, by what the steps did with which files.
 //!
-//! [`Cache`] finds results by their keys, which `solver/key.rs` computes. [`journal`] stores the [`record`]s on
+//! [`Cache`] finds results by their keys, which `cache/key.rs` computes. [`journal`] stores the [`record`]s on
 //! the disk.
 //!
 //! ## Design notes
@@ -31,6 +31,7 @@ use crate::{BuilderOptions, Tree};
 pub mod collect;
 pub mod filter;
 mod journal;
+pub(crate) mod key;
 pub mod prune;
 mod record;
 mod usage;
@@ -144,9 +145,6 @@ impl Cache {
             let directory: Directory = shoal_image::folders::open_or_make(path)?;
             Journal::open(directory)
         };
-        if let Err(error) = crate::operation::source::git::clean(&options.root) {
-            tracing::warn!(root = %options.root.display(), %error, "cannot delete old folders of git");
-        }
         let (journal, records) =
             open(&options.root.join(FOLDER)).map_err(|error| unreadable(&error))?;
         let mut state = State {

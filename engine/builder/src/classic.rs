@@ -15,7 +15,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::export::ExportRequest;
-use crate::job::{BuildRequest, start};
+use crate::job::BuildRequest;
+use crate::run::start;
 use crate::session::given::{Given, keep};
 use crate::{BuildError, Services};
 

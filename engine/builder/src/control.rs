@@ -20,20 +20,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Services;
 use crate::export::ExportRequest;
-use crate::gateway::Gateway;
-use crate::job::{self, BuildRequest};
+use crate::gateway::worker::{self, worker_record};
+use crate::gateway::{Gateway, MAX_MESSAGE};
+use crate::job::BuildRequest;
+use crate::run;
 
 mod content;
 mod session;
 #[cfg(test)]
 pub(crate) mod tests;
 mod usage;
-mod worker;
-
-pub use worker::worker_record;
-
-/// Maximum size of a message that clients send. BuildKit has the same limit.
-pub(crate) const MAX_MESSAGE: usize = 16 << 20;
 
 /// Frontend options that name a session for a folder, such as `local-sessionid:context`.
 const FOLDER_SESSION: &str = "local-sessionid:";
@@ -84,7 +80,7 @@ impl Control for Service {
     }
 
     async fn solve(&self, request: Request<SolveRequest>) -> Answer<SolveResponse> {
-        let build = job::start(&self.0, build_request(request.into_inner()))?;
+        let build = run::start(&self.0, build_request(request.into_inner()))?;
         let progress = Arc::clone(&build.job.progress);
         // A client that ends the call drops the build, and thereby cancels it.
         let finished = build.finish().await;

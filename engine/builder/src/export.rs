@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use shoal_image::platform::Platform;
 use shoal_proto::boolean;
 
-use crate::attest::{AttestedFiles, Statement};
+use crate::statement::{AttestedFiles, Statement};
 use crate::{BuildError, Job, Services, Tree};
 
 pub(crate) use config::epoch;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use shoal_buildkit::{gateway, pb};
 use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
@@ -12,6 +13,7 @@ use crate::{BuildError, Job, Services};
 
 mod dockerfile;
 mod host;
+mod sbom;
 
 /// What a frontend answers: build graphs, or only metadata such as the result of a check.
 #[derive(Debug, Clone, Default)]
@@ -45,6 +47,16 @@ pub struct AnswerAttestation {
     pub definition: pb::Definition,
 }
 
+/// Runs the frontend in the named image with options and inputs. Such a frontend calls the gateway,
+/// so the gateway provides this function.
+pub type RunImage = for<'a> fn(
+    &'a Arc<Services>,
+    &'a Arc<Job>,
+    &'a str,
+    &'a BTreeMap<String, String>,
+    &'a BTreeMap<String, pb::Definition>,
+) -> BoxFuture<'a, Result<Answer, BuildError>>;
+
 /// Runs a frontend: `dockerfile.v0`, or `gateway.v0` for the image in the option `source`.
 ///
 /// # Errors
@@ -55,16 +67,17 @@ pub async fn solve(
     frontend: &str,
     options: &BTreeMap<String, String>,
     inputs: &BTreeMap<String, pb::Definition>,
+    run_image: RunImage,
 ) -> Result<Answer, BuildError> {
     match frontend {
-        "dockerfile.v0" => dockerfile::solve(services, job, options, inputs).await,
+        "dockerfile.v0" => dockerfile::solve(services, job, options, inputs, run_image).await,
         "gateway.v0" => {
             let source = options.get("source").map(String::as_str);
             let source = source.unwrap_or_default();
             if is_dockerfile_frontend(source) {
-                return dockerfile::solve(services, job, options, inputs).await;
+                return dockerfile::solve(services, job, options, inputs, run_image).await;
             }
-            crate::gateway::solve_by_image(services, job, source, options, inputs).await
+            run_image(services, job, source, options, inputs).await
         }
         _ => Err(BuildError::unsupported(format!(
             "the frontend {frontend:?} is unknown: use dockerfile.v0 or gateway.v0"

@@ -28,10 +28,14 @@ mod resolve;
 mod result;
 mod service;
 mod solve;
+pub(crate) mod worker;
 
-pub use image::solve as solve_by_image;
+pub use image::RUN_IMAGE;
 pub(crate) use result::references;
 pub use service::Gateway;
+
+/// Maximum size of a message that clients send. BuildKit has the same limit.
+pub(crate) const MAX_MESSAGE: usize = 16 << 20;
 
 /// A result that a client can name.
 #[derive(Debug, Clone)]

@@ -33,7 +33,6 @@ mod trace;
 
 use files::Files;
 pub use limits::HistoryLimits;
-pub(crate) use record::without_credentials;
 
 /// Number of events that a slow listener can miss before its stream ends.
 const EVENTS: usize = 1024;

@@ -1,4 +1,4 @@
-//! [`Job`], one build of a client, and [`start`], which runs it.
+//! [`Job`], one build of a client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use crate::progress::Progress;
 use crate::remote_cache::ImportedCaches;
 use crate::solver::policy::Policies;
 
-mod run;
+mod request;
 mod running;
 
-pub use run::{BuildRequest, Finished, RunningBuild, start};
+pub use request::{BuildRequest, Finished};
+pub(crate) use running::Entry;
 pub use running::{Build, Builds};
 
 /// What the steps of one build share. Steps that several builds have in common run for the first of them.

@@ -8,6 +8,7 @@ use shoal_image::Digest;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Description;
+use crate::tree::Selector;
 use crate::{BuildError, Job, Services, Tree};
 
 pub mod diff;
@@ -39,17 +40,6 @@ pub enum Reads {
     All,
     /// These paths. Their content decides, and not how it was made.
     Paths(Vec<Selector>),
-}
-
-/// Paths in an input.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selector {
-    pub path: String,
-    pub has_wildcard: bool,
-    /// Whether a symbolic link at the end of `path` stands for its target.
-    pub follows_links: bool,
-    pub include: Vec<String>,
-    pub exclude: Vec<String>,
 }
 
 /// A step that works on the results of others.

@@ -1,12 +1,12 @@
 //! Results of steps that lie outside of this node: in registries, in folders of the client, and in images.
 //!
 //! A build reads them (`--cache-from`) through [`ImportedCaches`], and writes them (`--cache-to`) with
-//! [`export`]. [`options`] reads what the client wants, [`format`] is the form of the lists, and [`place`]
-//! transfers the contents.
+//! [`export`]. [`options`] reads what the client wants, [`format`] is the form of the lists, and
+//! [`crate::content_provider`] transfers the contents.
 //!
 //! ## Design notes
 //! - The lists have BuildKit's format, so that BuildKit reads them without an error. Their keys are those of this
-//!   builder (`solver/key.rs`), because BuildKit computes its own from the bytes of its internal messages, which
+//!   builder (`cache/key.rs`), because BuildKit computes its own from the bytes of its internal messages, which
 //!   change between its versions. Keys of one builder never match those of the other: a cache of BuildKit
 //!   spares no step here, and the other way round.
 //! - What BuildKit has no fields for lies in the field `shoal` of a record: further keys of the result, and empty
@@ -21,7 +21,6 @@ mod export;
 pub(crate) mod format;
 mod import;
 pub mod options;
-pub(crate) mod place;
 #[cfg(test)]
 mod tests;
 

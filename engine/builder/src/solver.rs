@@ -1,7 +1,7 @@
 //! Finds or makes the results of the steps of a build graph.
 //!
 //! [`Solver::load`] reads the graph ([`graph`]). [`Solution::tree`] starts its steps ([`steps`]), which look
-//! for their results in the cache ([`work`]) under several keys ([`key`]), or run ([`runs`]).
+//! for their results in the cache ([`work`]) under several keys ([`crate::cache::key`]), or run ([`runs`]).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,7 +16,6 @@ use crate::operation::source::image::FoundImages;
 use crate::{BuildError, Job, Services, Tree};
 
 mod graph;
-pub(crate) mod key;
 mod link;
 mod node;
 pub mod policy;

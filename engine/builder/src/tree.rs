@@ -11,13 +11,15 @@ use shoal_image::{Digest, ImageStore};
 use shoal_proto::time::Timestamp;
 
 use crate::BuildError;
-use crate::operation::file;
 
 mod digest;
 mod list;
+pub(crate) mod pattern;
+pub(crate) mod select;
 
 pub use digest::{Digests, digest_of};
 pub use list::{FileList, ListedFile, compare_paths};
+pub use select::Selector;
 
 /// Immutable files: the result of a step. Clones are cheap. The files stay on the disk as long as a clone
 /// lives.
@@ -100,17 +102,6 @@ impl Tree {
                 View::Folder(Directory::open(&folder.path)?, Arc::clone(folder))
             }
         })
-    }
-
-    /// Returns the same files as layers. Copies them if they are a folder. Blocks the calling thread.
-    ///
-    /// # Errors
-    /// Fails if the disk cannot be read or written.
-    pub fn into_layers(self, images: &ImageStore) -> Result<Self, BuildError> {
-        match self {
-            Self::Layers(_) => Ok(self),
-            Self::Folder(folder) => file::store(&Directory::open(&folder.path)?, images),
-        }
     }
 
     /// Returns these layers with another one on top.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_build::frontend;
+use shoal_build::gateway::RUN_IMAGE;
 use shoal_build::progress::Progress;
 use shoal_build::solver::policy::Policies;
 use shoal_build::{BuildError, Job};
@@ -95,7 +96,15 @@ async fn build_with(
         ("context".to_owned(), file("greeting", "hello")),
     ]);
     let options = BTreeMap::from([(option.to_owned(), value.to_owned())]);
-    let answer = frontend::solve(services, &job, "dockerfile.v0", &options, &inputs).await?;
+    let answer = frontend::solve(
+        services,
+        &job,
+        "dockerfile.v0",
+        &options,
+        &inputs,
+        RUN_IMAGE,
+    )
+    .await?;
     let definition = answer.targets[0].definition.clone();
     let solution = services.solver.load(services, &job, definition)?;
     let tree = solution.tree(services, &job).await?;

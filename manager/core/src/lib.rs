@@ -15,7 +15,7 @@
 //! 4. [`dispatch::Hub`] computes the messages that tell each node which tasks to run and what these
 //!    tasks need.
 //!
-//! The top-level modules import each other in one direction only; `tests/modules.rs` checks this.
+//! The top-level modules import each other in one direction only; `tests/src/modules.rs` checks this.
 
 mod allocator;
 pub mod change;

@@ -9,8 +9,8 @@ use shoal_buildkit::gateway::{self, AttestationKind};
 use shoal_engine_sys::fs::{Directory, FileKind};
 use shoal_image::Attestation;
 
-use super::Statement;
 use crate::BuildError;
+use crate::statement::Statement;
 use crate::tree::read_file;
 
 /// Maximum size in bytes of one statement.

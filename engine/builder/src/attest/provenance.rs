@@ -11,12 +11,12 @@ use shoal_image::{Digest, StepLayers};
 use shoal_proto::boolean;
 use shoal_proto::time::Timestamp;
 
-use super::Statement;
 use super::steps::Steps;
 use crate::cache::Outputs;
-use crate::history::without_credentials;
 use crate::job::{Build, SourceVersions};
+use crate::redact::without_credentials;
 use crate::remote_cache::format::EMPTY_LAYER;
+use crate::statement::{Statement, package_url};
 use crate::{BuildError, Services, Tree};
 
 /// Options of frontends that say nothing about the result, or that have a place of their own.
@@ -440,25 +440,6 @@ fn material(
             ))
         }
         _ => None,
-    }
-}
-
-/// Returns the package URL of an image: `pkg:docker/alpine@3?platform=linux%2Famd64`.
-pub(crate) fn package_url(name: &str, platform: &str) -> String {
-    let platform = platform.replace('/', "%2F");
-    format!(
-        "pkg:docker/{}?platform={platform}",
-        package(name).replace(':', "%3A")
-    )
-}
-
-/// Returns the name of an image as package URLs have it: `alpine@3`.
-fn package(name: &str) -> String {
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    let name = name.strip_prefix("library/").unwrap_or(name);
-    match name.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => format!("{name}@{tag}"),
-        _ => name.to_owned(),
     }
 }
 

@@ -7,53 +7,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shoal_buildkit::gateway::{self, AttestationKind};
-use shoal_dockerfile::{Sbom, ScannedFiles};
+use shoal_buildkit::gateway;
 use shoal_engine_sys::fs::{Directory, FileKind};
 use shoal_proto::boolean;
 use shoal_sbom::{DocumentInfo, Inventory, format_of};
 
-use super::{AttestedFiles, SPDX, Statement, bundle};
+use super::bundle;
 use crate::export::{Steps, Target, epoch};
-use crate::frontend::AnswerAttestation;
+use crate::statement::{AttestedFiles, SCAN, SPDX, Statement};
 use crate::tree::blocking;
 use crate::{BuildError, Job, Services, Tree};
 
-/// Metadata of an attestation whose files the builder itself is to read. The value names them.
-const SCAN: &str = "shoal.scan";
-
 /// Maximum size in bytes of a file that names packages. The largest databases have a few MiB.
 const LARGEST_FILE: u64 = 16 << 20;
-
-/// Returns the wish for a list as the gateway's protocol has it. Clients that drive a build send it back with
-/// the result.
-pub(crate) fn of_frontend(sbom: Sbom) -> Vec<AnswerAttestation> {
-    let message = |kind: AttestationKind, metadata: &[(&str, &str)]| gateway::Attestation {
-        kind: kind.into(),
-        metadata: metadata
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), Bytes::copy_from_slice(value.as_bytes())))
-            .collect(),
-        in_toto_predicate_type: SPDX.to_owned(),
-        ..gateway::Attestation::default()
-    };
-    match sbom {
-        Sbom::Generated(definition) => vec![AnswerAttestation {
-            message: message(AttestationKind::Bundle, &[("reason", "sbom")]),
-            definition,
-        }],
-        Sbom::Files(files) => {
-            let attestation = |ScannedFiles { name, definition }| AnswerAttestation {
-                message: message(
-                    AttestationKind::InToto,
-                    &[("reason", "sbom"), (SCAN, &name)],
-                ),
-                definition,
-            };
-            files.into_iter().map(attestation).collect()
-        }
-    }
-}
 
 /// Lets the builder list the software in a result if the client wants a list, and the frontend has made none.
 ///

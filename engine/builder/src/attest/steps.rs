@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use shoal_buildkit::pb;
 use shoal_image::Digest;
 
-use crate::history::without_credentials;
+use crate::redact::without_credentials;
 
 /// Attributes of sources that name the client's session. They mean nothing later.
 const SESSION_ATTRIBUTES: [&str; 2] = ["local.session", "local.unique"];

@@ -6,7 +6,7 @@ use shoal_image::{Annotations, BuiltImage, Compression, LayerForm, Packing};
 
 use super::{BuildResult, ExportRequest, Target, flag};
 use crate::BuildError;
-use crate::attest::provenance::package_url;
+use crate::statement::package_url;
 
 /// What the client wants of an image.
 #[derive(Debug, Default)]

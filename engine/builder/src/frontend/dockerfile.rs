@@ -11,8 +11,7 @@ use shoal_image::platform::Platform;
 use shoal_syntax::{parse, text};
 
 use super::host::BuildHost;
-use super::{Answer, AnswerTarget, is_dockerfile_frontend};
-use crate::attest::of_frontend;
+use super::{Answer, AnswerTarget, RunImage, is_dockerfile_frontend, sbom};
 use crate::error::SourceLocation;
 use crate::{BuildError, Job, Services};
 
@@ -29,6 +28,7 @@ pub(super) async fn solve(
     job: &Arc<Job>,
     options: &BTreeMap<String, String>,
     inputs: &BTreeMap<String, pb::Definition>,
+    run_image: RunImage,
 ) -> Result<Answer, BuildError> {
     check_capabilities(options)?;
     let host = BuildHost::new(services, job, options)?;
@@ -54,7 +54,7 @@ pub(super) async fn solve(
         let mut options = options.clone();
         options.insert("source".to_owned(), other.image);
         options.insert("cmdline".to_owned(), other.command);
-        let answer = super::solve(services, job, "gateway.v0", &options, inputs);
+        let answer = super::solve(services, job, "gateway.v0", &options, inputs, run_image);
         return Box::pin(answer).await;
     }
 
@@ -125,7 +125,7 @@ fn answer_target(target: Target) -> AnswerTarget {
         definition: target.definition,
         config: target.config.into(),
         metadata,
-        attestations: target.sbom.map(of_frontend).unwrap_or_default(),
+        attestations: target.sbom.map(sbom::attestations).unwrap_or_default(),
     }
 }
 

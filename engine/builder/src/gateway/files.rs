@@ -15,9 +15,9 @@ use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 use shoal_proto::error::Failure;
 
 use super::Bridge;
-use crate::operation::file::pattern::name_glob;
 use crate::session::go_mode;
 use crate::tree::blocking;
+use crate::tree::pattern::name_glob;
 use crate::{BuildError, Tree};
 
 /// Maximum size of a file to send at once. Clients accept no larger messages.

@@ -16,9 +16,8 @@ use tokio::io::{AsyncWrite, DuplexStream, duplex, split};
 use tonic::transport::Server;
 
 use super::resolve::graph_of;
-use super::{Bridge, Gateway, result};
-use crate::control::MAX_MESSAGE;
-use crate::frontend::{Answer, AnswerAttestation, AnswerTarget};
+use super::{Bridge, Gateway, MAX_MESSAGE, result};
+use crate::frontend::{Answer, AnswerAttestation, AnswerTarget, RunImage};
 use crate::operation::source::image::FoundImage;
 use crate::worker::{ContainerMount, ContainerRequest, MountSource, ProcessRequest};
 use crate::{BuildError, Job, Services, Tree};
@@ -57,11 +56,16 @@ impl Config {
     }
 }
 
+/// Runs frontends that are images, for [`crate::frontend::solve`].
+pub const RUN_IMAGE: RunImage = |services, job, source, options, inputs| {
+    Box::pin(solve(services, job, source, options, inputs))
+};
+
 /// Runs the frontend of an image.
 ///
 /// # Errors
 /// Fails if the image cannot be had, lacks a feature that the client needs, or refuses the source.
-pub async fn solve(
+async fn solve(
     services: &Arc<Services>,
     job: &Arc<Job>,
     source: &str,
@@ -254,7 +258,7 @@ fn workers(bridge: &Bridge) -> String {
     let Ok(services) = bridge.services() else {
         return "[]".to_owned();
     };
-    let worker = crate::control::worker_record(&services);
+    let worker = super::worker::worker_record(&services);
     let platforms = worker.platforms.iter().map(|platform| {
         let mut json = json!({ "architecture": platform.architecture, "os": platform.os });
         if !platform.variant.is_empty() {

@@ -12,8 +12,8 @@ use shoal_image::platform::Platform;
 
 use super::Bridge;
 use crate::BuildError;
-use crate::attest::AttestedFiles;
 use crate::export::{BuildResult, Target};
+use crate::statement::AttestedFiles;
 
 const CONFIG: &str = "containerimage.config";
 

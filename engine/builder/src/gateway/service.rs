@@ -141,7 +141,7 @@ impl LlbBridge for Gateway {
             Ok(PongResponse {
                 frontend_api_caps: capabilities::of_gateway(),
                 llb_caps: capabilities::of_graphs(),
-                workers: vec![crate::control::worker_record(&*bridge.services()?)],
+                workers: vec![super::worker::worker_record(&*bridge.services()?)],
             })
         })
         .await

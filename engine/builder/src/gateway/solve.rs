@@ -8,7 +8,7 @@ use shoal_buildkit::gateway::result::Result as Outcome;
 use shoal_buildkit::{control, gateway, pb};
 use shoal_proto::boolean;
 
-use super::{Bridge, Reference};
+use super::{Bridge, RUN_IMAGE, Reference};
 use crate::BuildError;
 use crate::frontend::{self, Answer, AnswerTarget};
 use crate::remote_cache::options::{sources, sources_of_frontend};
@@ -80,7 +80,7 @@ impl Bridge {
                 .load_linked(&services, &self.job, graph.clone())?;
             self.keep(Reference::Solution(Box::new(solution)));
         }
-        frontend::solve(&services, &self.job, name, options, inputs).await
+        frontend::solve(&services, &self.job, name, options, inputs, RUN_IMAGE).await
     }
 
     /// Reads a graph, and keeps its output for the client.

@@ -1,7 +1,6 @@
 //! What the record of a build says.
 
 use std::collections::BTreeMap;
-use std::iter;
 
 use prost::Message;
 use shoal_buildkit::control::{BuildHistoryRecord, BuildResultInfo, Descriptor, Exporter};
@@ -16,6 +15,7 @@ use crate::attest::provenance::{Made, Options};
 use crate::error::to_rpc;
 use crate::job::{Build, Finished};
 use crate::progress::timestamp;
+use crate::redact::without_credentials;
 use crate::{BuildError, Services};
 
 const LOGS: &str = "application/vnd.buildkit.status.v0";
@@ -207,20 +207,4 @@ fn descriptors(record: &BuildHistoryRecord) -> impl Iterator<Item = &Descriptor>
 
 pub(super) fn seconds(time: Option<prost_types::Timestamp>) -> i64 {
     time.map_or(0, |time| time.seconds)
-}
-
-/// Returns a text with `xxxxx` for users and passwords in URLs, such as that of a git repository.
-pub(crate) fn without_credentials(text: &str) -> String {
-    let mut parts = text.split("://");
-    let first = parts.next().unwrap_or_default().to_owned();
-    let rest = parts.map(|part| {
-        let host_end = part.find(['/', '?', '#', ' ', '"']).unwrap_or(part.len());
-        match part[..host_end].rfind('@') {
-            // The user `git` of SSH is no secret, and clients find repositories by it.
-            Some(at) if &part[..at] != "git" => format!("xxxxx{}", &part[at..]),
-            _ => part.to_owned(),
-        }
-    });
-    let parts: Vec<_> = iter::once(first).chain(rest).collect();
-    parts.join("://")
 }

@@ -9,10 +9,10 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use super::filter::Filters;
-use super::record::without_credentials;
 use super::{History, HistoryLimits};
 use crate::BuilderOptions;
 use crate::progress::timestamp;
+use crate::redact::without_credentials;
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 

@@ -92,7 +92,7 @@ impl Builds {
     }
 
     /// Adds a build until the returned value is dropped.
-    pub(super) fn add(self: &Arc<Self>, build: Arc<Build>) -> Result<Entry, BuildError> {
+    pub(crate) fn add(self: &Arc<Self>, build: Arc<Build>) -> Result<Entry, BuildError> {
         let id = build.job.id.clone();
         let mut builds = self.by_id();
         if builds.contains_key(&id) {
@@ -110,7 +110,7 @@ impl Builds {
 }
 
 /// The place of a build in the list.
-pub(super) struct Entry {
+pub(crate) struct Entry {
     builds: Arc<Builds>,
     id: String,
 }

@@ -31,8 +31,6 @@ mod copy;
 mod linked;
 mod mode;
 mod owner;
-pub(crate) mod pattern;
-pub(crate) mod select;
 mod single;
 mod target;
 mod unpack;
@@ -161,6 +159,19 @@ impl FileOperation {
         let outputs = self.outputs()?.into_iter();
         let outputs = outputs.filter_map(|number| run.results[number].clone());
         Ok(outputs.collect())
+    }
+}
+
+impl Tree {
+    /// Returns the same files as layers. Copies them if they are a folder. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read or written.
+    pub fn into_layers(self, images: &ImageStore) -> Result<Self, BuildError> {
+        match self {
+            Self::Layers(_) => Ok(self),
+            Self::Folder(folder) => store(&Directory::open(&folder.path)?, images),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::file::LinkedCopy;
 use super::{Operation, Reads, StepContext};
-use crate::solver::key;
+use crate::cache::key;
 use crate::tree::blocking;
 use crate::{BuildError, Tree};
 

@@ -14,7 +14,7 @@ use shoal_proto::error::{Failure, chain};
 use super::format::{CONFIG, Config, MOST_LAYERS, Record, UNPACKED, followed, steps};
 use super::import::List;
 use super::options::{self, CacheSource};
-use super::place::Place;
+use crate::content_provider::ContentProvider;
 use crate::export::Steps;
 use crate::operation::source::image::credentials;
 use crate::session::ClientStore;
@@ -61,7 +61,7 @@ async fn from_client(
     manifest: &Digest,
 ) -> Result<Vec<List>, BuildError> {
     let store = client_store(services, job, folder).await?;
-    let place = Place::Client(store);
+    let place = ContentProvider::Client(store);
     let bytes = place.manifest(&Descriptor::new("", *manifest, 0)).await?;
     from_manifest(&place, "", &bytes).await
 }
@@ -92,14 +92,25 @@ async fn from_image(
     let artifact = registry.artifact(reference, credentials, place.is_insecure);
     let artifact = Arc::new(artifact.await?);
     let (media_type, bytes) = artifact.manifest();
-    from_manifest(&Place::Registry(Arc::clone(&artifact)), media_type, bytes).await
+    from_manifest(
+        &ContentProvider::Registry(Arc::clone(&artifact)),
+        media_type,
+        bytes,
+    )
+    .await
 }
 
 /// Reads the cache in an image of this node.
 fn from_here(services: &Services, reference: &Reference) -> Option<List> {
     let image = services.images.resolve(&reference.to_string()).ok()?;
     let config = services.images.content().read(&image.id).ok()?;
-    let list = inline(&config, &image.layers, HashMap::new(), &Place::Here).ok()?;
+    let list = inline(
+        &config,
+        &image.layers,
+        HashMap::new(),
+        &ContentProvider::Here,
+    )
+    .ok()?;
     // The layers of the image suffice for all of its records.
     list.filter(|_| {
         let mut layers = image.layers.iter();
@@ -108,7 +119,7 @@ fn from_here(services: &Services, reference: &Reference) -> Option<List> {
 }
 
 async fn from_manifest(
-    place: &Place,
+    place: &ContentProvider,
     media_type: &str,
     bytes: &[u8],
 ) -> Result<Vec<List>, BuildError> {
@@ -144,7 +155,7 @@ async fn from_manifest(
 
 /// Reads the list that a manifest names, or that in the configuration of an image.
 async fn of_manifest(
-    place: &Place,
+    place: &ContentProvider,
     config: &Descriptor,
     layers: &[Descriptor],
 ) -> Result<Option<List>, BuildError> {
@@ -188,7 +199,7 @@ fn inline(
     config: &[u8],
     layers: &[Digest],
     packed: HashMap<Digest, Descriptor>,
-    place: &Place,
+    place: &ContentProvider,
 ) -> Result<Option<List>, BuildError> {
     #[derive(Deserialize)]
     struct Image {

@@ -18,7 +18,7 @@ use tokio::sync::OnceCell;
 use super::assemble;
 use super::format::{CachedLayer, CachedStep, EMPTY_LAYER};
 use super::options::CacheSource;
-use super::place::Place;
+use crate::content_provider::ContentProvider;
 use crate::tree::blocking;
 use crate::{BuildError, Job, Services, Tree};
 
@@ -39,7 +39,7 @@ struct Import {
 /// The results of one list.
 #[derive(Debug)]
 pub(crate) struct List {
-    pub(super) place: Place,
+    pub(super) place: ContentProvider,
     steps: Vec<Arc<CachedStep>>,
     /// Positions of the steps by all of their keys.
     keys: HashMap<Digest, usize>,
@@ -123,7 +123,7 @@ impl ImportedCaches {
 
 impl List {
     pub(super) fn new(
-        place: Place,
+        place: ContentProvider,
         steps: Vec<CachedStep>,
         followed: HashSet<Digest>,
         packed: HashMap<Digest, Descriptor>,

@@ -9,7 +9,7 @@ use shoal_image::Digest;
 
 use crate::BuildError;
 use crate::error::SourceLocation;
-use crate::history::without_credentials;
+use crate::redact::without_credentials;
 
 /// Maximum number of steps of a graph.
 const MOST_STEPS: usize = 100_000;

@@ -21,11 +21,11 @@ use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 use super::graph::{Output, Vertex};
-use super::key;
 use super::link::Link;
 use super::node::{Node, Probe};
 use super::runs::defect;
 use super::work::{Match, Work};
+use crate::cache::key;
 use crate::cache::{Description, Found, NewResult, Outputs, RecordId};
 use crate::operation::source::image;
 use crate::operation::{Fetch, Operation, Source, Step, StepContext};

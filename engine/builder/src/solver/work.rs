@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use shoal_image::Digest;
 
-use super::key;
 use super::node::{Node, Probe};
+use crate::cache::key;
 use crate::cache::{Found, RecordId};
 use crate::operation::{Operation, Reads};
 use crate::remote_cache::Hit;

@@ -15,10 +15,9 @@ use shoal_image::Digest;
 use shoal_image::digest::Hasher;
 use shoal_image::layer::apply::is_allowed;
 
-use super::{FileList, Tree, blocking, check_depth};
-use crate::operation::Selector;
-use crate::operation::file::pattern::{Selected, Selection};
-use crate::operation::file::select::{self, Found};
+use super::pattern::{Selected, Selection};
+use super::select::{self, Found};
+use super::{FileList, Selector, Tree, blocking, check_depth};
 use crate::{BuildError, Services};
 
 /// Number of results that are kept in memory. A result takes about 100 bytes.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use shoal_image::Digest;
 use shoal_image::digest::Hasher;
 
-use crate::operation::file::pattern::{Selected, Selection};
+use super::pattern::{Selected, Selection};
 
 /// A file or folder in a [`FileList`].
 #[derive(Debug, Clone)]

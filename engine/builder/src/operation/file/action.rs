@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use super::copy::{Copier, Settings};
 use super::linked::LinkedCopy;
 use super::mode::Mode;
-use super::pattern::{Selection, has_wildcard};
-use super::select::{self, Found};
 use super::single::{FileCopier, Written};
 use super::target::{Made, ParentSettings, Parents};
 use super::unpack;
 use crate::BuildError;
+use crate::tree::pattern::{Selection, has_wildcard};
+use crate::tree::select::{self, Found};
 
 /// Changes the files below a root directory.
 pub(super) struct Editor<'a> {

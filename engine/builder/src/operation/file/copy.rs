@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata, ProcLinks};
 
 use super::mode::Mode;
-use super::pattern::{Selected, Selection};
 use super::single::{FileCopier, copy_attributes};
 use super::target::{Made, no_folder};
 use crate::BuildError;
 use crate::tree::check_depth;
+use crate::tree::pattern::{Selected, Selection};
 
 /// What a copy changes.
 #[derive(Debug, Clone, Default)]

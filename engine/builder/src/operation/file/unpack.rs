@@ -11,8 +11,8 @@ use shoal_image::layer::stream::{Limits, decoded, uncompressed};
 use shoal_image::tar::{NoTap, looks_like_tar};
 use shoal_proto::error::Failure;
 
-use super::select::Found;
 use crate::BuildError;
+use crate::tree::select::Found;
 
 /// Size of a block of a tar archive in bytes.
 const BLOCK: u64 = 512;

@@ -29,10 +29,10 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
 use super::secret;
+use crate::cache::key;
 use crate::cache::{Description, Found, NewResult};
 use crate::operation::{Fetch, Resolved, Source, StepContext};
 use crate::session::UPLOAD_HOST;
-use crate::solver::key;
 use crate::{BuildError, Tree};
 
 mod encoding;

@@ -15,8 +15,8 @@ use shoal_registry::image_for;
 use shoal_registry::remote::LayerProgress;
 
 use super::image::{FoundImage, platform_of, resolved};
+use crate::content_provider::ContentProvider;
 use crate::operation::{Resolved, Source, StepContext};
-use crate::remote_cache::place::Place;
 use crate::session::ClientStore;
 use crate::{BuildError, Job, Services, Tree};
 
@@ -40,7 +40,7 @@ pub(crate) struct LayoutRequest {
 /// An image whose layers need not be on this node.
 #[derive(Debug)]
 pub(super) struct LayoutImage {
-    place: Place,
+    place: ContentProvider,
     /// Packed layers with the digests of their uncompressed archives, starting with the lowest.
     layers: Vec<(Descriptor, Digest)>,
 }
@@ -92,7 +92,7 @@ pub(crate) async fn find(
     let mut last = BuildError::invalid("the build client has no session");
     for session in sessions {
         let session = services.sessions.get(&session).await?;
-        let place = Place::Client(ClientStore::new(&session, format!("oci:{store}")));
+        let place = ContentProvider::Client(ClientStore::new(&session, format!("oci:{store}")));
         let top = Descriptor::new("", digest, 0);
         match place.manifest(&top).await {
             Ok(bytes) => {
@@ -109,7 +109,7 @@ pub(crate) async fn find(
 
 /// Returns the configuration and the layers for a platform.
 async fn read(
-    place: &Place,
+    place: &ContentProvider,
     top: Vec<u8>,
     platform: &Platform,
 ) -> Result<(Bytes, Vec<(Descriptor, Digest)>), BuildError> {

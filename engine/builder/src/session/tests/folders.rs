@@ -533,7 +533,7 @@ async fn a_long_list_shows_a_change_that_keeps_its_size() {
         }
         sender.set(&many);
         let tree = client.session.folder(&services, request.clone(), &|_| ());
-        digests.push(crate::solver::key::of_tree(&tree.await.expect("folder")));
+        digests.push(crate::cache::key::of_tree(&tree.await.expect("folder")));
     }
     assert_ne!(digests[0], digests[1]);
 }

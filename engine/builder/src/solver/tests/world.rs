@@ -17,11 +17,13 @@ use tempfile::TempDir;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use crate::cache::key;
 use crate::cache::{Description, kept_layers};
-use crate::operation::{Fetch, Operation, Reads, Resolved, Selector, Source, Step, StepContext};
+use crate::operation::{Fetch, Operation, Reads, Resolved, Source, Step, StepContext};
 use crate::progress::Progress;
+use crate::solver::Solution;
 use crate::solver::policy::Policies;
-use crate::solver::{Solution, key};
+use crate::tree::Selector;
 use crate::worker::absent::NoWorker;
 use crate::{BuildError, Builder, BuilderOptions, Job, Services, Tree};
 

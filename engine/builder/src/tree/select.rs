@@ -11,6 +11,17 @@ use shoal_syntax::glob::{Glob, clean};
 use super::pattern::{has_wildcard, name_glob};
 use crate::BuildError;
 
+/// Paths in an input.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selector {
+    pub path: String,
+    pub has_wildcard: bool,
+    /// Whether a symbolic link at the end of `path` stands for its target.
+    pub follows_links: bool,
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+}
+
 /// Returns the paths that match, in alphabetical order and relative to `root`. Without wildcards, this is the
 /// path itself, whether it exists or not.
 pub(crate) fn expand(

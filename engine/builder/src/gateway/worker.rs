@@ -14,7 +14,7 @@ use crate::cache::prune::PruneRequest;
 const PROTOCOL_VERSION: &str = "v0.25.1";
 
 /// Describes the only worker of this host.
-pub fn worker_record(services: &Services) -> WorkerRecord {
+pub(crate) fn worker_record(services: &Services) -> WorkerRecord {
     let label = |name: &str, value: &str| {
         (
             format!("org.mobyproject.buildkit.worker.{name}"),
@@ -60,7 +60,7 @@ fn policy(rule: &PruneRequest) -> GcPolicy {
     }
 }
 
-pub(super) fn version() -> BuildkitVersion {
+pub(crate) fn version() -> BuildkitVersion {
     BuildkitVersion {
         package: "github.com/moby/buildkit".to_owned(),
         version: PROTOCOL_VERSION.to_owned(),

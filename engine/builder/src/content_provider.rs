@@ -1,4 +1,4 @@
-//! [`Place`], where the contents of a cache or of an image layout lie.
+//! [`ContentProvider`], where the contents of a cache or of an image layout lie.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::session::ClientStore;
 use crate::tree::blocking;
 
 #[derive(Debug, Clone)]
-pub(crate) enum Place {
+pub(crate) enum ContentProvider {
     Registry(Arc<Artifact>),
     Client(ClientStore),
     /// The images of this node, whose layers are unpacked.
     Here,
 }
 
-impl Place {
+impl ContentProvider {
     /// Reads a manifest or an index.
     ///
     /// # Errors

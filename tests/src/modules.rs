@@ -1,4 +1,4 @@
-//! The top-level modules of this crate do not import each other in a circle.
+//! The top-level modules of the manager's core and of the builder do not import each other in a circle.
 //!
 //! The test reads the sources, because neither the compiler nor clippy reports such cycles.
 
@@ -10,10 +10,29 @@ use std::path::Path;
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
-fn modules_form_no_cycle() {
-    let graph = read_graph(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+fn modules_of_the_manager_core_form_no_cycle() {
+    assert_no_cycle("manager/core/src", "reconcile", &[]);
+}
+
+/// Three types are exempt. `Services` and `Job` hold the state of the modules that receive them as
+/// arguments. `BuildError` holds the trees of a failed step, and reading a tree can fail.
+#[test]
+fn modules_of_the_builder_form_no_cycle() {
+    assert_no_cycle(
+        "engine/builder/src",
+        "run",
+        &["Services", "Job", "BuildError"],
+    );
+}
+
+/// Checks the crate in `src`. The module `hub` has many imports, which shows that the sources were
+/// understood. Imports of the `exempt` names from the crate's root do not count.
+fn assert_no_cycle(src: &str, hub: &str, exempt: &[&str]) {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut graph = read_graph(&workspace.join(src));
+    graph.retain(|name, _| !exempt.contains(&name.as_str()));
     assert!(
-        graph.get("reconcile").is_some_and(|used| used.len() > 5),
+        graph.get(hub).is_some_and(|used| used.len() > 5),
         "no imports found in the sources: {graph:#?}"
     );
 
@@ -61,15 +80,21 @@ fn a_cycle_is_found_and_named() {
 fn read_graph(src: &Path) -> Graph {
     let root = fs::read_to_string(src.join("lib.rs")).expect("lib.rs is readable");
 
-    declared_modules(&root)
-        .into_iter()
-        .map(|module| {
-            let mut used = BTreeSet::new();
-            collect(&src.join(&module), 1, &mut used);
-            used.remove(&module);
-            (module, used)
-        })
-        .collect()
+    let mut graph = Graph::new();
+    for module in declared_modules(&root) {
+        let mut used = BTreeSet::new();
+        collect(&src.join(&module), 1, &mut used);
+        used.remove(&module);
+
+        // A name that the root exports again leads to the module that defines it.
+        let exports = root.replace(&format!("use {module}::"), "use crate::");
+        for name in imports(&exports, 1) {
+            used.remove(&name);
+            graph.insert(name, [module.clone()].into());
+        }
+        graph.insert(module, used);
+    }
+    graph
 }
 
 /// Adds the imports of the module at `path` (without `.rs`) and of its child modules to `used`.
