@@ -8,10 +8,10 @@ mod usage;
 use clap::{Args, Subcommand};
 use shoal_build_client::connection::Connection;
 
-use super::build::BuildArgs;
-use super::build::daemon::Api;
 use super::context::Context;
 use super::exit::fail;
+use super::image_build::BuildArgs;
+use super::image_build::daemon::Api;
 use super::refused::RefusedArgs;
 
 /// Manage builds

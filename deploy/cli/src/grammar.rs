@@ -2,7 +2,6 @@
 
 use clap::{Command, Parser, Subcommand};
 
-use super::build::BuildArgs;
 use super::builder::BuilderArgs;
 use super::checkpoint::CheckpointArgs;
 use super::container::{
@@ -11,6 +10,7 @@ use super::container::{
 use super::context::Context;
 use super::contexts::ContextArgs;
 use super::host::{HostFlags, config_folder};
+use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
 use super::refused::{self, RefusedArgs};
 use super::{

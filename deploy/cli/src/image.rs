@@ -15,12 +15,12 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::build::BuildArgs;
 use super::client::escape;
 use super::container::lifecycle::PruneAllArgs;
 use super::context::Context;
 use super::exit::{Failures, fail};
 use super::human;
+use super::image_build::BuildArgs;
 use super::listing::{Listing, Row, row};
 use super::look::Look as _;
 use super::output;

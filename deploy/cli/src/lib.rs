@@ -19,7 +19,6 @@
 
 mod archive_file;
 pub(crate) mod attach;
-mod build;
 mod builder;
 pub(crate) mod checkpoint;
 pub mod client;
@@ -34,6 +33,7 @@ mod grammar;
 mod host;
 pub(crate) mod human;
 mod image;
+mod image_build;
 pub mod listing;
 mod login;
 mod logout;
