@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_kit::call_format::FormatChannel;
 use shoal_proto::codec;
-use shoal_proto::control::{AttachmentRequest, AttachmentWish};
+use shoal_proto::control::{AttachmentRequest, AttachmentSpec};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::id::AttachmentId;
 use shoal_proto::object::Attachment;
@@ -35,14 +35,16 @@ impl AgentHandle {
     /// Connects a container of this node to a network. Returns the existing attachment if there is
     /// one.
     ///
-    /// Fails with `Unavailable` if no manager responds within `patience`. In this case, the request
+    /// Fails with `Unavailable` if no manager responds within `time_limit`. In this case, the request
     /// may have been executed nevertheless.
     pub async fn attach(
         &self,
-        wish: AttachmentWish,
-        patience: Duration,
+        spec: AttachmentSpec,
+        time_limit: Duration,
     ) -> Result<Arc<Attachment>, Failure> {
-        let attached = self.ask(&AttachmentRequest::Attach(wish), patience).await?;
+        let attached = self
+            .ask(&AttachmentRequest::Attach(spec), time_limit)
+            .await?;
         attached.ok_or_else(|| {
             Failure::new(
                 ErrorKind::Internal,
@@ -55,10 +57,14 @@ impl AgentHandle {
     /// Disconnects containers of this node from their networks. Attachments that do not exist are
     /// ignored.
     ///
-    /// Fails with `Unavailable` if no manager responds within `patience`. In this case, the request
+    /// Fails with `Unavailable` if no manager responds within `time_limit`. In this case, the request
     /// may have been executed nevertheless.
-    pub async fn detach(&self, ids: Vec<AttachmentId>, patience: Duration) -> Result<(), Failure> {
-        self.ask(&AttachmentRequest::Detach(ids), patience)
+    pub async fn detach(
+        &self,
+        ids: Vec<AttachmentId>,
+        time_limit: Duration,
+    ) -> Result<(), Failure> {
+        self.ask(&AttachmentRequest::Detach(ids), time_limit)
             .await
             .map(drop)
     }
@@ -68,10 +74,10 @@ impl AgentHandle {
     async fn ask(
         &self,
         request: &AttachmentRequest,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Option<Arc<Attachment>>, Failure> {
         let mut current_manager = self.current_manager();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + time_limit;
         let mut reason = "there is no session with a manager".to_owned();
         loop {
             match tokio::time::timeout_at(deadline, ask_once(&mut current_manager, request)).await {

@@ -13,7 +13,7 @@ use crate::agent::AgentHandle;
 use crate::attachments::during_session;
 
 /// Time limit for the answer of the managers, which may be electing a leader.
-const PATIENCE: Duration = Duration::from_secs(8);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Pause before the managers are asked again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ impl AgentHandle {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         let mut current = self.current_manager();
         loop {
             let answer = async {

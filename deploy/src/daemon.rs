@@ -1,6 +1,7 @@
 //! `shoal daemon`: runs one node. Only this module connects the engine, the agent, the manager and
 //! the HTTP API with each other.
 
+mod attachments;
 mod backups;
 mod container_spec;
 mod copies;
@@ -16,7 +17,6 @@ mod machine;
 mod metrics;
 mod open_requests;
 mod options;
-mod places;
 mod predecessors;
 mod probes;
 mod pulls;

@@ -27,7 +27,7 @@ use crate::container::lifecycle::{Input, Phase};
 use crate::container::{names, transition};
 use crate::engine::Inner;
 use shoal_engine_sys::process::find_program;
-use shoal_runtime::criu::{Dump, Places};
+use shoal_runtime::criu::{Dump, ExternalResources};
 use shoal_runtime::shim::config::{BUNDLE_FILE, Restore, RuntimeKind, ShimConfig, ShimState};
 
 /// Default folder of a container's checkpoints, below the container's folder.
@@ -160,8 +160,8 @@ impl Order {
         let config: ShimConfig =
             serde_json::from_slice(&config).map_err(|error| Failure::internal(&error))?;
         let refused = |why: &str| Failure::new(ErrorKind::InvalidArgument, self.cannot(why));
-        let places =
-            Places::of(&self.shim_folder, &config).map_err(|error| Failure::internal(&error))?;
+        let places = ExternalResources::of(&self.shim_folder, &config)
+            .map_err(|error| Failure::internal(&error))?;
         if let Some(why) = places.obstacle() {
             return Err(refused(why));
         }
@@ -198,7 +198,7 @@ impl Order {
         &self,
         criu: &Path,
         config: &ShimConfig,
-        places: &Places,
+        places: &ExternalResources,
         images: &Path,
     ) -> io::Result<()> {
         let state = ShimState::read(&self.shim_folder)?

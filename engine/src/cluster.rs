@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use shoal_proto::control::AttachmentWish;
+use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
 use tokio::sync::watch;
@@ -39,7 +39,7 @@ pub trait ClusterNetworks: std::fmt::Debug + Send + Sync {
     /// Requests an address for a container on a network, and returns the address when the network
     /// exists on this node. If the container already has an address on the network, returns that
     /// address.
-    fn attach(&self, request: AttachmentWish) -> BoxFuture<'_, Result<ClusterAddress, Failure>>;
+    fn attach(&self, request: AttachmentSpec) -> BoxFuture<'_, Result<ClusterAddress, Failure>>;
 
     /// Asks the cluster to release all addresses that no container needs any more. Does not block.
     fn poke(&self);

@@ -15,7 +15,7 @@ use crate::inner::Inner;
 
 /// Time that a caller waits. It is shorter than the time that agents wait for the first message of
 /// a manager.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sequence numbers of the latest request for a confirmation and of the latest confirmed request.
 #[derive(Debug, Default)]
@@ -34,8 +34,11 @@ impl Inner {
             number = *asked;
         });
         let mut answered = self.confirmations.answered.subscribe();
-        match tokio::time::timeout(PATIENCE, answered.wait_for(|answered| *answered >= number))
-            .await
+        match tokio::time::timeout(
+            CONFIRM_TIMEOUT,
+            answered.wait_for(|answered| *answered >= number),
+        )
+        .await
         {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Failure::unavailable(

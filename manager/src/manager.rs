@@ -377,7 +377,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
         .http2_keepalive_timeout(Some(tls::KEEPALIVE_TIMEOUT * 5))
         .initial_stream_window_size(tls::STREAM_WINDOW)
         .initial_connection_window_size(tls::CONNECTION_WINDOW)
-        .max_concurrent_streams(Some(tls::MOST_STREAMS))
+        .max_concurrent_streams(Some(tls::MAX_STREAMS))
         .layer(FormatLayer { level })
         .add_service(ca)
         .add_service(dispatcher)

@@ -80,7 +80,8 @@ pub enum ControlRequest {
     Attach {
         /// Node of the container.
         node: NodeId,
-        wish: Box<AttachmentWish>,
+        #[serde(rename = "wish")]
+        spec: Box<AttachmentSpec>,
     },
     /// Disconnects containers from their networks. Only their own node sends this request.
     /// Attachments that do not exist are ignored.
@@ -103,7 +104,7 @@ pub enum ControlRequest {
 /// The requested connection of a container to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AttachmentWish {
+pub struct AttachmentSpec {
     /// Id or name of the network.
     pub network: String,
     pub container_id: String,
@@ -122,7 +123,7 @@ pub struct AttachmentWish {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttachmentRequest {
     /// Connects a container to a network.
-    Attach(AttachmentWish),
+    Attach(AttachmentSpec),
     /// Disconnects containers from their networks.
     Detach(Vec<AttachmentId>),
 }

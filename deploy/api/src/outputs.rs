@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::context::Context;
 
 /// Longest wait for clients that read slowly.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a client to read what is left in its socket.
 const GRACE: Duration = Duration::from_millis(150);
 /// Time for Compose to inspect a container after the event `die`.
@@ -75,9 +75,9 @@ impl Outputs {
                 .map(|(_, ended)| ended.clone()),
         );
         let ends = futures::future::join_all(open.iter().map(CancellationToken::cancelled));
-        let _too_slow = tokio::time::timeout(PATIENCE.saturating_sub(age), ends).await;
+        let _too_slow = tokio::time::timeout(SLOW_CLIENT_TIMEOUT.saturating_sub(age), ends).await;
         // The waits for containers that exit together must not add up.
-        let is_past = open.is_empty() || age >= PATIENCE;
+        let is_past = open.is_empty() || age >= SLOW_CLIENT_TIMEOUT;
         tokio::time::sleep(if is_past {
             GRACE.saturating_sub(age)
         } else {
@@ -163,7 +163,7 @@ mod tests {
         let stuck = outputs.track("b", stream::pending::<u8>());
         let mut waiting = Box::pin(outputs.until_read("a", Duration::ZERO));
         assert!(
-            tokio::time::timeout(PATIENCE / 2, &mut waiting)
+            tokio::time::timeout(SLOW_CLIENT_TIMEOUT / 2, &mut waiting)
                 .await
                 .is_err()
         );

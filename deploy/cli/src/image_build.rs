@@ -28,7 +28,7 @@ use shoal_build_client::debug::Debugger;
 use shoal_build_client::progress::{Display, Mode};
 use shoal_build_client::request::{Build, new_id};
 use shoal_build_client::run::{self, Outcome, Worker};
-use shoal_build_client::session::outputs::{Place, Target};
+use shoal_build_client::session::outputs::{OutputFile, Target};
 use shoal_build_client::session::{self, Services, agents::Agents, secrets::Secrets};
 use shoal_build_client::{failure, history};
 use tonic::Status;
@@ -144,10 +144,10 @@ impl BuildArgs {
     }
 
     fn reports(&self, targets: &[Option<Target>]) -> Reports {
-        let place = |path: &PathBuf| Place::new(path, targets);
+        let output_file = |path: &PathBuf| OutputFile::new(path, targets);
         Reports {
-            id: self.iidfile.as_ref().map(place),
-            metadata: self.metadata_file.as_ref().map(place),
+            id: self.iidfile.as_ref().map(output_file),
+            metadata: self.metadata_file.as_ref().map(output_file),
             prints_id: self.quiet && !targets.contains(&Some(Target::Stdout)),
         }
     }
@@ -187,8 +187,8 @@ impl BuildArgs {
 
 /// What to tell about the result of a build.
 struct Reports {
-    id: Option<Place>,
-    metadata: Option<Place>,
+    id: Option<OutputFile>,
+    metadata: Option<OutputFile>,
     /// Whether to print the image's ID. It must not follow an archive on standard output.
     prints_id: bool,
 }
@@ -201,12 +201,12 @@ impl Reports {
         response: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
         let image = result::image_id(response);
-        if let Some(place) = &self.id {
-            result::write(place, image)?;
+        if let Some(output_file) = &self.id {
+            result::write(output_file, image)?;
         }
-        if let Some(place) = &self.metadata {
+        if let Some(output_file) = &self.metadata {
             let provenance = provenance(connection, id).await.map_err(failed)?;
-            result::write_metadata(place, id, response, provenance)?;
+            result::write_metadata(output_file, id, response, provenance)?;
         }
         match self.prints_id && !image.is_empty() {
             true => output::line(image),

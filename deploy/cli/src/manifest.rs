@@ -168,8 +168,8 @@ impl ManifestArgs {
     }
 }
 
-/// What a registry has for a name.
-struct Found {
+/// The manifest that a registry has for a name.
+struct RemoteManifest {
     descriptor: Value,
     manifest: Value,
     /// The manifest, byte by byte.
@@ -179,7 +179,7 @@ struct Found {
 }
 
 /// Asks the registry for the manifest or the index of an image.
-async fn find(context: &Context, name: Name<'_>) -> anyhow::Result<Found> {
+async fn find(context: &Context, name: Name<'_>) -> anyhow::Result<RemoteManifest> {
     let login = context.logins.for_image(name.repository).await;
     let found = context
         .client
@@ -193,7 +193,7 @@ async fn find(context: &Context, name: Name<'_>) -> anyhow::Result<Found> {
     if manifest.is_empty() {
         return Err(fail(1, "the daemon does not return manifests: update it"));
     }
-    Ok(Found {
+    Ok(RemoteManifest {
         descriptor: found.at("Descriptor").clone(),
         manifest: serde_json::from_str(manifest)?,
         text: manifest.to_owned(),
@@ -271,7 +271,7 @@ impl CreateArgs {
 }
 
 /// Returns the entry of an image in a local manifest list.
-fn entry(name: String, found: Found) -> Value {
+fn entry(name: String, found: RemoteManifest) -> Value {
     let raw = STANDARD.encode(&found.text);
     let mut descriptor = found.descriptor;
     if !found.platform.is_null() {
@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn annotations_change_only_what_they_name() {
         let descriptor = json!({"mediaType": "application/vnd.oci.image.manifest.v1+json"});
-        let found = Found {
+        let found = RemoteManifest {
             descriptor,
             manifest: json!({"schemaVersion": 2}),
             text: "{}".to_owned(),

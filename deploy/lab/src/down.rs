@@ -17,7 +17,7 @@ use shoal_cli::output;
 const POLL: Duration = Duration::from_millis(20);
 /// Time limit for daemons to stop by themselves, and for killed processes and their cgroups to
 /// disappear.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Remove a lab with its daemons, containers, namespaces, mounts, cgroups and files, and check that
 /// nothing is left
@@ -105,7 +105,7 @@ async fn stop_daemons(lab: &Lab) -> anyhow::Result<()> {
     for process in &running {
         process.signal(Signal::SIGTERM)?;
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while running.iter().any(|process| process.is_alive()) && Instant::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
@@ -117,7 +117,7 @@ async fn stop_daemons(lab: &Lab) -> anyhow::Result<()> {
 
 /// Kills the remaining processes: shims, containers and shells on the hosts.
 async fn end_processes(scope: &Scope) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         let left = process::marked(&scope.marks());
         if left.is_empty() {
@@ -163,7 +163,7 @@ fn unmount(scope: &Scope) -> anyhow::Result<()> {
 }
 
 async fn remove_cgroups(scope: &Scope) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         let left: Vec<PathBuf> = scope.cgroups();
         if left.is_empty() {

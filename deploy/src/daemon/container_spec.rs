@@ -236,7 +236,7 @@ fn fits_nano_cpus(limit: i64) -> bool {
 fn cpu_quota(nano_cpus: i64) -> (i64, i64) {
     const PERIOD: i64 = 100_000;
     /// Smallest CFS quota that the kernel accepts, in microseconds.
-    const LEAST_QUOTA: i64 = 1_000;
+    const MIN_QUOTA: i64 = 1_000;
     /// Longest CFS period that the kernel accepts, in microseconds. This period and the smallest
     /// quota give the smallest CPU limit of a service, which is 0.001 cores.
     const LONGEST_PERIOD: i64 = 1_000_000;
@@ -245,9 +245,7 @@ fn cpu_quota(nano_cpus: i64) -> (i64, i64) {
     };
     match nano_cpus {
         ..=0 => (0, 0),
-        _ if quota(PERIOD) < LEAST_QUOTA => {
-            (LONGEST_PERIOD, quota(LONGEST_PERIOD).max(LEAST_QUOTA))
-        }
+        _ if quota(PERIOD) < MIN_QUOTA => (LONGEST_PERIOD, quota(LONGEST_PERIOD).max(MIN_QUOTA)),
         _ => (PERIOD, quota(PERIOD)),
     }
 }

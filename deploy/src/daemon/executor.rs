@@ -27,11 +27,11 @@ use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
 use tokio::sync::watch;
 
+use super::attachments::{Held, HeldAttachments};
 use super::container_spec::{NetworkNames, create_request};
 use super::host_network::HostWatch;
 use super::host_ports;
 use super::open_requests;
-use super::places::{Held, HeldPlaces};
 use super::predecessors;
 use super::pulls::Pulls;
 
@@ -55,7 +55,7 @@ struct Shared {
     pulls: Arc<Pulls>,
     /// Cluster network addresses of the containers that belong to no task. Updated after each
     /// change of the networks on this node.
-    held: watch::Sender<HeldPlaces>,
+    held: watch::Sender<HeldAttachments>,
 }
 
 /// Runs the cluster's tasks on the engine.
@@ -105,7 +105,7 @@ impl EngineExecutor {
     }
 
     /// Returns the cluster network addresses of the containers that belong to no task.
-    pub(crate) fn held(&self) -> watch::Receiver<HeldPlaces> {
+    pub(crate) fn held(&self) -> watch::Receiver<HeldAttachments> {
         self.shared.held.subscribe()
     }
 
@@ -151,7 +151,11 @@ impl EngineExecutor {
         let held = Held::of(view);
         // Disconnect containers before the networks change, because the cluster may remove a
         // network from this node together with the last address that the node uses on it.
-        let has_lost = self.shared.engine.leave_lost_places(&held.places()).await;
+        let has_lost = self
+            .shared
+            .engine
+            .leave_lost_places(&held.addresses())
+            .await;
         let applied = self.shared.engine.networks().apply_cluster(state).await;
         // Publish the addresses even if a network could not be created. The containers that need
         // this network then report the error.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const FORMAT: u32 = 1;
 
 /// Time limit for a killed daemon to exit.
-const PATIENCE: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Exclusive lock of a folder. The kernel releases the lock when the process exits, even after a
 /// crash.
@@ -27,7 +27,7 @@ pub(crate) struct FolderLock {
 
 impl FolderLock {
     /// Creates the folder if it is missing and locks it. A killed daemon keeps the lock until the
-    /// kernel has ended all of its threads, so this function waits up to [`PATIENCE`] for the lock.
+    /// kernel has ended all of its threads, so this function waits up to [`EXIT_TIMEOUT`] for the lock.
     /// Fails if a newer release has changed the format of the folder.
     pub(crate) async fn take(folder: &Path) -> anyhow::Result<Self> {
         // Other users may traverse the folder to reach their own files in bind-mounted volumes, but
@@ -45,7 +45,7 @@ impl FolderLock {
             .mode(0o600)
             .open(&path)
             .with_context(|| format!("cannot open {}", path.display()))?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             if Instant::now() >= deadline {
                 bail!(

@@ -19,11 +19,11 @@ use shoal_node::machine::{AgentStart, Machine, Overlays};
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 
+use super::attachments::Attachments;
 use super::copies::Copies;
 use super::exchange;
 use super::executor::EngineExecutor;
 use super::host_network::HostWatch;
-use super::places::Attachments;
 use super::probes;
 use super::pulls::HelperLogins;
 use super::tags::EngineTags;

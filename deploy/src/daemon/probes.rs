@@ -8,7 +8,7 @@ use shoal_proto::error::Failure;
 use tokio::time::{Instant, timeout};
 
 /// Time without a session before the checks begin. The election of a leader takes less.
-const PATIENCE: Duration = Duration::from_secs(3);
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Time for which the checks continue in a new session. The managers need it to find the failed nodes.
 const HANDOVER: Duration = Duration::from_secs(30);
 
@@ -22,7 +22,7 @@ pub(super) async fn run(engine: Engine, agent: AgentHandle) {
             if session.wait_for(|info| !info.connected).await.is_err() {
                 return;
             }
-            match timeout(PATIENCE, session.wait_for(|info| info.connected)).await {
+            match timeout(GRACE_PERIOD, session.wait_for(|info| info.connected)).await {
                 Ok(Ok(_)) => continue,
                 Ok(Err(_)) => return,
                 Err(_) => {}

@@ -56,7 +56,7 @@ pub(crate) type Outputs = Arc<[Tree]>;
 
 /// Result of a step.
 #[derive(Debug, Clone)]
-pub(crate) struct Found {
+pub(crate) struct StepResult {
     /// `None` if the cache does not keep the result.
     pub(crate) id: Option<RecordId>,
     pub(crate) outputs: Outputs,
@@ -187,7 +187,7 @@ impl Cache {
     }
 
     /// Returns the result with a key, and notes its use. Results with damaged layers do not count.
-    pub(crate) fn find(&self, key: &Digest) -> Option<Found> {
+    pub(crate) fn find(&self, key: &Digest) -> Option<StepResult> {
         let mut state = self.state();
         let id = state.keys.get(key)?.clone();
         let outputs = state.outputs.get(&id)?.clone();
@@ -199,24 +199,24 @@ impl Cache {
             return None;
         }
         state.note_use(&id, self.0.clock.now());
-        Some(Found {
+        Some(StepResult {
             id: Some(id),
             outputs,
         })
     }
 
     /// Returns the result with a key like [`Self::find`], and its note.
-    pub(crate) fn find_noted(&self, key: &Digest) -> Option<(Found, String)> {
+    pub(crate) fn find_noted(&self, key: &Digest) -> Option<(StepResult, String)> {
         let found = self.find(key)?;
         let note = self.state().records.get(found.id.as_ref()?)?.note.clone();
         Some((found, note))
     }
 
     /// Keeps a result, which may replace others with the same keys.
-    pub(crate) fn add(&self, new: NewResult) -> Found {
+    pub(crate) fn add(&self, new: NewResult) -> StepResult {
         let layers: Option<Vec<_>> = new.outputs.iter().map(Tree::layers).collect();
         let (Some(layers), Some(key)) = (layers, new.keys.first()) else {
-            return Found {
+            return StepResult {
                 id: None,
                 outputs: new.outputs,
             };
@@ -253,7 +253,7 @@ impl Cache {
         drop_later(lost.collect());
         self.sync_later(&mut state);
         self.0.changed.notify_one();
-        Found {
+        StepResult {
             id: Some(id),
             outputs: new.outputs,
         }
@@ -278,7 +278,7 @@ impl Cache {
     }
 
     /// Lets a known result also be found under another key.
-    pub(crate) fn add_key(&self, key: Digest, found: &Found) {
+    pub(crate) fn add_key(&self, key: Digest, found: &StepResult) {
         let Some(id) = &found.id else { return };
         let mut state = self.state();
         if state.keys.get(&key) == Some(id) {

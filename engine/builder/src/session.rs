@@ -27,11 +27,11 @@ mod content;
 mod credentials;
 mod entry;
 mod folder;
+mod folder_cache;
 pub mod given;
-mod kept;
 mod listing;
 mod outputs;
-mod place;
+mod parents;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -43,7 +43,7 @@ pub(crate) use self::content::ClientStore;
 pub use self::credentials::{Token, TokenRequest};
 pub(crate) use self::entry::go_mode;
 pub use self::folder::FolderRequest;
-pub use self::kept::{KeptFolder, KeptFolders};
+pub use self::folder_cache::{CachedFolder, FolderCache};
 pub use self::upload::UPLOAD_HOST;
 
 use self::caller::Caller;
@@ -61,7 +61,7 @@ pub struct Sessions {
     connected: Mutex<HashMap<String, Arc<Session>>>,
     /// Notified when a session begins.
     begun: watch::Sender<()>,
-    folders: Arc<KeptFolders>,
+    folders: Arc<FolderCache>,
     given: given::AllGiven,
 }
 
@@ -114,7 +114,7 @@ impl Sessions {
         Ok(Self {
             connected: Mutex::default(),
             begun: watch::Sender::new(()),
-            folders: Arc::new(KeptFolders::open(options)?),
+            folders: Arc::new(FolderCache::open(options)?),
             given: given::AllGiven::default(),
         })
     }
@@ -123,8 +123,8 @@ impl Sessions {
         self.connected.lock()
     }
 
-    /// Returns the kept copies of folders, which can be listed and deleted.
-    pub fn folders(&self) -> &Arc<KeptFolders> {
+    /// Returns the cached copies of folders, which can be listed and deleted.
+    pub fn folders(&self) -> &Arc<FolderCache> {
         &self.folders
     }
 

@@ -30,10 +30,10 @@ use shoal_model::{ProgressDetail, ProgressMessage};
 mod plan;
 
 /// Maximum total size in bytes of all JSON documents in an archive.
-const MOST_DOCUMENTS: u64 = 64 << 20;
+const MAX_TOTAL_DOCUMENT_BYTES: u64 = 64 << 20;
 
 /// Maximum number of entries in an archive.
-const MOST_ENTRIES: usize = 200_000;
+const MAX_ENTRIES: usize = 200_000;
 
 /// Number of bytes of a layer after which the next progress message is sent.
 const PROGRESS_STEP: u64 = 1 << 20;
@@ -218,7 +218,7 @@ impl Archive {
             layers += usize::from(matches!(item, Item::Layer(..)));
             let limits = inner.layers.limits();
             if layers > limits.layers.saturating_mul(limits.images.min(16))
-                || self.items.len() >= MOST_ENTRIES
+                || self.items.len() >= MAX_ENTRIES
             {
                 return Err(Failure::invalid("the archive has too many entries"));
             }
@@ -276,7 +276,7 @@ impl Archive {
         }
 
         self.document_bytes += entry.size;
-        if entry.size > LONGEST_DOCUMENT || self.document_bytes > MOST_DOCUMENTS {
+        if entry.size > LONGEST_DOCUMENT || self.document_bytes > MAX_TOTAL_DOCUMENT_BYTES {
             return Err(Failure::invalid(format!(
                 "the JSON document {} in the archive is too large",
                 String::from_utf8_lossy(path)

@@ -19,7 +19,7 @@ const DEEPEST: usize = 250;
 
 /// Extended attributes that are written to the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kept {
+pub enum XattrFilter {
     /// Only file capabilities, as dockerd does.
     Capabilities,
     /// All attributes that layers of an image may have.
@@ -29,7 +29,7 @@ pub enum Kept {
 /// Writes files and directories to a tar archive.
 pub struct Packer<'a, W> {
     output: &'a mut W,
-    kept: Kept,
+    xattr_filter: XattrFilter,
     /// Translates the owners of files from host IDs to container IDs.
     map: Option<IdMap>,
     /// Path of the first archive entry for each file with several hard links, by device and inode.
@@ -37,10 +37,10 @@ pub struct Packer<'a, W> {
 }
 
 impl<'a, W: Write> Packer<'a, W> {
-    pub fn new(output: &'a mut W, kept: Kept, map: Option<IdMap>) -> Self {
+    pub fn new(output: &'a mut W, xattr_filter: XattrFilter, map: Option<IdMap>) -> Self {
         Self {
             output,
-            kept,
+            xattr_filter,
             map,
             links: HashMap::new(),
         }
@@ -171,8 +171,8 @@ impl<'a, W: Write> Packer<'a, W> {
         let mut found = Vec::new();
         for name in fs::attributes(&file)? {
             let bytes = name.as_bytes();
-            let wanted =
-                bytes == b"security.capability" || self.kept == Kept::All && is_allowed(bytes);
+            let wanted = bytes == b"security.capability"
+                || self.xattr_filter == XattrFilter::All && is_allowed(bytes);
             if wanted && let Some(value) = fs::attribute(&file, &name)? {
                 let value = match &self.map {
                     _ if bytes == b"security.capability" => without_namespace(value),

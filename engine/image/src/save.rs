@@ -26,7 +26,7 @@ use super::workspace::{AddedImage, BuiltImage, Packing, assemble};
 use super::{variant, verify};
 
 /// Maximum size in bytes of packed layers that are read once more before the archive begins.
-const MOST_CHECKED: u64 = 128 << 20;
+const MAX_CHECKED_BYTES: u64 = 128 << 20;
 
 /// An image to save.
 struct Chosen {
@@ -300,11 +300,11 @@ impl Selection {
 }
 
 /// An image and the tag to save with it.
-type Found = (Arc<ImageEntry>, Option<Reference>);
+type TaggedImage = (Arc<ImageEntry>, Option<Reference>);
 
 /// Finds images by name or ID, each with the tag to save. As in dockerd, a repository name selects
 /// all its tags, and an ID selects the image without its names.
-pub(super) fn find(catalog: &Catalog, name: &str) -> Result<Vec<Found>, Failure> {
+pub(super) fn find(catalog: &Catalog, name: &str) -> Result<Vec<TaggedImage>, Failure> {
     let missing = || Failure::not_found(format!("No such image: {name}"));
     let reference = match AnyReference::parse(name).map_err(invalid)? {
         AnyReference::Id(_) => return Ok(vec![(Arc::clone(catalog.find(name)?), None)]),
@@ -377,7 +377,7 @@ fn check_packed(inner: &Inner, catalog: &Catalog, target: &Digest) {
     let layers: BTreeMap<_, _> = layers
         .filter_map(|layer| Some((layer.digest, inner.content.size(&layer.digest)?)))
         .collect();
-    let is_small = layers.values().sum::<u64>() <= MOST_CHECKED;
+    let is_small = layers.values().sum::<u64>() <= MAX_CHECKED_BYTES;
     for layer in layers.keys() {
         if is_small {
             inner.content.check(layer);

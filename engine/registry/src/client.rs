@@ -43,13 +43,13 @@ const LONGEST_MANIFEST: usize = 4 << 20;
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
 /// Maximum number of redirects for one request.
-const MOST_REDIRECTS: usize = 5;
+const MAX_REDIRECTS: usize = 5;
 
 /// Maximum number of tags in a repository.
-const MOST_TAGS: usize = 1_000_000;
+const MAX_TAGS: usize = 1_000_000;
 
 /// Maximum number of pages in a list of tags.
-const MOST_PAGES: usize = 10_000;
+const MAX_PAGES: usize = 10_000;
 
 /// Header with the digest of a manifest.
 pub(crate) const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
@@ -195,7 +195,7 @@ impl Repository {
             let is_patient = match self.endpoint.role {
                 Role::Registry => true,
                 Role::Mirror => false,
-                // Another node asks for patience while the image is still arriving there.
+                // Another node asks for a retry while the image is still arriving there.
                 Role::Peer => error.retry_after().is_some(),
             };
             if !is_patient || call.is_single || attempt >= self.attempts || waited > LONGEST_WAIT {
@@ -285,7 +285,7 @@ impl Repository {
             ANSWER_TIMEOUT
         };
         let mut url = call.url.clone();
-        for _ in 0..=MOST_REDIRECTS {
+        for _ in 0..=MAX_REDIRECTS {
             let host = host_of(&url);
             let mut request = self
                 .endpoint
@@ -587,7 +587,7 @@ impl Repository {
         let mut seen = HashSet::new();
         let mut url = self.call(Method::GET, "tags/list", "pull")?.url;
         while seen.insert(url.clone()) {
-            if tags.len() > MOST_TAGS || seen.len() > MOST_PAGES {
+            if tags.len() > MAX_TAGS || seen.len() > MAX_PAGES {
                 return Err(Failure::invalid("the repository has too many tags").into());
             }
             let mut call = self.call(Method::GET, "tags/list", "pull")?;

@@ -20,7 +20,7 @@ use crate::registry::{Distribution, Shared};
 /// Time that a mirror has to tell a digest. A task waits for the answer, and the registry needs time, too.
 const HASTY: Duration = Duration::from_secs(2);
 /// Time that a mirror has to describe an image. `service create` waits for the answer.
-const PATIENT: Duration = Duration::from_secs(10);
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the first answer that a mirror gives within `limit`.
 async fn ask_mirrors<'a, T, F: Future<Output = Result<T, String>>>(
@@ -89,7 +89,7 @@ pub(crate) async fn distribution(
         )
         .await?
     };
-    let mirrored = ask_mirrors(&operation, PATIENT, |mirror| async move {
+    let mirrored = ask_mirrors(&operation, MIRROR_TIMEOUT, |mirror| async move {
         let found = describe(mirror, reference).await;
         found.map_err(|failure| failure.message)
     });

@@ -18,8 +18,8 @@ use crate::peers::offers::Contents;
 /// Maximum nesting depth of indexes.
 const DEEPEST: usize = 4;
 
-/// What a registry has for a reference.
-pub(crate) enum Found {
+/// Result of resolving a reference in a registry.
+pub(crate) enum Resolution {
     /// This node already has the image. The digest is that of its manifest or index.
     Current(Digest),
     New(Box<New>),
@@ -81,14 +81,14 @@ pub(crate) async fn find(
     operation: &Operation,
     reference: &Reference,
     platform: &Platform,
-) -> Result<Found, Failure> {
+) -> Result<Resolution, Failure> {
     let images = &operation.shared.images;
     let known = reference.clone().for_lookup();
     // A digest names the same content for ever, so there is nothing to ask.
     if let Some(digest) = reference.digest()
         && images.is_current(&known, digest, platform)
     {
-        return Ok(Found::Current(*digest));
+        return Ok(Resolution::Current(*digest));
     }
 
     let mut last = None;
@@ -111,7 +111,7 @@ pub(crate) async fn find(
     let is_silent = last.as_ref().is_some_and(RegistryError::is_silence);
     let failure = operation.explain(refusal(reference, last));
     if is_silent && images.is_own(&known) && is_usable(images, &known, platform) {
-        return Ok(Found::Own(failure));
+        return Ok(Resolution::Own(failure));
     }
     Err(failure)
 }
@@ -132,7 +132,7 @@ async fn find_at(
     position: usize,
     reference: &Reference,
     platform: &Platform,
-) -> Result<Found, RegistryError> {
+) -> Result<Resolution, RegistryError> {
     let repository = &operation.repositories[position];
     let mut digest = reference.digest().copied();
     let name = match (&digest, reference.tag()) {
@@ -154,13 +154,13 @@ async fn find_at(
     if let Some(digest) = digest
         && images.is_current(reference, &digest, platform)
     {
-        return Ok(Found::Current(digest));
+        return Ok(Resolution::Current(digest));
     }
 
     let name = digest.map_or(name, |digest| digest.to_string());
     let target = repository.manifest(&name, digest.as_ref()).await?;
     if images.is_current(reference, &target.digest, platform) {
-        return Ok(Found::Current(target.digest));
+        return Ok(Resolution::Current(target.digest));
     }
     let (manifests, config, layers) = choose(repository, &target, platform).await?;
     let (config, layers) = describe(
@@ -171,7 +171,7 @@ async fn find_at(
         images.layers().limits(),
     )
     .await?;
-    Ok(Found::New(Box::new(New {
+    Ok(Resolution::New(Box::new(New {
         target,
         manifests,
         config,

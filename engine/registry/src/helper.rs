@@ -16,7 +16,7 @@ use crate::endpoint::DOCKER_HUB;
 use crate::options::RegistryOptions;
 
 /// Time limit for a helper.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum length of a helper's message in characters.
 const LONGEST: usize = 500;
@@ -27,7 +27,7 @@ const TOKEN_USER: &str = "<token>";
 /// The answer of a helper.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Found {
+struct HelperCredentials {
     #[serde(default)]
     username: String,
     #[serde(default)]
@@ -61,12 +61,12 @@ pub(crate) async fn ask(options: &RegistryOptions, domain: &str) -> Result<Accou
     } else {
         domain
     };
-    let answer = timeout(PATIENCE, run(&program, address)).await;
+    let answer = timeout(HELPER_TIMEOUT, run(&program, address)).await;
     let answer = answer.map_err(|_| format!("{program} does not answer"))??;
     let Some(answer) = answer else {
         return Ok(Account::default());
     };
-    let found: Found = shoal_model::go_json::from_slice(&answer)
+    let found: HelperCredentials = shoal_model::go_json::from_slice(&answer)
         .map_err(|error| format!("{program} returned invalid JSON: {error}"))?;
     if found.secret.is_empty() {
         return Err(format!("the answer of {program} has no Secret"));
@@ -183,10 +183,12 @@ mod tests {
                 }
             }
         };
-        let mut pipe = timeout(PATIENCE, opened).await.expect("the helper runs");
+        let mut pipe = timeout(HELPER_TIMEOUT, opened)
+            .await
+            .expect("the helper runs");
         helper.abort();
         let mut rest = Vec::new();
-        let end = timeout(PATIENCE, pipe.read_to_end(&mut rest)).await;
+        let end = timeout(HELPER_TIMEOUT, pipe.read_to_end(&mut rest)).await;
         assert_eq!(end.expect("the inner program has ended").expect("read"), 0);
     }
 }

@@ -13,7 +13,7 @@ use shoal_model::ProgressMessage;
 use shoal_proto::error::Failure;
 
 use crate::endpoint::Role;
-use crate::find::{Found, New, find, refusal};
+use crate::find::{New, Resolution, find, refusal};
 use crate::layers::Stage;
 use crate::operation::Operation;
 use crate::progress::{Bar, Reporter, stream};
@@ -57,7 +57,7 @@ pub(crate) async fn pull(
                 Some(found) => found,
                 None => find(&operation, &reference, &platform).await?,
             };
-            if let Found::New(new) = &found {
+            if let Resolution::New(new) = &found {
                 operation.shared.offers.begin(&reference, || new.contents());
             }
             let reference = if request.is_for_task {
@@ -123,7 +123,7 @@ async fn all_tags(operation: &Operation, name: &Reference) -> Result<Vec<Referen
 async fn take(
     operation: &Operation,
     reference: &Reference,
-    found: Found,
+    found: Resolution,
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let shown = match (reference.digest(), reference.tag()) {
@@ -139,7 +139,7 @@ async fn take(
         .await;
 
     let (digest, is_same) = match found {
-        Found::Own(_) => {
+        Resolution::Own(_) => {
             operation.shared.images.tell_transfer("pull", reference);
             let warning = "WARNING: the registry cannot be reached: keeping the image that was \
                            built or loaded here";
@@ -148,11 +148,11 @@ async fn take(
             reporter.line(ProgressMessage::status(line)).await;
             return Ok(());
         }
-        Found::Current(digest) => {
+        Resolution::Current(digest) => {
             add_name(operation, reference).await?;
             (digest, true)
         }
-        Found::New(new) => {
+        Resolution::New(new) => {
             let digest = new.target.digest;
             let image_of_name = || {
                 let image = operation.shared.images.resolve(&reference.familiar());

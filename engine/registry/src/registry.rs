@@ -32,7 +32,7 @@ use crate::verify::{VerifyRequest, verify};
 use crate::{helper, own, pull, push, remote, scrub, search, web};
 
 /// Maximum number of redirects of a download that is no image.
-const MOST_REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// An image to pull.
 #[derive(Debug, Clone, Default)]
@@ -244,7 +244,7 @@ impl Registry {
     /// # Errors
     /// Fails if a proxy is invalid.
     pub fn web_client(&self) -> Result<reqwest::Client, Failure> {
-        let redirects = reqwest::redirect::Policy::limited(MOST_REDIRECTS);
+        let redirects = reqwest::redirect::Policy::limited(MAX_REDIRECTS);
         client(
             &self.0.settings.load().options,
             "",

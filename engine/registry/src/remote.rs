@@ -11,7 +11,7 @@ use shoal_image::reference::Reference;
 use shoal_proto::error::Failure;
 
 use crate::credentials::Credentials;
-use crate::find::{Found, New, find};
+use crate::find::{New, Resolution, find};
 use crate::layers::{Sources, Stage};
 use crate::operation::Operation;
 use crate::registry::Shared;
@@ -66,11 +66,11 @@ pub(crate) async fn locate(shared: Arc<Shared>, request: FindRequest) -> Result<
     let operation = Operation::new(shared, domain, path, request.credentials, true).await?;
     let platform = request.platform.or_host();
     Ok(match find(&operation, &reference, &platform).await? {
-        Found::Current(_) => Located::Current,
+        Resolution::Current(_) => Located::Current,
         // A build asks about an image of this node only with `--pull`, which promises the newest
         // one.
-        Found::Own(failure) => return Err(failure),
-        Found::New(new) => Located::Remote(Arc::new(RemoteImage {
+        Resolution::Own(failure) => return Err(failure),
+        Resolution::New(new) => Located::Remote(Arc::new(RemoteImage {
             operation,
             new: *new,
         })),

@@ -148,12 +148,12 @@ pub(crate) async fn watched(
             before = current;
             moved = Instant::now();
         }
-        let patience = if current >= size {
+        let time_limit = if current >= size {
             storing(size)
         } else {
             STALLED
         };
-        if moved.elapsed() > patience {
+        if moved.elapsed() > time_limit {
             return Err(RegistryError::Silent(host.to_owned()));
         }
         report(current);

@@ -15,7 +15,7 @@ use crate::progress::{Bar, Reporter, stream};
 use crate::registry::Shared;
 
 /// Time after which a server that sends nothing has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks for the archive at `address`. Returns as soon as the server has answered; the stream imports the
 /// archive, and its last message has the ID of the image.
@@ -28,7 +28,7 @@ pub(crate) async fn import(
     let url = parse(address)?;
     let shown = without_password(&url);
     let failed = |reason: &str| format!("cannot download {shown}: {reason}");
-    let answer = timeout(PATIENCE, client.get(url).send())
+    let answer = timeout(IDLE_TIMEOUT, client.get(url).send())
         .await
         .map_err(|_| Failure::unavailable(failed("the server does not answer")))?
         .map_err(|error| Failure::unavailable(failed(&chain(&error.without_url()))))?;
@@ -92,7 +92,7 @@ fn content(answer: Response, reporter: &Reporter) -> ByteStream {
     Box::pin(futures::stream::try_unfold(
         state,
         move |(mut answer, mut bar, mut current)| async move {
-            let chunk = timeout(PATIENCE, answer.chunk()).await;
+            let chunk = timeout(IDLE_TIMEOUT, answer.chunk()).await;
             let chunk = chunk
                 .map_err(|_| io::Error::other("the server has stopped sending the archive"))?
                 .map_err(|error| {

@@ -313,7 +313,7 @@ impl Runtime for Binary {
         let pid = self.make(streams, cancellation)?;
         Ok(Created {
             pid: Some(pid),
-            took: None,
+            timings: None,
         })
     }
 

@@ -37,7 +37,7 @@ use crate::hooks::{HostHooks, LastHook};
 use crate::launch::read_report;
 use crate::runtime::{ChildStreams, Created, Runtime, wrong_state};
 use crate::shim::config::ShimConfig;
-use crate::shim::protocol::{FailureKind, RuntimeFailure, Took};
+use crate::shim::protocol::{CreateTimings, FailureKind, RuntimeFailure};
 
 /// A container of the built-in runtime.
 #[derive(Debug)]
@@ -138,14 +138,14 @@ impl Runtime for Builtin {
             second_pid: second_pid.map(Messages::new),
             messages: Messages::new(messages),
         };
-        let took = first_process.wait_until_created(&self.hooks, &resume, cancellation)?;
+        let timings = first_process.wait_until_created(&self.hooks, &resume, cancellation)?;
 
         self.pid = first_process.pid()?;
         self.report = Some(report);
         self.resume = Some(resume);
         Ok(Created {
             pid: Some(self.pid),
-            took,
+            timings,
         })
     }
 
@@ -304,7 +304,7 @@ impl FirstProcess {
         hooks: &HostHooks,
         resume: &OwnedFd,
         cancellation: Option<Cancellation<'_>>,
-    ) -> Result<Option<Took>, RuntimeFailure> {
+    ) -> Result<Option<CreateTimings>, RuntimeFailure> {
         loop {
             let message = self
                 .messages
@@ -317,7 +317,7 @@ impl FirstProcess {
                         cannot("resume the container's first process", &error.into())
                     })?;
                 }
-                Ok(Message::Created(_, took)) => return Ok(took),
+                Ok(Message::Created(_, timings)) => return Ok(timings),
                 Ok(Message::Failed(failure)) => return Err(failure),
                 Err(_) => {
                     return Err(RuntimeFailure::other(

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use shoal_engine_sys::{process, signal};
 
 use crate::cancellation::{Cancellation, wait_unless_cancelled};
-use crate::shim::protocol::{RuntimeFailure, Took};
+use crate::shim::protocol::{CreateTimings, RuntimeFailure};
 
 /// Message from the child to the shim.
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub(crate) enum Message {
     RunHooks,
     /// The process was created. Contains its process id on the host, and the duration of each step
     /// if the child measured it.
-    Created(u32, Option<Took>),
+    Created(u32, Option<CreateTimings>),
     Failed(RuntimeFailure),
 }
 

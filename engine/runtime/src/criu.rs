@@ -26,7 +26,7 @@ const PID_FILE: &str = "restored.pid";
 /// Mounts and network namespace that the host provides to a container. A checkpoint does not
 /// contain them, so they must exist again before the container is restored.
 #[derive(Debug, Default)]
-pub struct Places {
+pub struct ExternalResources {
     /// Destination in the container and source on the host of each mount that the host provides.
     mounts: Vec<(PathBuf, PathBuf)>,
     /// Path of the network namespace; `None` if the container uses the host's network.
@@ -34,12 +34,12 @@ pub struct Places {
     obstacle: Option<&'static str>,
 }
 
-impl Places {
+impl ExternalResources {
     /// Reads the mounts and the network namespace from the OCI specification in the shim's
     /// directory `dir`. Blocks the thread.
     pub fn of(dir: &Path, config: &ShimConfig) -> io::Result<Self> {
         let spec: Spec = serde_json::from_slice(&std::fs::read(dir.join(SPEC_FILE))?)?;
-        let mut places = Self {
+        let mut externals = Self {
             obstacle: obstacle(&spec, config),
             ..Self::default()
         };
@@ -47,11 +47,11 @@ impl Places {
             let words = mount.options().as_deref().unwrap_or_default();
             let binds = words.iter().any(|word| word == "bind" || word == "rbind");
             match (binds, mount.typ().as_deref(), mount.source()) {
-                (true, _, Some(source)) => places
+                (true, _, Some(source)) => externals
                     .mounts
                     .push((mount.destination().clone(), source.clone())),
                 (false, Some("cgroup" | "cgroup2"), _) => {
-                    places.mounts.extend(cgroup_mounts(
+                    externals.mounts.extend(cgroup_mounts(
                         &Cgroup::open(&config.cgroup)?,
                         config,
                         mount.destination(),
@@ -69,8 +69,8 @@ impl Places {
             .into_iter()
             .flatten()
             .find(|one| one.typ() == LinuxNamespaceType::Network);
-        places.network = network.and_then(|network| network.path().clone());
-        Ok(places)
+        externals.network = network.and_then(|network| network.path().clone());
+        Ok(externals)
     }
 
     /// Returns the reason why this container cannot be checkpointed, if there is one.
@@ -164,25 +164,25 @@ pub struct Dump<'a> {
 
 impl Dump<'_> {
     /// Checkpoints a container of the built-in runtime.
-    pub fn run(&self, places: &Places) -> io::Result<()> {
+    pub fn run(&self, externals: &ExternalResources) -> io::Result<()> {
         let network = std::fs::metadata(format!("/proc/{}/ns/net", self.pid))?;
         let inode = std::os::unix::fs::MetadataExt::ino(&network);
         let mut command = process::command_of_others(self.criu);
-        command.args(self.arguments(places, inode));
+        command.args(self.arguments(externals, inode));
         self.finish(command)
     }
 
-    fn arguments(&self, places: &Places, network_inode: u64) -> Vec<OsString> {
+    fn arguments(&self, externals: &ExternalResources, network_inode: u64) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         arguments.word("dump").pair("--tree", self.pid.to_string());
         arguments.common(self.images, self.images, DUMP_LOG);
         if self.leave_running {
             arguments.word("--leave-running");
         }
-        if places.network.is_some() {
+        if externals.network.is_some() {
             arguments.pair("--external", format!("net[{network_inode}]:{NETWORK}"));
         }
-        for (at, _) in &places.mounts {
+        for (at, _) in &externals.mounts {
             arguments.external_mount(at.as_os_str(), at.as_os_str());
         }
         arguments.0
@@ -244,7 +244,7 @@ pub fn search_path(criu: &Path) -> OsString {
 /// descriptors of the standard streams, and `network` is a descriptor of the network namespace.
 pub(crate) fn restore_arguments(
     restore: &Restore,
-    places: &Places,
+    externals: &ExternalResources,
     (root, shim_folder): (&Path, &Path),
     streams: [RawFd; 3],
     network: Option<RawFd>,
@@ -265,7 +265,7 @@ pub(crate) fn restore_arguments(
     if let Some(descriptor) = network {
         arguments.pair("--inherit-fd", format!("fd[{descriptor}]:{NETWORK}"));
     }
-    for (at, source) in &places.mounts {
+    for (at, source) in &externals.mounts {
         arguments.external_mount(at.as_os_str(), source.as_os_str());
     }
     arguments.0
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn what_is_left_out_of_a_dump_is_given_to_the_restoration() {
-        let places = Places {
+        let externals = ExternalResources {
             mounts: vec![(PathBuf::from("/etc/hosts"), PathBuf::from("/data/c/hosts"))],
             network: Some(PathBuf::from("/run/net")),
             obstacle: None,
@@ -358,7 +358,7 @@ mod tests {
             pid: 7,
             leave_running: true,
         };
-        let dumped = dump.arguments(&places, 42);
+        let dumped = dump.arguments(&externals, 42);
         let dumped = words(&dumped);
         let restore = Restore {
             criu: PathBuf::from("/sbin/criu"),
@@ -367,7 +367,7 @@ mod tests {
         };
         let restored = restore_arguments(
             &restore,
-            &places,
+            &externals,
             (Path::new("/root"), Path::new("/shim")),
             [3, 4, 5],
             Some(6),

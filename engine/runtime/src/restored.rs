@@ -20,7 +20,7 @@ use crate::builtin::{Builtin, enter_cgroup};
 use crate::bundle::{SpecPart, read_spec};
 use crate::cancellation::{Cancellation, Waited, start_cancelled, wait_for};
 use crate::creator::{self, pipe};
-use crate::criu::{self, Places};
+use crate::criu::{self, ExternalResources};
 use crate::hooks::LastHook;
 use crate::launch::read_report;
 use crate::rootfs;
@@ -58,9 +58,9 @@ impl Restored {
             .as_ref()
             .ok_or_else(|| RuntimeFailure::other("the specification has no root"))?
             .path();
-        let places =
-            Places::of(&self.dir, &self.config).map_err(cannot("find the container's mounts"))?;
-        let network = places
+        let externals = ExternalResources::of(&self.dir, &self.config)
+            .map_err(cannot("find the container's mounts"))?;
+        let network = externals
             .network()
             .map(std::fs::File::open)
             .transpose()
@@ -78,7 +78,7 @@ impl Restored {
         let network_descriptor = network.as_ref().map(AsRawFd::as_raw_fd);
         let arguments = criu::restore_arguments(
             &self.restore,
-            &places,
+            &externals,
             paths,
             descriptors,
             network_descriptor,

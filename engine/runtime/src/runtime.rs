@@ -10,7 +10,7 @@ use crate::exec::BuiltinExec;
 use crate::hooks::LastHook;
 use crate::restored::Restored;
 use crate::shim::config::{ExecConfig, RuntimeKind, ShimConfig};
-use crate::shim::protocol::{FailureKind, RuntimeFailure, Took};
+use crate::shim::protocol::{CreateTimings, FailureKind, RuntimeFailure};
 
 /// Creates, starts and deletes one container or one exec.
 ///
@@ -101,14 +101,14 @@ pub(crate) struct Created {
     /// Process id on the host. An exec and a restored container have no process before the start.
     pub(crate) pid: Option<u32>,
     /// Duration of each step, if the runtime measures it.
-    pub(crate) took: Option<Took>,
+    pub(crate) timings: Option<CreateTimings>,
 }
 
 impl Created {
     /// Result of `create` for a runtime that creates the process only in `start`.
     pub(crate) const AT_START: Self = Self {
         pid: None,
-        took: None,
+        timings: None,
     };
 }
 

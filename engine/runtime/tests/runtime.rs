@@ -29,7 +29,7 @@ mod runtime {
     pub(crate) mod sandbox;
 }
 
-use runtime::sandbox::{Backend, patience};
+use runtime::sandbox::{Backend, scaled_timeout};
 
 /// Name and function of a test. The function gets the runtime that it must use.
 type Test = (&'static str, fn(Backend));
@@ -100,6 +100,6 @@ fn trial((name, test): Test, backend: Backend) -> Trial {
             test(backend);
             sender.send(())
         });
-        Ok(passed.recv_timeout(patience(60))?)
+        Ok(passed.recv_timeout(scaled_timeout(60))?)
     })
 }

@@ -37,7 +37,7 @@ pub use stat::PathStat;
 
 use extract::Extraction;
 use path::AskedPath;
-use shoal_image::pack::{Kept, Packer};
+use shoal_image::pack::{Packer, XattrFilter};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ExtractOptions {
@@ -124,7 +124,7 @@ pub(crate) async fn archive(
 
     let map = inner.snapshots.id_map(&container.id);
     let stream = stream(move |output| {
-        let mut packer = Packer::new(output, Kept::Capabilities, map);
+        let mut packer = Packer::new(output, XattrFilter::Capabilities, map);
         let name = path.base().to_vec();
         let packed = packer.handle(&handle, name);
         drop(files);
@@ -144,7 +144,7 @@ pub(crate) async fn export(
     let root = files.bare()?;
     let map = inner.snapshots.id_map(&container.id);
     let stream = stream(move |output| {
-        let mut packer = Packer::new(output, Kept::All, map);
+        let mut packer = Packer::new(output, XattrFilter::All, map);
         let packed = packer.contents(&root, b"");
         drop(root);
         drop(files);

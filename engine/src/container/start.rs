@@ -257,13 +257,15 @@ async fn run(
 
 /// Copies the shim's time measurements into the metrics.
 fn note_parts(metrics: &Metrics, shim: &Shim) {
-    let Some(took) = shim.took() else { return };
+    let Some(timings) = shim.timings() else {
+        return;
+    };
     for (step, nanos) in [
-        (Step::Clone, took.clone_ns),
-        (Step::Specification, took.specification_ns),
-        (Step::Cgroup, took.cgroup_ns),
-        (Step::Mounts, took.mounts_ns),
-        (Step::User, took.user_ns),
+        (Step::Clone, timings.clone_ns),
+        (Step::Specification, timings.specification_ns),
+        (Step::Cgroup, timings.cgroup_ns),
+        (Step::Mounts, timings.mounts_ns),
+        (Step::User, timings.user_ns),
     ] {
         metrics.step(step).observe(Duration::from_nanos(nanos));
     }

@@ -166,7 +166,7 @@ fn make_target(
 
 /// Mounts that were copied from another mount namespace.
 #[derive(Debug)]
-pub struct Found {
+pub struct ClonedMounts {
     /// Detached copy of the root mount, without the mounts below it.
     pub root: OwnedFd,
     /// Detached copies of the mounts at the requested paths, each with all mounts below it; `None`
@@ -178,7 +178,7 @@ pub struct Found {
 /// are resolved in the root of that namespace.
 ///
 /// Fails if the namespace has the same root directory as the caller.
-pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<Found> {
+pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<ClonedMounts> {
     let own = statx(CWD, "/", AtFlags::empty(), StatxFlags::BASIC_STATS)?;
     on_own_thread(move || {
         let root = enter(&namespace)?;
@@ -196,7 +196,7 @@ pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<Found> 
             .map(|path| copy_part(root.as_fd(), path))
             .collect::<io::Result<_>>()?;
 
-        Ok(Found {
+        Ok(ClonedMounts {
             root: clone_mount(root.as_fd(), false)?,
             parts,
         })

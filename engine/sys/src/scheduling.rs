@@ -62,9 +62,9 @@ impl Scheduler {
 pub fn set_io_priority(class: u16, level: u16) -> io::Result<()> {
     const WHO_PROCESS: libc::c_long = 1;
     const CLASS_SHIFT: u32 = 13;
-    const MOST: u16 = 7;
+    const MAX_LEVEL: u16 = 7;
     // The level must fit into three bits. Newer kernels give the higher bits another meaning.
-    if level > MOST {
+    if level > MAX_LEVEL {
         return Err(io::Error::from_raw_os_error(libc::EINVAL));
     }
 

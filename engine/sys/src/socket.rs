@@ -77,7 +77,7 @@ pub fn listen(socket: impl AsFd) -> io::Result<()> {
 
 /// Discards the datagrams that a UDP socket has received. Ends even if more of them arrive all the time.
 pub fn discard_datagrams(socket: impl AsFd) {
-    for _ in 0..MOST_DATAGRAMS {
+    for _ in 0..MAX_DATAGRAMS {
         if rustix::net::recv(&socket, &mut [0_u8; 1], RecvFlags::DONTWAIT).is_err() {
             return;
         }
@@ -125,7 +125,7 @@ pub(crate) fn send_with_descriptor(
 }
 
 /// More datagrams than the kernel keeps for a socket.
-const MOST_DATAGRAMS: u32 = 4096;
+const MAX_DATAGRAMS: u32 = 4096;
 
 /// Maximum number of TCP connections that wait to be accepted. `net.core.somaxconn` may lower it.
 const BACKLOG: i32 = 65_535;

@@ -767,8 +767,8 @@ fn socket_on(name: &str, addr: &str) -> UdpSocket {
     route.request(address::add(address)).unwrap();
 
     let socket = UdpSocket::bind((addr, 7)).unwrap();
-    let patience = Duration::from_secs(30);
-    socket.set_read_timeout(Some(patience)).unwrap();
+    let time_limit = Duration::from_secs(30);
+    socket.set_read_timeout(Some(time_limit)).unwrap();
     socket
 }
 

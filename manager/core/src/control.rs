@@ -159,7 +159,7 @@ pub fn plan_request(
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
-        ControlRequest::Attach { node, wish } => attachment::attach(store, *node, wish, ids),
+        ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),
         ControlRequest::Detach { node, ids } => Ok(attachment::detach(store, *node, ids)),
         ControlRequest::Report(reports) => Ok(report::changes(store, reports, context.now)),
     }

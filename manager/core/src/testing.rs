@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::control::{AttachmentWish, ControlRequest, ControlResponse, Report};
+use shoal_proto::control::{AttachmentSpec, ControlRequest, ControlResponse, Report};
 use shoal_proto::error::Failure;
 use shoal_proto::id::{
     AttachmentId, ClusterId, IdSource, NetworkId, NodeId, SequentialIds, ServiceId, TaskId,
@@ -261,11 +261,11 @@ impl World {
     pub(crate) fn attach(
         &mut self,
         node: u128,
-        wish: AttachmentWish,
+        spec: AttachmentSpec,
     ) -> Result<Arc<Attachment>, Failure> {
         let request = ControlRequest::Attach {
             node: NodeId::from_bits(node),
-            wish: Box::new(wish),
+            spec: Box::new(spec),
         };
         match self.request(request)? {
             ControlResponse::Attachment(attachment) => Ok(attachment),
@@ -587,12 +587,12 @@ pub(crate) fn attachable(name: &str) -> NetworkSpec {
     }
 }
 
-pub(crate) fn joining(network: &str, container: &str) -> AttachmentWish {
-    AttachmentWish {
+pub(crate) fn joining(network: &str, container: &str) -> AttachmentSpec {
+    AttachmentSpec {
         network: network.into(),
         container_id: container.into(),
         name: format!("{container}-name"),
-        ..AttachmentWish::default()
+        ..AttachmentSpec::default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides when a silent node is suspect, and when it is down: traffic moves at once, and tasks move with patience.
+//! Decides when a silent node is suspect, and when it is down: traffic moves at once, and tasks move after a delay.
 
 use std::collections::HashMap;
 use std::time::Duration;

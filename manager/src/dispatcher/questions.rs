@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::dispatcher::{Dispatcher, OUTBOUND, Outbound, message};
 
 /// Time limit for the answers.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for further answers after the first node with the image has answered.
 const GRACE: Duration = Duration::from_millis(100);
 /// Number of nodes with the image after which no further answers are needed.
@@ -89,7 +89,7 @@ impl Dispatcher {
         }
 
         let mut holders = Vec::new();
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
         while missing > 0 && holders.len() < ENOUGH {
             let Ok(Some((node, present))) = tokio::time::timeout_at(deadline, answers.recv()).await
             else {

@@ -185,9 +185,9 @@ impl DispatcherRpc for DispatcherService {
         let asked = codec::decode(&request.into_inner().body)
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
         let request = match asked {
-            AttachmentRequest::Attach(wish) => ControlRequest::Attach {
+            AttachmentRequest::Attach(spec) => ControlRequest::Attach {
                 node,
-                wish: Box::new(wish),
+                spec: Box::new(spec),
             },
             AttachmentRequest::Detach(ids) => ControlRequest::Detach { node, ids },
         };

@@ -15,8 +15,8 @@ use rustix::io::Errno;
 
 /// Limits for the bytes that are allocated beyond the end of the file. Between them, the room is as large as the file,
 /// because redb doubles the file and may write to its very end.
-const LEAST_SPARE: u64 = 4 << 20;
-const MOST_SPARE: u64 = 64 << 20;
+const MIN_SPARE_BYTES: u64 = 4 << 20;
+const MAX_SPARE_BYTES: u64 = 64 << 20;
 
 #[derive(Debug)]
 pub(super) struct RoomyFile {
@@ -41,7 +41,7 @@ impl RoomyFile {
     /// Allocates the holes of a file of `len` bytes and the spare room behind it. The log also works without them,
     /// so a full disk or a file system that cannot allocate is no error.
     fn allocate(&self, len: u64) {
-        let spare = len.clamp(LEAST_SPARE, MOST_SPARE);
+        let spare = len.clamp(MIN_SPARE_BYTES, MAX_SPARE_BYTES);
         let result = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, len + spare);
         let is_full = matches!(result, Err(Errno::NOSPC | Errno::DQUOT));
         self.lacks_room.store(is_full, Ordering::Relaxed);

@@ -14,7 +14,7 @@ use shoal_proto::object::NodeState;
 use shoal_proto::spec::{ClusterSpec, NodeRole};
 use shoal_proto::time::Timestamp;
 
-use crate::harness::{Agent, Cluster, PATIENCE, eventually, free_addr, write};
+use crate::harness::{Agent, Cluster, WAIT_TIMEOUT, eventually, free_addr, write};
 use crate::membership::set_role;
 
 /// The machine's clock plus an offset that the test sets.
@@ -201,7 +201,7 @@ async fn a_manager_that_was_removed_long_ago_stops_when_it_returns() {
 
     cluster.restart(absent, &clock, None).await;
     let former = cluster.members[absent].handle();
-    let reason = tokio::time::timeout(PATIENCE, former.retired()).await;
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, former.retired()).await;
     let reason = reason.expect("it learns that it was removed");
     assert!(reason.contains("removed"), "{reason}");
     write(&cluster.any(), "after").await.unwrap();

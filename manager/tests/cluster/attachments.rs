@@ -7,7 +7,7 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{DialOptions, connect};
 use shoal_proto::assignment::AssignmentItem;
 use shoal_proto::codec;
-use shoal_proto::control::{AttachmentRequest, AttachmentWish, ControlRequest};
+use shoal_proto::control::{AttachmentRequest, AttachmentSpec, ControlRequest};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{Attachment, NodeState};
 use shoal_proto::spec::NetworkSpec;
@@ -32,18 +32,21 @@ async fn ask(identity: &Arc<NodeIdentity>, addr: &str, request: &AttachmentReque
     codec::decode::<Answer>(&answer.into_inner().body).unwrap()
 }
 
-fn wish(container: &str) -> AttachmentRequest {
-    AttachmentRequest::Attach(AttachmentWish {
+fn attach_request(container: &str) -> AttachmentRequest {
+    AttachmentRequest::Attach(AttachmentSpec {
         network: "app".to_owned(),
         container_id: container.to_owned(),
         name: container.to_owned(),
-        ..AttachmentWish::default()
+        ..AttachmentSpec::default()
     })
 }
 
 async fn attach(identity: &Arc<NodeIdentity>, addr: &str, container: &str) -> Arc<Attachment> {
     eventually("an address", async || {
-        ask(identity, addr, &wish(container)).await.ok().flatten()
+        ask(identity, addr, &attach_request(container))
+            .await
+            .ok()
+            .flatten()
     })
     .await
 }
@@ -114,10 +117,10 @@ async fn a_place_on_a_network_outlives_its_leader_and_is_given_up_by_its_own_nod
             (!s.items.values().any(told(first.id))).then_some(())
         })
         .await;
-    let missing = AttachmentWish {
+    let missing = AttachmentSpec {
         network: "x".to_owned(),
         container_id: "c".to_owned(),
-        ..AttachmentWish::default()
+        ..AttachmentSpec::default()
     };
     let refused = ask(&one, &addr, &AttachmentRequest::Attach(missing))
         .await

@@ -15,7 +15,7 @@ use tokio::sync::{RwLock, mpsc};
 use tokio::time::Instant;
 
 use crate::disk::copy;
-use crate::harness::{Agent, Cluster, PATIENCE, eventually, free_addr, has_secret, write};
+use crate::harness::{Agent, Cluster, WAIT_TIMEOUT, eventually, free_addr, has_secret, write};
 
 /// The network in front of the managers.
 #[derive(Clone, Default)]
@@ -241,7 +241,10 @@ async fn elect_on_slow_disks(millis: u64) {
     let killed = Instant::now();
     // Each election that fails before the timing has adapted takes several seconds.
     while let Err(failure) = write(&cluster.any(), "after").await {
-        assert!(killed.elapsed() < PATIENCE * 3, "no new leader: {failure}");
+        assert!(
+            killed.elapsed() < WAIT_TIMEOUT * 3,
+            "no new leader: {failure}"
+        );
         if has_secret(&cluster.any().local(), "after") {
             break;
         }

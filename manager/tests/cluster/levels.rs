@@ -18,7 +18,7 @@ use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::manager_peer_client::ManagerPeerClient;
 use shoal_proto::wire::{ControlMessage, RaftMessage, RootCertificateRequest};
 
-use crate::harness::{Agent, Cluster, Member, PATIENCE, clock, eventually, options, write};
+use crate::harness::{Agent, Cluster, Member, WAIT_TIMEOUT, clock, eventually, options, write};
 use crate::membership::set_role;
 
 async fn cluster_of(size: usize, level: u32) -> Cluster {
@@ -132,7 +132,7 @@ async fn an_older_node_can_be_a_worker_but_no_manager() {
         token: cluster.token(NodeRole::Manager).await.parse().unwrap(),
         remotes: cluster.addrs(),
         availability: Availability::Active,
-        timeout: PATIENCE,
+        timeout: WAIT_TIMEOUT,
         level: LEVEL + 1,
     };
     let issued = ca_client::join(&request, &clock()).await.unwrap();

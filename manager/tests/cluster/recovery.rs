@@ -8,7 +8,7 @@ use shoal_manager::Manager;
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::NodeRole;
 
-use crate::harness::{Agent, Cluster, PATIENCE, clock, eventually, has_secret, options, write};
+use crate::harness::{Agent, Cluster, WAIT_TIMEOUT, clock, eventually, has_secret, options, write};
 
 impl Cluster {
     /// Makes a stopped member the only manager of the cluster.
@@ -72,7 +72,7 @@ async fn managers_that_come_back_form_no_second_cluster_and_keep_their_data() {
     for index in [1, 2] {
         let member = &mut cluster.members[index];
         let retired = member.handle();
-        let reason = tokio::time::timeout(PATIENCE, retired.retired()).await;
+        let reason = tokio::time::timeout(WAIT_TIMEOUT, retired.retired()).await;
         let reason = reason.expect("it learns that it is no member any more");
         assert!(reason.contains("recovered without it"), "{reason}");
         member.stop().await;
@@ -101,7 +101,7 @@ async fn the_later_of_two_recoveries_is_valid() {
     cluster.revive(1).await;
     cluster.members[0].start().await;
     let first = cluster.members[0].handle();
-    let retired = tokio::time::timeout(PATIENCE, first.retired()).await;
+    let retired = tokio::time::timeout(WAIT_TIMEOUT, first.retired()).await;
     retired.expect("the first one stops");
     write(&cluster.members[1].handle(), "second").await.unwrap();
     eventually("the second one serves", async || {
@@ -152,7 +152,7 @@ async fn a_new_machine_continues_from_a_backup() {
     assert_eq!(session.managers, [addr]);
     cluster.members[0].start().await;
     let former = cluster.members[0].handle();
-    let retired = tokio::time::timeout(PATIENCE, former.retired()).await;
+    let retired = tokio::time::timeout(WAIT_TIMEOUT, former.retired()).await;
     retired.expect("the new manager looks for it");
     manager.shutdown().await;
     cluster.shutdown().await;

@@ -178,11 +178,11 @@ impl<T> Merge<T> {
     }
 
     fn await_next(&mut self, mut source: Source<T>) {
-        let patience = match self.behind.contains(&source.number) {
+        let time_limit = match self.behind.contains(&source.number) {
             true => BEHIND,
             false => LIVE,
         };
-        source.deadline = Instant::now() + patience;
+        source.deadline = Instant::now() + time_limit;
         self.awaited.insert((source.deadline, source.number));
         self.sources.push(source.into_future());
     }

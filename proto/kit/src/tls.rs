@@ -29,7 +29,7 @@ use crate::clock::Clock;
 
 pub(crate) use channel::connect_by_digest;
 pub use channel::{
-    CONNECTION_WINDOW, Connector, DialError, DialOptions, MOST_STREAMS, ManagerStream,
+    CONNECTION_WINDOW, Connector, DialError, DialOptions, MAX_STREAMS, ManagerStream,
     STREAM_WINDOW, connect, dial, lazy_channel, node_client_config,
 };
 pub use key::{CertificatesError, Identities, KeyError, certificates, identity, private_key};

@@ -31,12 +31,12 @@ enum Input {
 }
 
 /// A store in memory. The file beside it must never change.
-struct Place {
+struct Fixture {
     folder: PathBuf,
     store: Arc<LayerStore>,
 }
 
-static PLACE: LazyLock<Place> = LazyLock::new(|| {
+static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let folder = tempfile::Builder::new()
         .tempdir_in("/dev/shm")
         .expect("folder")
@@ -47,7 +47,7 @@ static PLACE: LazyLock<Place> = LazyLock::new(|| {
         ..Limits::default()
     };
     let store = LayerStore::open(&folder.join("image"), limits).expect("store");
-    Place { folder, store }
+    Fixture { folder, store }
 });
 
 fn name(parts: &[u8]) -> Vec<u8> {
@@ -106,7 +106,7 @@ fuzz_target!(|input: Input| {
         Input::Raw(bytes) => bytes.clone(),
         Input::Entries(entries) => archive(entries),
     };
-    let Place { folder, store } = &*PLACE;
+    let Fixture { folder, store } = &*FIXTURE;
     if let Ok(layer) = store.add(&bytes[..], None) {
         let mut again = Vec::new();
         store

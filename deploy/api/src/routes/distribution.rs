@@ -23,10 +23,10 @@ use crate::response::{Response, json};
 use crate::tags::{Answer, tag_and_digest, tag_name};
 
 /// Time that a registry and its mirrors have for an answer. A deployment waits so long for each service.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of stored logins that are tried. Registries lock accounts after many wrong passwords.
-const MOST_LOGINS: usize = 4;
+const MAX_LOGINS: usize = 4;
 
 pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let name = request.id();
@@ -141,9 +141,10 @@ fn described(found: &Distribution) -> Value {
 
 async fn ask(context: &Context, name: &str, login: Credentials) -> Result<Distribution, Failure> {
     let registry = context.engine.registry();
-    let answer = tokio::time::timeout(PATIENCE, registry.distribution(name, login)).await;
+    let answer = tokio::time::timeout(REGISTRY_TIMEOUT, registry.distribution(name, login)).await;
     answer.unwrap_or_else(|_| {
-        let message = format!("the registry of {name} has not answered within {PATIENCE:?}");
+        let message =
+            format!("the registry of {name} has not answered within {REGISTRY_TIMEOUT:?}");
         Err(Failure::unavailable(message))
     })
 }
@@ -166,7 +167,7 @@ fn stored_logins(context: &Context, name: &Reference) -> Vec<Credentials> {
         .iter()
         .map(|service| service.spec.task.container.registry_auth.header())
         .filter(|header| seen.insert(*header))
-        .take(MOST_LOGINS)
+        .take(MAX_LOGINS)
         .map(Credentials::from_header)
         .collect()
 }

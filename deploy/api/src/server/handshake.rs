@@ -10,7 +10,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// Time after which a silent client loses its place among the connections.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Answer to a request without TLS. Its first sentence is dockerd's.
 const NOT_TLS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server. \
@@ -22,7 +22,9 @@ pub(super) async fn accept(
     acceptor: &TlsAcceptor,
 ) -> Option<TlsStream<TcpStream>> {
     let client = stream.peer_addr().ok()?;
-    let shaken = timeout(PATIENCE, shake(stream, acceptor)).await.ok()?;
+    let shaken = timeout(HANDSHAKE_TIMEOUT, shake(stream, acceptor))
+        .await
+        .ok()?;
     if let Err(error) = &shaken
         && error.kind() == io::ErrorKind::InvalidData
     {

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::ApiError;
 
 /// How long [`Cluster::look`] waits for the leader.
-const PATIENCE: Duration = Duration::from_millis(500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_SWARM: &str = "\
     This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to \
@@ -56,7 +56,7 @@ impl Cluster {
     pub(crate) async fn look(context: &Context) -> Option<Self> {
         let status = context.node.status();
         let manager = manager_of(context, &status).ok()?;
-        let store = match tokio::time::timeout(PATIENCE, manager.read()).await {
+        let store = match tokio::time::timeout(LEADER_TIMEOUT, manager.read()).await {
             Ok(Ok(store)) => store,
             _ => manager.local(),
         };

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use shoal_build_client::session::outputs::Place;
+use shoal_build_client::session::outputs::OutputFile;
 use shoal_proto::boolean;
 
 use crate::exit::{fail, silent};
@@ -133,7 +133,7 @@ pub(super) fn image_id(response: &BTreeMap<String, String>) -> &str {
 
 /// Writes what the build has told into a JSON file.
 pub(super) fn write_metadata(
-    place: &Place,
+    output_file: &OutputFile,
     build: &str,
     response: &BTreeMap<String, String>,
     provenance: BTreeMap<String, Value>,
@@ -157,7 +157,7 @@ pub(super) fn write_metadata(
         facts.insert(name, provenance);
     }
     let text = serde_json::to_string_pretty(&facts)?;
-    write(place, &text)
+    write(output_file, &text)
 }
 
 /// Returns a fact as JSON. The daemon sends objects as Base64.
@@ -167,11 +167,11 @@ fn fact(value: &str) -> Value {
     object.map_or_else(|| Value::from(value), Value::Object)
 }
 
-pub(super) fn write(place: &Place, text: &str) -> anyhow::Result<()> {
-    place
+pub(super) fn write(output_file: &OutputFile, text: &str) -> anyhow::Result<()> {
+    output_file
         .create()
         .and_then(|mut file| file.write_all(text.as_bytes()))
-        .with_context(|| format!("cannot write {}", place.path().display()))
+        .with_context(|| format!("cannot write {}", output_file.path().display()))
 }
 
 #[cfg(test)]
@@ -236,7 +236,7 @@ mod tests {
         let response = BTreeMap::from([("image.name".to_owned(), "web".to_owned())]);
         let provenance = json!({"buildType": "a", "metadata": {}});
         let provenance = BTreeMap::from([("linux/amd64".to_owned(), provenance)]);
-        write_metadata(&Place::new(&path, &[]), "1", &response, provenance).unwrap();
+        write_metadata(&OutputFile::new(&path, &[]), "1", &response, provenance).unwrap();
         let facts: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
         let expected = json!({
             "buildx.build.provenance/linux/amd64": {"buildType": "a"},

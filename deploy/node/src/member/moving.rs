@@ -21,7 +21,7 @@ const FULL_CHECK: u32 = 30;
 
 /// Number of failed checks after which the node takes the address of another interface. Until then, the
 /// present one may get its next address.
-const PATIENCE: u32 = 30;
+const MAX_FAILED_CHECKS: u32 = 30;
 
 /// Keeps the addresses of this node up to date while the host's addresses change.
 pub(super) async fn run(core: Arc<Core>, agent: AgentHandle, overlays: Arc<dyn Overlays>) {
@@ -39,7 +39,7 @@ pub(super) async fn run(core: Arc<Core>, agent: AgentHandle, overlays: Arc<dyn O
             continue;
         }
         let followed = core
-            .follow_addresses(&agent, &*overlays, failures >= PATIENCE)
+            .follow_addresses(&agent, &*overlays, failures >= MAX_FAILED_CHECKS)
             .await;
         failures = match &followed {
             Ok(()) => 0,

@@ -22,7 +22,7 @@ pub use format::{Format, format_of};
 pub use package::{Kind, Package};
 
 /// Maximum number of packages. The document about them has about 2 KB for each.
-const MOST_PACKAGES: usize = 200_000;
+const MAX_PACKAGES: usize = 200_000;
 
 /// The software that the files of an image name.
 #[derive(Debug, Clone, Default)]
@@ -50,10 +50,8 @@ impl Inventory {
     /// Fails with the reason if the file does not have the format. The inventory is unchanged then.
     pub fn read(&mut self, path: &str, format: Format, bytes: &[u8]) -> Result<(), String> {
         let found = read::read(path, format, bytes)?;
-        if self.packages.len() + found.packages.len() > MOST_PACKAGES {
-            return Err(format!(
-                "the image names more than {MOST_PACKAGES} packages"
-            ));
+        if self.packages.len() + found.packages.len() > MAX_PACKAGES {
+            return Err(format!("the image names more than {MAX_PACKAGES} packages"));
         }
         if let Some(system) = found.system {
             // `/etc/os-release` is usually a link to the other place.

@@ -13,9 +13,9 @@ mod npm;
 mod python;
 mod system;
 
-/// What a file says.
+/// The software that one file lists.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct FileInventory {
     pub(crate) packages: Vec<Package>,
     /// Licence of one of Debian's packages, with the name of the package.
     pub(crate) licence: Option<(String, String)>,
@@ -24,7 +24,7 @@ pub(crate) struct Found {
     pub(crate) is_complete_go: bool,
 }
 
-impl From<Vec<Package>> for Found {
+impl From<Vec<Package>> for FileInventory {
     fn from(packages: Vec<Package>) -> Self {
         Self {
             packages,
@@ -41,22 +41,22 @@ fn toml<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| error.message().to_owned())
 }
 
-pub(crate) fn read(path: &str, format: Format, bytes: &[u8]) -> Result<Found, String> {
+pub(crate) fn read(path: &str, format: Format, bytes: &[u8]) -> Result<FileInventory, String> {
     if let Format::DebianCopyright = format {
         // Names of authors can have any encoding.
         let text = String::from_utf8_lossy(bytes);
-        return Ok(Found {
+        return Ok(FileInventory {
             licence: system::copyright(path, &text),
-            ..Found::default()
+            ..FileInventory::default()
         });
     }
     let text = str::from_utf8(bytes).map_err(|_| "it is not UTF-8 text".to_owned())?;
     Ok(match format {
         Format::Apk => system::apk(text)?.into(),
         Format::Dpkg => system::dpkg(text)?.into(),
-        Format::OsRelease => Found {
+        Format::OsRelease => FileInventory {
             system: Some(system::os_release(text)),
-            ..Found::default()
+            ..FileInventory::default()
         },
         Format::CargoLock => locks::cargo(text)?.into(),
         Format::Composer => locks::composer(text)?.into(),
@@ -70,6 +70,6 @@ pub(crate) fn read(path: &str, format: Format, bytes: &[u8]) -> Result<Found, St
         Format::PythonLock => python::lock(text)?.into(),
         Format::PythonMetadata => python::metadata(text)?.into(),
         Format::PythonRequirements => python::requirements(text).into(),
-        Format::DebianCopyright => Found::default(),
+        Format::DebianCopyright => FileInventory::default(),
     })
 }

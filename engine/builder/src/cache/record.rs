@@ -78,7 +78,7 @@ pub(crate) struct Record {
 
 impl Record {
     /// Maximum number of keys. A result gets another one whenever an unrelated file of its inputs changes.
-    const MOST_KEYS: usize = 64;
+    const MAX_KEYS: usize = 64;
 
     /// Number of keys that always stay. One of them is that of the files which the step has read.
     const FIRST_KEYS: usize = 3;
@@ -86,7 +86,7 @@ impl Record {
     /// Adds a key. Returns the one that the record loses for it.
     pub(crate) fn add_key(&mut self, key: Digest) -> Option<Digest> {
         self.keys.push(key);
-        (self.keys.len() > Self::MOST_KEYS).then(|| self.keys.remove(Self::FIRST_KEYS))
+        (self.keys.len() > Self::MAX_KEYS).then(|| self.keys.remove(Self::FIRST_KEYS))
     }
 
     /// Returns keys that never change, because an inline cache is a part of the image's ID.

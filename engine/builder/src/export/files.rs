@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_buildkit::pb;
-use shoal_image::pack::{Kept, Packer};
+use shoal_image::pack::{Packer, XattrFilter};
 use shoal_image::{Digest, bridge};
 use tokio_util::io::StreamReader;
 
@@ -61,7 +61,7 @@ pub(super) async fn export(
         let images = services.images.clone();
         let view = blocking(move || tree.open(&images)).await?;
         let archive = bridge::stream(move |output| {
-            let mut packer = Packer::new(output, Kept::All, None);
+            let mut packer = Packer::new(output, XattrFilter::All, None);
             packer.contents(view.directory(), b"")?;
             packer.finish()
         });

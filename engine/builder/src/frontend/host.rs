@@ -30,13 +30,13 @@ pub(super) struct BuildHost {
     /// Whether base images get their names on this node, as with the classic builder.
     keeps_bases: bool,
     /// Images that the frontend has asked for, by platform and title. Stages often have the same one.
-    images: Mutex<BTreeMap<String, Arc<OnceCell<Found>>>>,
+    images: Mutex<BTreeMap<String, Arc<OnceCell<ImageLookup>>>>,
     /// The first failure, with more details than the frontend can carry.
     failure: Mutex<Option<BuildError>>,
     warnings: Mutex<Vec<Warning>>,
 }
 
-type Found = Result<ImageInfo, BuildError>;
+type ImageLookup = Result<ImageInfo, BuildError>;
 
 impl BuildHost {
     pub(super) fn new(

@@ -11,7 +11,7 @@ use shoal_image::oci::{Descriptor, Node};
 use shoal_image::reference::Reference;
 use shoal_proto::error::{Failure, chain};
 
-use super::format::{CONFIG, Config, MOST_LAYERS, Record, UNPACKED, followed, steps};
+use super::format::{CONFIG, Config, MAX_LAYERS, Record, UNPACKED, followed, steps};
 use super::import::List;
 use super::options::{self, CacheSource};
 use crate::content_provider::ContentProvider;
@@ -21,13 +21,13 @@ use crate::session::ClientStore;
 use crate::{BuildError, Job, Services};
 
 /// Maximum number of images in an index whose caches are read.
-const MOST_IMAGES: usize = 32;
+const MAX_IMAGES: usize = 32;
 
 /// Loads the lists of a cache. A cache that cannot be read is no reason to fail: the client sees the error, and
 /// the steps run.
 pub(super) async fn load(services: &Services, job: &Job, source: &CacheSource) -> Vec<Arc<List>> {
     let name = match source {
-        CacheSource::Registry(place) => place.name.to_string(),
+        CacheSource::Registry(remote) => remote.name.to_string(),
         CacheSource::Client { folder: name, .. } | CacheSource::Invalid { name, .. } => {
             name.clone()
         }
@@ -35,7 +35,7 @@ pub(super) async fn load(services: &Services, job: &Job, source: &CacheSource) -
     let title = format!("importing cache manifest from {name}");
     let shown = Steps::begin(&job.progress, 0, &title);
     let lists = match source {
-        CacheSource::Registry(place) => from_image(services, job, place).await,
+        CacheSource::Registry(remote) => from_image(services, job, remote).await,
         CacheSource::Client { folder, manifest } => {
             from_client(services, job, folder, manifest).await
         }
@@ -61,9 +61,11 @@ async fn from_client(
     manifest: &Digest,
 ) -> Result<Vec<List>, BuildError> {
     let store = client_store(services, job, folder).await?;
-    let place = ContentProvider::Client(store);
-    let bytes = place.manifest(&Descriptor::new("", *manifest, 0)).await?;
-    from_manifest(&place, "", &bytes).await
+    let provider = ContentProvider::Client(store);
+    let bytes = provider
+        .manifest(&Descriptor::new("", *manifest, 0))
+        .await?;
+    from_manifest(&provider, "", &bytes).await
 }
 
 /// Returns the folder of a client that has or gets a cache.
@@ -81,15 +83,15 @@ pub(super) async fn client_store(
 async fn from_image(
     services: &Services,
     job: &Job,
-    place: &options::RegistryPlace,
+    remote: &options::RegistryRef,
 ) -> Result<Vec<List>, BuildError> {
-    let reference = &place.name;
+    let reference = &remote.name;
     if let Some(list) = from_here(services, reference) {
         return Ok(vec![list]);
     }
     let credentials = credentials(services, job, reference.domain()).await;
     let registry = &services.registry;
-    let artifact = registry.artifact(reference, credentials, place.is_insecure);
+    let artifact = registry.artifact(reference, credentials, remote.is_insecure);
     let artifact = Arc::new(artifact.await?);
     let (media_type, bytes) = artifact.manifest();
     from_manifest(
@@ -119,7 +121,7 @@ fn from_here(services: &Services, reference: &Reference) -> Option<List> {
 }
 
 async fn from_manifest(
-    place: &ContentProvider,
+    provider: &ContentProvider,
     media_type: &str,
     bytes: &[u8],
 ) -> Result<Vec<List>, BuildError> {
@@ -128,22 +130,24 @@ async fn from_manifest(
     };
     match parse(bytes, media_type)? {
         Node::Manifest { config, layers } => {
-            let list = of_manifest(place, &config, &layers).await?;
+            let list = of_manifest(provider, &config, &layers).await?;
             Ok(list.into_iter().collect())
         }
         Node::Index(mut children) => {
             if let Some(position) = children.iter().position(|child| child.media_type == CONFIG) {
                 let config = children.remove(position);
-                let list = of_manifest(place, &config, &children).await?;
+                let list = of_manifest(provider, &config, &children).await?;
                 return Ok(list.into_iter().collect());
             }
             // An index of images for several platforms.
             children.retain(|child| !child.is_attestation());
-            children.truncate(MOST_IMAGES);
+            children.truncate(MAX_IMAGES);
             let lists = children.iter().map(|child| async move {
-                let bytes = place.manifest(child).await?;
+                let bytes = provider.manifest(child).await?;
                 match parse(&bytes, &child.media_type)? {
-                    Node::Manifest { config, layers } => of_manifest(place, &config, &layers).await,
+                    Node::Manifest { config, layers } => {
+                        of_manifest(provider, &config, &layers).await
+                    }
                     Node::Index(_) => Ok(None),
                 }
             });
@@ -155,15 +159,15 @@ async fn from_manifest(
 
 /// Reads the list that a manifest names, or that in the configuration of an image.
 async fn of_manifest(
-    place: &ContentProvider,
+    provider: &ContentProvider,
     config: &Descriptor,
     layers: &[Descriptor],
 ) -> Result<Option<List>, BuildError> {
-    let bytes = place.blob(config).await?;
+    let bytes = provider.blob(config).await?;
     if config.media_type != CONFIG {
         let unpacked = unpacked_layers(&bytes)?;
         let packed = unpacked.iter().copied().zip(layers.iter().cloned());
-        return inline(&bytes, &unpacked, packed.collect(), place);
+        return inline(&bytes, &unpacked, packed.collect(), provider);
     }
     let config: Config = serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
     let mut unpacked = HashMap::new();
@@ -181,7 +185,7 @@ async fn of_manifest(
     };
     let steps = steps(&config.records, chain);
     let followed = followed(&config.records);
-    Ok((!steps.is_empty()).then(|| List::new(place.clone(), steps, followed, packed)))
+    Ok((!steps.is_empty()).then(|| List::new(provider.clone(), steps, followed, packed)))
 }
 
 fn invalid(error: &serde_json::Error) -> BuildError {
@@ -199,7 +203,7 @@ fn inline(
     config: &[u8],
     layers: &[Digest],
     packed: HashMap<Digest, Descriptor>,
-    place: &ContentProvider,
+    provider: &ContentProvider,
 ) -> Result<Option<List>, BuildError> {
     #[derive(Deserialize)]
     struct Image {
@@ -219,7 +223,7 @@ fn inline(
     let followed = followed(&records);
     let steps = steps(&records, |top| {
         let below = layers.get(..=top)?;
-        (below.len() <= MOST_LAYERS).then(|| below.to_vec())
+        (below.len() <= MAX_LAYERS).then(|| below.to_vec())
     });
-    Ok((!steps.is_empty()).then(|| List::new(place.clone(), steps, followed, packed)))
+    Ok((!steps.is_empty()).then(|| List::new(provider.clone(), steps, followed, packed)))
 }

@@ -19,8 +19,8 @@ use super::format::{
     records,
 };
 use super::import::Hit;
-use super::options::{CacheExport, CacheTarget, RegistryPlace};
-use crate::cache::Found;
+use super::options::{CacheExport, CacheTarget, RegistryRef};
+use crate::cache::StepResult;
 use crate::export::BuildResult;
 use crate::export::Steps;
 use crate::operation::source::image::credentials;
@@ -32,14 +32,14 @@ use crate::{BuildError, Job, Services, Tree};
 const SEND_AT_ONCE: usize = 4;
 
 /// Maximum number of keys of a changed step that passes from one cache to the next.
-const MOST_KEYS: usize = 8;
+const MAX_KEYS: usize = 8;
 
 /// Name under which clients get the descriptor of a cache in a folder. They add it to the folder's index.
 const RESPONSE: &str = "cache.manifest";
 
 /// A result to write.
 #[derive(Debug)]
-struct Kept {
+struct ExportedStep {
     step: CachedStep,
     /// Keeps the layers on this node.
     _tree: Option<Tree>,
@@ -48,10 +48,10 @@ struct Kept {
 }
 
 /// Returns what a build knows of its steps.
-fn collect(services: &Arc<Services>, job: &Arc<Job>) -> Vec<Kept> {
+fn collect(services: &Arc<Services>, job: &Arc<Job>) -> Vec<ExportedStep> {
     let known = services.solver.known(services, job).into_iter();
-    let kept = known.map(|step| {
-        let mut kept = Kept {
+    let exported = known.map(|step| {
+        let mut exported = ExportedStep {
             step: CachedStep {
                 definition: step.definition,
                 keys: Vec::new(),
@@ -62,19 +62,19 @@ fn collect(services: &Arc<Services>, job: &Arc<Job>) -> Vec<Kept> {
             origin: None,
         };
         match (step.found, step.hit) {
-            (Some(found), _) => kept.set_result(services, &found),
-            (None, Some(hit)) => kept.set_hit(hit),
+            (Some(found), _) => exported.set_result(services, &found),
+            (None, Some(hit)) => exported.set_hit(hit),
             (None, None) => {}
         }
-        kept
+        exported
     });
-    kept.collect()
+    exported.collect()
 }
 
-impl Kept {
+impl ExportedStep {
     /// Adds a result on this node. Leaves out steps with several outputs, which are rare and have no place in this
     /// format.
-    fn set_result(&mut self, services: &Services, found: &Found) {
+    fn set_result(&mut self, services: &Services, found: &StepResult) {
         let ([tree @ Tree::Layers(pins)], Some(id)) = (&found.outputs[..], &found.id) else {
             return;
         };
@@ -97,7 +97,7 @@ impl Kept {
         }
         self.step.layers.clone_from(&hit.step.layers);
         let keys = hit.keys_of(&self.step.definition).unwrap_or_else(|| {
-            let older = hit.step.keys.iter().take(MOST_KEYS - 1);
+            let older = hit.step.keys.iter().take(MAX_KEYS - 1);
             older.chain([&hit.step.definition]).copied().collect()
         });
         self.set_keys(keys);
@@ -140,8 +140,8 @@ pub(crate) fn inline(
     if !caches.iter().any(is_inline) {
         return result;
     }
-    let kept = collect(services, job);
-    let steps: Vec<_> = kept.into_iter().map(|kept| kept.step).collect();
+    let exported = collect(services, job);
+    let steps: Vec<_> = exported.into_iter().map(|exported| exported.step).collect();
     for target in &mut result.targets {
         // A folder of the client, or nothing, comes from no step.
         let layers = result_layers(std::slice::from_ref(&target.tree));
@@ -172,7 +172,9 @@ pub(crate) async fn export(
     let title = match &request.target {
         // The exporter of the image has written it.
         CacheTarget::Inline => return Ok(BTreeMap::new()),
-        CacheTarget::Registry(place) => format!("exporting cache to registry {}", place.name),
+        CacheTarget::Registry(registry_ref) => {
+            format!("exporting cache to registry {}", registry_ref.name)
+        }
         CacheTarget::Client(folder) => format!("exporting cache to client directory {folder}"),
     };
     let steps = Steps::begin(&job.progress, 0, &title);
@@ -195,11 +197,11 @@ async fn write(
     steps: &Steps,
 ) -> Result<BTreeMap<String, String>, BuildError> {
     let part = steps.part("preparing build cache for export");
-    let kept = collect(services, job);
+    let exported = collect(services, job);
     let layers = result_layers(trees);
-    let is_wanted = |kept: &&Kept| {
+    let is_wanted = |exported: &&ExportedStep| {
         let mut layers = layers.iter();
-        request.has_all_steps || layers.any(|layers| contains(layers, &kept.step))
+        request.has_all_steps || layers.any(|layers| contains(layers, &exported.step))
     };
     let sink = Sink::open(services, job, &request.target).await?;
     let packer = Packer {
@@ -207,7 +209,9 @@ async fn write(
         sink: &sink,
         form: request.layers,
     };
-    let (packed, _pins) = packer.pack(kept.iter().filter(is_wanted).collect()).await?;
+    let (packed, _pins) = packer
+        .pack(exported.iter().filter(is_wanted).collect())
+        .await?;
     part.end();
 
     let layers = packed.values();
@@ -217,7 +221,10 @@ async fn write(
     sending.try_collect::<()>().await?;
 
     let mut chains = Chains::default();
-    let all: Vec<_> = kept.iter().map(|kept| kept.step.clone()).collect();
+    let all: Vec<_> = exported
+        .iter()
+        .map(|exported| exported.step.clone())
+        .collect();
     let records = records(&all, |step| {
         let blobs = step
             .filled()
@@ -314,7 +321,7 @@ impl Sink {
         target: &CacheTarget,
     ) -> Result<Self, BuildError> {
         Ok(match target {
-            CacheTarget::Registry(RegistryPlace { name, is_insecure }) => {
+            CacheTarget::Registry(RegistryRef { name, is_insecure }) => {
                 let credentials = credentials(services, job, name.domain()).await;
                 let registry = &services.registry;
                 let upload = registry.upload_artifact(name.clone(), credentials, *is_insecure);
@@ -378,13 +385,13 @@ type Pins = (Vec<LayerPin>, Vec<ContentPin>);
 
 impl Packer<'_> {
     /// Returns the packed layers by the digests of their uncompressed archives, with pins that protect them.
-    async fn pack(&self, kept: Vec<&Kept>) -> Result<(PackedLayers, Pins), BuildError> {
+    async fn pack(&self, exported: Vec<&ExportedStep>) -> Result<(PackedLayers, Pins), BuildError> {
         let mut layers: HashMap<Digest, (&CachedLayer, Option<&Hit>)> = HashMap::new();
-        for kept in kept {
-            for layer in kept.step.filled() {
+        for exported in exported {
+            for layer in exported.step.filled() {
                 layers
                     .entry(layer.digest)
-                    .or_insert((layer, kept.origin.as_ref()));
+                    .or_insert((layer, exported.origin.as_ref()));
             }
         }
         let mut packed = PackedLayers::new();

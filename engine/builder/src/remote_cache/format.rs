@@ -118,16 +118,16 @@ struct Addition {
     times: Vec<Option<Timestamp>>,
 }
 
-/// Returns the records for steps, without those that lead to no result. `place` returns the position of the highest
+/// Returns the records for steps, without those that lead to no result. `registry_ref` returns the position of the highest
 /// layer of a result; `None` if the list does not contain the layers.
 pub(super) fn records(
     steps: &[CachedStep],
-    mut place: impl FnMut(&CachedStep) -> Option<usize>,
+    mut registry_ref: impl FnMut(&CachedStep) -> Option<usize>,
 ) -> Vec<Record> {
     let known: HashMap<_, _> = steps.iter().map(|step| (step.definition, step)).collect();
     let mut results = HashMap::new();
     for step in steps {
-        if let Some(layer) = place(step) {
+        if let Some(layer) = registry_ref(step) {
             results.insert(step.definition, layer);
         }
     }
@@ -192,10 +192,10 @@ pub(super) fn followed(records: &[Record]) -> HashSet<Digest> {
 }
 
 /// Maximum number of layers of a result. Images cannot have more than half of it.
-pub(super) const MOST_LAYERS: usize = 500;
+pub(super) const MAX_LAYERS: usize = 500;
 
 /// Maximum number of layers that all steps of a list have together.
-const MOST_LAYERS_OF_LIST: usize = 1 << 20;
+const MAX_LAYERS_OF_LIST: usize = 1 << 20;
 
 /// Returns the steps of records that this builder has written. `chain` returns the digests of a layer and of
 /// those below it, starting with the lowest; `None` if they are unknown.
@@ -204,14 +204,14 @@ pub(super) fn steps(
     chain: impl Fn(usize) -> Option<Vec<Digest>>,
 ) -> Vec<CachedStep> {
     // A damaged list could name more layers than fit into memory.
-    let mut left = MOST_LAYERS_OF_LIST;
+    let mut left = MAX_LAYERS_OF_LIST;
     let step = |record: &Record| {
         let addition = record.shoal.as_ref()?;
         let result = record.results.first()?;
         let mut layers = chain(result.layer)?;
         let count = layers.len() + addition.empty.len();
         left = left.checked_sub(count)?;
-        (count <= MOST_LAYERS).then_some(())?;
+        (count <= MAX_LAYERS).then_some(())?;
         for position in &addition.empty {
             (*position <= layers.len()).then(|| layers.insert(*position, *EMPTY_LAYER))?;
         }
@@ -271,7 +271,7 @@ impl Config {
             let layer = self.layers.get(position)?;
             blobs.push(layer.blob);
             // A list that leads in a circle is damaged.
-            (blobs.len() <= self.layers.len().min(MOST_LAYERS)).then_some(())?;
+            (blobs.len() <= self.layers.len().min(MAX_LAYERS)).then_some(())?;
             next = layer.parent;
         }
         blobs.reverse();

@@ -39,7 +39,7 @@ struct Import {
 /// The results of one list.
 #[derive(Debug)]
 pub(crate) struct List {
-    pub(super) place: ContentProvider,
+    pub(super) provider: ContentProvider,
     steps: Vec<Arc<CachedStep>>,
     /// Positions of the steps by all of their keys.
     keys: HashMap<Digest, usize>,
@@ -123,7 +123,7 @@ impl ImportedCaches {
 
 impl List {
     pub(super) fn new(
-        place: ContentProvider,
+        provider: ContentProvider,
         steps: Vec<CachedStep>,
         followed: HashSet<Digest>,
         packed: HashMap<Digest, Descriptor>,
@@ -136,7 +136,7 @@ impl List {
             }
         }
         Self {
-            place,
+            provider,
             keys,
             followed,
             steps,
@@ -232,8 +232,10 @@ impl List {
                     layer.digest
                 ))
             })?;
-            let place = &self.place;
-            place.layer(images, packed, &layer.digest, report).await?
+            let provider = &self.provider;
+            provider
+                .layer(images, packed, &layer.digest, report)
+                .await?
         };
         if layer.digest == *EMPTY_LAYER || layer.created.is_none() {
             return Ok(pin.dated(layer.created));

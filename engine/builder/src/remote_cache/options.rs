@@ -21,7 +21,7 @@ const INLINE_ARGUMENT: &str = "build-arg:BUILDKIT_INLINE_CACHE";
 
 /// An image or a cache in a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegistryPlace {
+pub struct RegistryRef {
     pub name: Reference,
     /// Whether the registry may lack valid TLS.
     pub is_insecure: bool,
@@ -31,7 +31,7 @@ pub struct RegistryPlace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheSource {
     /// An image of this node that contains a cache, or otherwise an image or a cache in a registry.
-    Registry(RegistryPlace),
+    Registry(RegistryRef),
     /// A folder of the client.
     Client { folder: String, manifest: Digest },
     /// A name that no image can have, such as one with an empty variable as its tag. It costs only the cache.
@@ -43,7 +43,7 @@ pub enum CacheSource {
 pub enum CacheTarget {
     /// Into the configuration of the built image.
     Inline,
-    Registry(RegistryPlace),
+    Registry(RegistryRef),
     /// Into a folder of the client.
     Client(String),
 }
@@ -98,11 +98,11 @@ impl Attributes<'_> {
         }
     }
 
-    fn place(&self) -> Result<RegistryPlace, BuildError> {
+    fn registry_ref(&self) -> Result<RegistryRef, BuildError> {
         let text = self.required("ref")?;
         let reference = Reference::parse(text);
         let reference = reference.map_err(|error| self.invalid(&format!("ref={text}: {error}")))?;
-        Ok(RegistryPlace {
+        Ok(RegistryRef {
             name: reference.or_latest(),
             is_insecure: self.flag("registry.insecure", false)?,
         })
@@ -167,14 +167,14 @@ fn target(entry: &CacheOptionsEntry) -> Result<CacheExport, BuildError> {
     let (target, own): (_, &[&str]) = match entry.r#type.as_str() {
         "inline" => (CacheTarget::Inline, &[]),
         "registry" => {
-            let place = attributes.place()?;
-            if place.name.digest().is_some() {
+            let registry_ref = attributes.registry_ref()?;
+            if registry_ref.name.digest().is_some() {
                 return Err(
                     attributes.invalid("ref must be a tag, because the digest is not known")
                 );
             }
             let own = &["ref", "registry.insecure"];
-            (CacheTarget::Registry(place), own)
+            (CacheTarget::Registry(registry_ref), own)
         }
         "local" => {
             let folder = attributes.required("dest")?;
@@ -250,7 +250,7 @@ pub fn sources_of_frontend(
 /// Reads the name of an image that contains a cache.
 fn image(name: &str, is_insecure: bool) -> CacheSource {
     match Reference::parse(name) {
-        Ok(reference) => CacheSource::Registry(RegistryPlace {
+        Ok(reference) => CacheSource::Registry(RegistryRef {
             name: reference.or_latest(),
             is_insecure,
         }),
@@ -338,8 +338,8 @@ mod tests {
         Ok(sources(&options)?.remove(0))
     }
 
-    fn place(name: &str) -> RegistryPlace {
-        RegistryPlace {
+    fn registry_ref(name: &str) -> RegistryRef {
+        RegistryRef {
             name: Reference::parse(name).unwrap().or_latest(),
             is_insecure: false,
         }
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn options_have_buildkits_names_and_defaults() {
         let cache = written("type=registry,ref=reg.test/app:cache,mode=max").unwrap();
-        let target = CacheTarget::Registry(place("reg.test/app:cache"));
+        let target = CacheTarget::Registry(registry_ref("reg.test/app:cache"));
         assert_eq!(cache.target, target);
         assert!(cache.has_all_steps && cache.is_image && cache.is_oci && !cache.ignores_errors);
         let old = "type=local,dest=/x,oci-mediatypes=false,compression=uncompressed,ignore-error=1";
@@ -358,9 +358,9 @@ mod tests {
         assert_eq!(cache.layers.compression, Some(Compression::None));
 
         let source = read("type=registry,ref=app").unwrap();
-        assert_eq!(source, CacheSource::Registry(place("app")));
+        assert_eq!(source, CacheSource::Registry(registry_ref("app")));
         let source = read("type=registry,ref=app,registry.insecure=true").unwrap();
-        assert!(matches!(source, CacheSource::Registry(place) if place.is_insecure));
+        assert!(matches!(source, CacheSource::Registry(registry_ref) if registry_ref.is_insecure));
         let source = read("type=registry,ref=app:feature/x").unwrap();
         assert!(matches!(source, CacheSource::Invalid { .. }));
         let manifest = Digest::of(b"x");
@@ -413,10 +413,10 @@ mod tests {
         };
         let argument = [(INLINE_ARGUMENT.to_owned(), "1".to_owned())].into();
         let exports = exports(&options, &argument).unwrap();
-        let target = CacheTarget::Registry(place("app:cache"));
+        let target = CacheTarget::Registry(registry_ref("app:cache"));
         assert!(exports[0].target == target && exports[0].has_all_steps);
         assert_eq!(exports[1].target, CacheTarget::Inline);
-        let image = CacheSource::Registry(place("app"));
+        let image = CacheSource::Registry(registry_ref("app"));
         assert_eq!(sources(&options).unwrap(), *std::slice::from_ref(&image));
 
         let json = r#"[{"Type":"registry","Attrs":{"ref":"b"}}]"#;
@@ -425,6 +425,6 @@ mod tests {
             (OLD_IMPORTS.to_owned(), "app".to_owned()),
         ];
         let sources = sources_of_frontend(&frontend.into()).unwrap();
-        assert_eq!(sources, [image, CacheSource::Registry(place("b"))]);
+        assert_eq!(sources, [image, CacheSource::Registry(registry_ref("b"))]);
     }
 }

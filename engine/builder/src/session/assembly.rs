@@ -1,4 +1,4 @@
-//! [`Assembly`], which makes a kept copy of the messages of a client.
+//! [`Assembly`], which makes a cached copy of the messages of a client.
 //!
 //! ## Design notes
 //! - The client first describes all files in order, and sends the contents that it is asked for. Both happen
@@ -22,7 +22,7 @@ use shoal_proto::error::Failure;
 use tokio::sync::mpsc;
 
 use super::entry::{Entry, Order};
-use super::kept::{KeptCopy, KeptFolders, KeptKey};
+use super::folder_cache::{CachedCopy, FolderCache, FolderKey};
 use super::writing::{SmallFile, Writer};
 use crate::BuildError;
 use crate::tree::compare_paths;
@@ -32,12 +32,12 @@ use crate::tree::compare_paths;
 const ALWAYS_SENT: u64 = 1 << 20;
 /// Contents that the client is asked for at the same time.
 const REQUESTS_AHEAD: usize = 256;
-/// Most entries of a folder. Their list must fit into memory.
-const MOST_ENTRIES: usize = 10_000_000;
+/// Maximum number of entries of a folder. Their list must fit into memory.
+const MAX_ENTRIES: usize = 10_000_000;
 
 /// The copy that an earlier transfer has left.
 struct Base {
-    copy: Arc<KeptCopy>,
+    copy: Arc<CachedCopy>,
     entries: Vec<Entry>,
     /// The first entry that no new one has been compared with.
     next: usize,
@@ -47,7 +47,7 @@ struct Base {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     /// The entry with this number of the earlier copy is the same.
-    Kept(usize),
+    Cached(usize),
     /// It is a further name of the entry with this number.
     HardLink(usize),
     /// The transfer brings it.
@@ -74,10 +74,10 @@ enum Content {
     Large(File),
 }
 
-/// Makes a kept copy of a folder. It blocks its thread.
+/// Makes a cached copy of a folder. It blocks its thread.
 pub(super) struct Assembly<'a> {
-    folders: &'a KeptFolders,
-    key: KeptKey,
+    folders: &'a FolderCache,
+    key: FolderKey,
     name: &'a str,
     to_client: mpsc::UnboundedSender<Packet>,
     /// Size in bytes up to which the client always sends a file.
@@ -114,8 +114,8 @@ fn next(messages: &mut mpsc::Receiver<Packet>) -> Result<Packet, BuildError> {
 
 impl<'a> Assembly<'a> {
     pub(super) fn new(
-        folders: &'a KeptFolders,
-        key: KeptKey,
+        folders: &'a FolderCache,
+        key: FolderKey,
         name: &'a str,
         to_client: mpsc::UnboundedSender<Packet>,
     ) -> Self {
@@ -158,7 +158,7 @@ impl<'a> Assembly<'a> {
     pub(super) fn run(
         mut self,
         mut messages: mpsc::Receiver<Packet>,
-    ) -> Result<Arc<KeptCopy>, BuildError> {
+    ) -> Result<Arc<CachedCopy>, BuildError> {
         if self.base.is_none() {
             self.begin()?;
         }
@@ -216,7 +216,7 @@ impl<'a> Assembly<'a> {
         let mut entry = Entry::new(stat);
         let refuse = |reason| refuse(&entry.stat.path, reason);
         self.order.check(&entry).map_err(refuse)?;
-        if self.entries.len() >= MOST_ENTRIES {
+        if self.entries.len() >= MAX_ENTRIES {
             return Err(refuse("the folder has too many files"));
         }
         let mut linked = None;
@@ -236,7 +236,7 @@ impl<'a> Assembly<'a> {
                     .base
                     .as_ref()
                     .and_then(|base| base.entries[same].digest);
-                Origin::Kept(same)
+                Origin::Cached(same)
             }
             _ => Origin::New,
         };
@@ -357,7 +357,7 @@ impl<'a> Assembly<'a> {
                     base.is_some_and(|base| base.entries[*same].digest == Some(digest))
                 });
                 if let Some(same) = candidate {
-                    self.origins[number] = Origin::Kept(same);
+                    self.origins[number] = Origin::Cached(same);
                     return Ok(());
                 }
                 self.begin()?.write(SmallFile { entry, parts })
@@ -367,7 +367,7 @@ impl<'a> Assembly<'a> {
     }
 
     /// Returns the earlier copy if nothing has changed. Completes the new one otherwise.
-    fn finish(mut self) -> Result<Arc<KeptCopy>, BuildError> {
+    fn finish(mut self) -> Result<Arc<CachedCopy>, BuildError> {
         for (number, origin) in self.origins.iter().enumerate() {
             if let Origin::HardLink(target) = origin {
                 self.entries[number].digest = self.entries[*target].digest;
@@ -384,16 +384,16 @@ impl<'a> Assembly<'a> {
         self.keep().map_err(|error| cannot_write(&error))
     }
 
-    fn keep(mut self) -> io::Result<Arc<KeptCopy>> {
+    fn keep(mut self) -> io::Result<Arc<CachedCopy>> {
         let Some(mut writer) = self.writer.take() else {
             return Err(io::Error::other("the copy has not begun"));
         };
         writer.wait()?;
         if let Some(base) = &self.base {
-            let kept = self.entries.iter().zip(&self.origins);
-            let kept =
-                kept.filter(|(entry, origin)| entry.is_file() && matches!(origin, Origin::Kept(_)));
-            writer.take_from(&base.copy.files(), kept.map(|(entry, _)| entry))?;
+            let cached = self.entries.iter().zip(&self.origins);
+            let cached = cached
+                .filter(|(entry, origin)| entry.is_file() && matches!(origin, Origin::Cached(_)));
+            writer.take_from(&base.copy.files(), cached.map(|(entry, _)| entry))?;
         }
         for (entry, origin) in self.entries.iter().zip(&self.origins) {
             if let Origin::HardLink(target) = origin {

@@ -7,7 +7,7 @@ use shoal_image::Digest;
 use shoal_image::digest::Hasher;
 use tonic::metadata::{Ascii, MetadataKey, MetadataMap, MetadataValue};
 
-use super::kept::{KeptCopy, KeptKey, Reading};
+use super::folder_cache::{CachedCopy, FolderKey, Reading};
 use super::listing::Listing;
 use super::{Session, receive};
 use crate::tree::Folder;
@@ -18,7 +18,7 @@ use crate::{BuildError, Services, Tree};
 pub struct FolderRequest {
     /// Name of the folder, such as `context` or `dockerfile`.
     pub name: String,
-    /// Part of the key of the kept copy.
+    /// Part of the key of the cached copy.
     pub shared_key_hint: String,
     /// Paths of which the client sends the targets, too, if they are symbolic links.
     pub follow_paths: Vec<String>,
@@ -40,8 +40,8 @@ impl FolderRequest {
         ]
     }
 
-    /// Returns the key of the kept copy.
-    fn key(&self, shared_key: &str) -> KeptKey {
+    /// Returns the key of the cached copy.
+    fn key(&self, shared_key: &str) -> FolderKey {
         let lists = self.lists();
         let listed = self.lists_except.as_deref();
         let listed = listed.map(|except| ("except", except));
@@ -49,7 +49,7 @@ impl FolderRequest {
             let texts = list.iter().map(String::as_str);
             [name].into_iter().chain(texts).chain([""])
         });
-        KeptKey {
+        FolderKey {
             folder: digest_of([shared_key, &self.name, &self.shared_key_hint]),
             patterns: digest_of(patterns),
         }
@@ -147,7 +147,7 @@ impl Session {
     }
 }
 
-fn as_tree(copy: Arc<KeptCopy>) -> Tree {
+fn as_tree(copy: Arc<CachedCopy>) -> Tree {
     Tree::Folder(Arc::new(Folder {
         path: copy.files(),
         digest: copy.digest(),

@@ -31,12 +31,12 @@ impl fmt::Debug for AllGiven {
 
 /// Keeps what came with a request until the build ends.
 #[derive(Debug)]
-pub struct KeptRequest {
+pub struct RequestGuard {
     services: Arc<Services>,
     build: String,
 }
 
-impl Drop for KeptRequest {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.services.sessions.given.change(|all| {
             all.remove(&self.build);
@@ -76,11 +76,11 @@ fn host_of(address: &str) -> &str {
 }
 
 /// Keeps what came with the request for the build `build`.
-pub fn keep(services: &Arc<Services>, build: &str, given: Given) -> KeptRequest {
+pub fn keep(services: &Arc<Services>, build: &str, given: Given) -> RequestGuard {
     services.sessions.given.change(|all| {
         all.insert(build.to_owned(), given);
     });
-    KeptRequest {
+    RequestGuard {
         services: Arc::clone(services),
         build: build.to_owned(),
     }

@@ -15,7 +15,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::assembly::Assembly;
 use super::caller::{Caller, MAX_MESSAGE, refused};
-use super::kept::{KeptCopy, KeptFolders, KeptKey};
+use super::folder_cache::{CachedCopy, FolderCache, FolderKey};
 use super::listing::Listing;
 use crate::BuildError;
 
@@ -28,7 +28,7 @@ const WAITING_MESSAGES: usize = 128;
 
 /// What to receive, and where to keep it.
 pub(super) struct Transfer {
-    pub(super) key: KeptKey,
+    pub(super) key: FolderKey,
     /// Name of the folder.
     pub(super) name: String,
     pub(super) sends_all: bool,
@@ -40,10 +40,10 @@ pub(super) struct Transfer {
 
 pub(super) async fn receive(
     caller: Caller,
-    folders: Arc<KeptFolders>,
+    folders: Arc<FolderCache>,
     transfer: Transfer,
     on_bytes: &(dyn Fn(u64) + Send + Sync),
-) -> Result<Arc<KeptCopy>, BuildError> {
+) -> Result<Arc<CachedCopy>, BuildError> {
     let name = transfer.name;
     let sends_all = transfer.sends_all;
     let what = format!("the build client cannot send its folder {name:?}");

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use shoal_engine_sys::fs::{self, Directory, FileKind};
 
 use super::entry::{Entry, kind, permissions, seconds_and_nanos};
-use super::kept::NewCopy;
-use super::place::Places;
+use super::folder_cache::NewCopy;
+use super::parents::OpenParents;
 
-/// Most threads that create files.
-const MOST_THREADS: usize = 4;
+/// Maximum number of threads that create files.
+const MAX_THREADS: usize = 4;
 /// Files that a thread gets at once, so that threads rarely wake each other.
 const BATCH: usize = 32;
 /// Bytes that end a batch before it has [`BATCH`] files.
@@ -35,7 +35,7 @@ pub(super) struct Writer {
     /// Before `new` in this list, so that the threads end before an incomplete copy is deleted.
     threads: Threads,
     new: NewCopy,
-    places: Places,
+    parents: OpenParents,
     owner: Owner,
     batch: Vec<SmallFile>,
     batch_bytes: usize,
@@ -71,12 +71,12 @@ impl Threads {
         let error = FirstError::default();
         let number = std::thread::available_parallelism().map_or(1, usize::from);
         let mut running = Vec::new();
-        for _ in 0..number.min(MOST_THREADS) {
-            let places = Places::new(root.try_clone()?);
+        for _ in 0..number.min(MAX_THREADS) {
+            let parents = OpenParents::new(root.try_clone()?);
             let waiting = Arc::clone(&waiting);
             let error = Arc::clone(&error);
             let thread = std::thread::Builder::new().name("build-context".to_owned());
-            running.push(thread.spawn(move || write_all(places, owner, &waiting, &error))?);
+            running.push(thread.spawn(move || write_all(parents, owner, &waiting, &error))?);
         }
         Ok(Self {
             files: Some(files),
@@ -110,7 +110,7 @@ impl Drop for Threads {
 }
 
 fn write_all(
-    mut places: Places,
+    mut parents: OpenParents,
     owner: Owner,
     waiting: &Mutex<Receiver<Vec<SmallFile>>>,
     first_error: &FirstError,
@@ -124,7 +124,7 @@ fn write_all(
             return;
         };
         for file in batch {
-            if let Err(error) = write_small(&mut places, owner, &file) {
+            if let Err(error) = write_small(&mut parents, owner, &file) {
                 let mut first = first_error.lock();
                 first.get_or_insert(error);
             }
@@ -132,8 +132,8 @@ fn write_all(
     }
 }
 
-fn write_small(places: &mut Places, owner: Owner, file: &SmallFile) -> io::Result<()> {
-    let (parent, name) = places.parent(file.entry.path())?;
+fn write_small(parents: &mut OpenParents, owner: Owner, file: &SmallFile) -> io::Result<()> {
+    let (parent, name) = parents.parent(file.entry.path())?;
     let mut created = parent.create_file(name, 0o600)?;
     for part in &file.parts {
         created.write_all(part)?;
@@ -164,7 +164,7 @@ impl Writer {
         };
         Ok(Self {
             threads: Threads::start(&root, owner)?,
-            places: Places::new(root),
+            parents: OpenParents::new(root),
             new,
             owner,
             batch: Vec::new(),
@@ -177,7 +177,7 @@ impl Writer {
         let Some(kind) = kind(&entry.stat).filter(|kind| *kind != FileKind::File) else {
             return Ok(());
         };
-        let (parent, name) = self.places.parent(entry.path())?;
+        let (parent, name) = self.parents.parent(entry.path())?;
         match kind {
             // `finish` sets its real mode, which might not let this process create files in it.
             FileKind::Directory => return parent.make_dir(name, 0o700),
@@ -202,7 +202,7 @@ impl Writer {
 
     /// Creates a large file, which the caller fills and passes to [`Self::finish_file`].
     pub(super) fn create(&mut self, entry: &Entry) -> io::Result<File> {
-        let (parent, name) = self.places.parent(entry.path())?;
+        let (parent, name) = self.parents.parent(entry.path())?;
         parent.create_file(name, 0o600)
     }
 
@@ -245,10 +245,10 @@ impl Writer {
         files: &Path,
         entries: impl Iterator<Item = &'a Entry>,
     ) -> io::Result<()> {
-        let mut sources = Places::new(Directory::open(files)?);
+        let mut sources = OpenParents::new(Directory::open(files)?);
         for entry in entries {
             let (from, name) = sources.parent(entry.path())?;
-            let (to, _) = self.places.parent(entry.path())?;
+            let (to, _) = self.parents.parent(entry.path())?;
             match to.make_hard_link(name, from, name) {
                 // The file system limits the number of links to one file.
                 Err(error) if error.kind() == io::ErrorKind::TooManyLinks => {
@@ -265,9 +265,9 @@ impl Writer {
 
     /// Gives a file a further name.
     pub(super) fn link(&mut self, file: &Entry, link: &Entry) -> io::Result<()> {
-        let (from, from_name) = self.places.parent(file.path())?;
+        let (from, from_name) = self.parents.parent(file.path())?;
         let from = from.try_clone()?;
-        let (to, name) = self.places.parent(link.path())?;
+        let (to, name) = self.parents.parent(link.path())?;
         to.make_hard_link(name, &from, from_name)
     }
 
@@ -275,7 +275,7 @@ impl Writer {
     pub(super) fn finish(mut self, entries: &[Entry]) -> io::Result<NewCopy> {
         // Inner folders first, because the mode of an outer one may forbid to enter it.
         for entry in entries.iter().rev().filter(|entry| entry.is_directory()) {
-            let (parent, name) = self.places.parent(entry.path())?;
+            let (parent, name) = self.parents.parent(entry.path())?;
             complete(&parent.enter(name)?, entry, self.owner)?;
         }
         Ok(self.new)

@@ -12,7 +12,7 @@ use crate::error::SourceLocation;
 use crate::redact::without_credentials;
 
 /// Maximum number of steps of a graph.
-const MOST_STEPS: usize = 100_000;
+const MAX_STEPS: usize = 100_000;
 
 /// An output of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,8 +55,8 @@ impl Graph {
     /// # Errors
     /// Fails if a step cannot be read, or an input is missing.
     pub(crate) fn read(definition: &pb::Definition) -> Result<Self, BuildError> {
-        if definition.def.len() > MOST_STEPS {
-            let text = format!("the build graph has more than {MOST_STEPS} steps");
+        if definition.def.len() > MAX_STEPS {
+            let text = format!("the build graph has more than {MAX_STEPS} steps");
             return Err(BuildError::invalid(text));
         }
         let mut ops = HashMap::new();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::node::Node;
 use super::steps::Steps;
 use crate::BuildError;
-use crate::cache::Found;
+use crate::cache::StepResult;
 
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -21,7 +21,7 @@ pub(crate) struct Link {
 impl Link {
     /// Passes the state of the other build's step on to `own`. Returns `None` if the other build has ended
     /// without the result.
-    pub(super) async fn follow(&self, own: &Node) -> Option<Result<Found, BuildError>> {
+    pub(super) async fn follow(&self, own: &Node) -> Option<Result<StepResult, BuildError>> {
         self.steps.start(std::slice::from_ref(&self.node));
         let followed = async {
             let probe = self.node.probe().await;

@@ -12,7 +12,7 @@ use super::report::Report;
 use super::runs::defect;
 use super::steps::HitRecord;
 use crate::BuildError;
-use crate::cache::Found;
+use crate::cache::StepResult;
 use crate::operation::Step;
 use crate::progress::Progress;
 use crate::remote_cache::Hit;
@@ -37,8 +37,8 @@ struct State {
     /// The result in a cache outside of this node, and how the cache of this node would find it.
     hit: Option<(Hit, HitRecord)>,
     /// The files of an operation, from the moment before `probe` tells their contents.
-    found: Option<Found>,
-    result: Option<Result<Found, BuildError>>,
+    found: Option<StepResult>,
+    result: Option<Result<StepResult, BuildError>>,
 }
 
 /// What is known of a step without running it.
@@ -112,7 +112,7 @@ impl Node {
 
     /// Publishes a result on this node. Cached steps behind it may end the build before [`Self::finish`] is called,
     /// and an exported cache must contain the result then, too.
-    pub(crate) fn publish_found(&self, probe: Probe, found: &Found) {
+    pub(crate) fn publish_found(&self, probe: Probe, found: &StepResult) {
         self.state
             .send_modify(|state| state.found = Some(found.clone()));
         self.publish(probe);
@@ -126,7 +126,7 @@ impl Node {
         });
     }
 
-    pub(crate) fn finish(&self, result: Result<Found, BuildError>) {
+    pub(crate) fn finish(&self, result: Result<StepResult, BuildError>) {
         self.state.send_modify(|state| state.result = Some(result));
     }
 
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Returns the result if the step has one by now.
-    pub(crate) fn ended(&self) -> Option<Found> {
+    pub(crate) fn ended(&self) -> Option<StepResult> {
         let state = self.state.borrow();
         state.found.clone().or_else(|| state.result.clone()?.ok())
     }
@@ -184,7 +184,7 @@ impl Node {
     }
 
     /// Returns the result of the step. Runs the step if necessary.
-    pub(crate) async fn result(&self) -> Result<Found, BuildError> {
+    pub(crate) async fn result(&self) -> Result<StepResult, BuildError> {
         self.state
             .send_if_modified(|state| !std::mem::replace(&mut state.is_needed, true));
         let mut state = self.state.subscribe();

@@ -14,7 +14,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use crate::BuildError;
 
 /// Maximum number of times that rules replace one source.
-const MOST_CONVERSIONS: usize = 20;
+const MAX_CONVERSIONS: usize = 20;
 
 /// The policies of a build. A source has to pass each of them.
 #[derive(Debug, Clone, Default)]
@@ -83,7 +83,7 @@ impl Policies {
                     }
                     Verdict::Replaced(other) => {
                         conversions += 1;
-                        if conversions > MOST_CONVERSIONS {
+                        if conversions > MAX_CONVERSIONS {
                             let text = "the policies of the build replace sources in a circle";
                             return Err(BuildError::invalid(text));
                         }

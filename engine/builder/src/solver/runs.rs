@@ -14,12 +14,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::report::Report;
-use crate::cache::Found;
+use crate::cache::StepResult;
 use crate::operation::StepContext;
 use crate::progress::Progress;
 use crate::{BuildError, Job};
 
-type RunResult = Result<Found, BuildError>;
+type RunResult = Result<StepResult, BuildError>;
 
 /// All runs of this daemon.
 #[derive(Debug, Default)]

@@ -26,7 +26,7 @@ use super::node::{Node, Probe};
 use super::runs::defect;
 use super::work::{Match, Work};
 use crate::cache::key;
-use crate::cache::{Description, Found, NewResult, Outputs, RecordId};
+use crate::cache::{Description, NewResult, Outputs, RecordId, StepResult};
 use crate::operation::source::image;
 use crate::operation::{Fetch, Operation, Source, Step, StepContext};
 use crate::progress::Progress;
@@ -49,7 +49,7 @@ pub(crate) struct KnownStep {
     /// Portable definitions of its inputs.
     pub(crate) inputs: Vec<Digest>,
     /// `None` if no step has needed the files.
-    pub(crate) found: Option<Found>,
+    pub(crate) found: Option<StepResult>,
     /// The result in a cache outside of this node.
     pub(crate) hit: Option<Hit>,
 }
@@ -289,7 +289,7 @@ impl Shared {
         node.finish(result);
     }
 
-    async fn load(&self, node: &Node, source: &Arc<dyn Source>) -> Result<Found, BuildError> {
+    async fn load(&self, node: &Node, source: &Arc<dyn Source>) -> Result<StepResult, BuildError> {
         let context = self.context(node);
         node.report.start();
         let resolved = source.resolve(&context).await;
@@ -337,7 +337,7 @@ impl Shared {
         &self,
         node: &Arc<Node>,
         operation: &Arc<dyn Operation>,
-    ) -> Result<Option<Found>, BuildError> {
+    ) -> Result<Option<StepResult>, BuildError> {
         let vertices = node.vertex.inputs.iter().map(|input| &input.vertex);
         let inputs = self.select(vertices)?;
         let probes = try_join_all(inputs.iter().map(|input| input.probe())).await?;
@@ -435,7 +435,7 @@ impl Shared {
 
     /// Gets a result from a cache elsewhere as soon as another step needs its files. Returns `None` if the cache
     /// does not give them.
-    async fn load_hit(&self, node: &Node, work: &Work, hit: &Hit) -> Option<Found> {
+    async fn load_hit(&self, node: &Node, work: &Work, hit: &Hit) -> Option<StepResult> {
         let images = &self.services.images;
         let tree = match hit.present(images) {
             Some(tree) => tree,
@@ -488,7 +488,7 @@ async fn fetch(
     key: Digest,
     content: Arc<dyn Fetch>,
     context: StepContext,
-) -> Result<Found, BuildError> {
+) -> Result<StepResult, BuildError> {
     let tree = content.fetch(&context).await?;
     let outputs = Arc::from([tree]);
     Ok(match content.description() {
@@ -502,7 +502,7 @@ async fn fetch(
             description,
             note: String::new(),
         }),
-        None => Found { id: None, outputs },
+        None => StepResult { id: None, outputs },
     })
 }
 
@@ -520,7 +520,7 @@ struct NewRun {
 }
 
 impl NewRun {
-    async fn perform(self, context: StepContext) -> Result<Found, BuildError> {
+    async fn perform(self, context: StepContext) -> Result<StepResult, BuildError> {
         let trees = self.sources.iter().map(|(_, tree)| tree.clone()).collect();
         let outputs = self.operation.run(&context, trees).await?;
         Ok(context.services.cache.add(NewResult {

@@ -7,7 +7,7 @@ use shoal_image::Digest;
 
 use super::node::{Node, Probe};
 use crate::cache::key;
-use crate::cache::{Found, RecordId};
+use crate::cache::{RecordId, StepResult};
 use crate::operation::{Operation, Reads};
 use crate::remote_cache::Hit;
 use crate::{BuildError, Job, Services, Tree, tree};
@@ -15,7 +15,7 @@ use crate::{BuildError, Job, Services, Tree, tree};
 /// A result that need not be made.
 #[derive(Debug)]
 pub(crate) enum Match {
-    Here(Found),
+    Here(StepResult),
     /// In a cache that the client has named.
     Elsewhere(Hit),
 }
@@ -83,7 +83,7 @@ impl Work {
     }
 
     /// Returns what the steps behind this one have to know of it.
-    pub(crate) fn probe(&self, found: Option<&Found>) -> Probe {
+    pub(crate) fn probe(&self, found: Option<&StepResult>) -> Probe {
         let contents = found.map(|found| found.outputs.iter().map(key::of_tree).collect());
         Probe {
             definition: self.definition,
@@ -216,7 +216,7 @@ impl Work {
 
     /// Stores a new result under its [`Self::read_key`]. If another build has finished the same
     /// step meanwhile, returns that result instead, so that both builds share their later steps.
-    pub(crate) fn first_result(&self, read_key: Digest, new: Found) -> Found {
+    pub(crate) fn first_result(&self, read_key: Digest, new: StepResult) -> StepResult {
         let first = self.look_up(&read_key).unwrap_or(new);
         for key in [&read_key, &self.definition].into_iter().chain(&self.keys) {
             self.services.cache.add_key(*key, &first);
@@ -224,7 +224,7 @@ impl Work {
         first
     }
 
-    fn look_up(&self, key: &Digest) -> Option<Found> {
+    fn look_up(&self, key: &Digest) -> Option<StepResult> {
         if self.node.ignores_cache() {
             return None;
         }

@@ -16,12 +16,12 @@ use shoal_image::digest::Hasher;
 use shoal_image::layer::apply::is_allowed;
 
 use super::pattern::{Selected, Selection};
-use super::select::{self, Found};
+use super::select::{self, ResolvedPath};
 use super::{FileList, Selector, Tree, blocking, check_depth};
 use crate::{BuildError, Services};
 
 /// Number of results that are kept in memory. A result takes about 100 bytes.
-const MOST: usize = 1 << 20;
+const MAX_CACHED_DIGESTS: usize = 1 << 20;
 
 /// Digests that are already known.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ fn get<K: Hash + Eq>(known: &Mutex<HashMap<K, Digest>>, key: &K) -> Option<Diges
 
 fn put<K: Hash + Eq>(known: &Mutex<HashMap<K, Digest>>, key: K, digest: Digest) {
     let mut known = known.lock();
-    if known.len() >= MOST {
+    if known.len() >= MAX_CACHED_DIGESTS {
         known.clear();
     }
     known.insert(key, digest);
@@ -183,7 +183,12 @@ impl Walk<'_> {
         self.hasher.update(text);
     }
 
-    fn top(&mut self, path: &Path, found: &Found, selection: &Selection) -> Result<(), BuildError> {
+    fn top(
+        &mut self,
+        path: &Path,
+        found: &ResolvedPath,
+        selection: &Selection,
+    ) -> Result<(), BuildError> {
         self.text(path.as_os_str().as_bytes());
         if !found.metadata.is_dir() {
             return Ok(self.file(&found.parent, found.name(), &found.metadata)?);

@@ -93,7 +93,7 @@ pub(crate) fn is_missing(error: &io::Error) -> bool {
 
 /// A file or folder in a tree.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedPath {
     /// Path without links, relative to the root.
     pub(crate) path: PathBuf,
     pub(crate) metadata: Metadata,
@@ -101,7 +101,7 @@ pub(crate) struct Found {
     pub(crate) parent: Directory,
 }
 
-impl Found {
+impl ResolvedPath {
     pub(crate) fn name(&self) -> &OsStr {
         self.path.file_name().unwrap_or_default()
     }
@@ -116,7 +116,11 @@ impl Found {
 }
 
 /// Finds the file with a path. With `follows_link`, a link at its end stands for its target.
-pub(crate) fn find(root: &Directory, path: &Path, follows_link: bool) -> Result<Found, BuildError> {
+pub(crate) fn find(
+    root: &Directory,
+    path: &Path,
+    follows_link: bool,
+) -> Result<ResolvedPath, BuildError> {
     let missing = || not_found(path);
     let settle = |path: &Path| match root.settle(path, ProcLinks::AsText) {
         Err(error) if is_missing(&error) => Err(missing()),
@@ -134,7 +138,7 @@ pub(crate) fn find(root: &Directory, path: &Path, follows_link: bool) -> Result<
         Some(name) => parent.stat(name)?.ok_or_else(missing)?,
         None => fs::metadata(&parent)?,
     };
-    Ok(Found {
+    Ok(ResolvedPath {
         path: settled,
         metadata,
         parent,

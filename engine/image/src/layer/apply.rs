@@ -18,13 +18,13 @@ use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::fs::{self, Directory, FileKind, Metadata};
 
-use super::path::{AUFS_LINKS, PathError, Place, clean, place};
+use super::path::{AUFS_LINKS, EntryPath, PathError, classify, clean};
 use super::stream::is_zero;
 use super::stream::{LimitExceeded, Limits};
 use crate::tar::{EntryKind, Tap, TarEntry, TarError, TarReader};
 
 /// Maximum number of directories whose modification times are kept in memory.
-const MOST_TIMES: usize = 200_000;
+const MAX_TIMES: usize = 200_000;
 
 /// Number of unpacked bytes after which the free disk space is checked again.
 const SPACE_STEP: u64 = 4 << 20;
@@ -211,19 +211,19 @@ impl Applier<'_> {
         };
 
         let inside = |parent: PathBuf| self.target.folder.join(parent);
-        match place(&entry.path, self.target.whiteouts)? {
-            Place::LinkTarget { name } if entry.kind == EntryKind::File => {
+        match classify(&entry.path, self.target.whiteouts)? {
+            EntryPath::LinkTarget { name } if entry.kind == EntryKind::File => {
                 self.parent(Path::new(AUFS_LINKS)).map_err(failed)?;
                 self.has_link_targets = true;
                 self.file(reader, entry, OsStr::from_bytes(&name))
             }
             // As in dockerd: the attributes of a layer's root directory do not apply to the
             // container's root directory.
-            Place::Root | Place::Reserved | Place::LinkTarget { .. } => Ok(()),
-            Place::Whiteout { parent, name } => self
+            EntryPath::Root | EntryPath::Reserved | EntryPath::LinkTarget { .. } => Ok(()),
+            EntryPath::Whiteout { parent, name } => self
                 .whiteout(&inside(parent), OsStr::from_bytes(&name))
                 .map_err(failed),
-            Place::Opaque { parent } => {
+            EntryPath::Opaque { parent } => {
                 let directory = self
                     .parent(&inside(parent))
                     .map_err(failed)?
@@ -232,7 +232,7 @@ impl Applier<'_> {
                     .map_err(failed)?;
                 self.mark_opaque(&directory).map_err(failed)
             }
-            Place::Name { parent, name } => {
+            EntryPath::Name { parent, name } => {
                 let name = OsStr::from_bytes(&name);
                 self.parent(&inside(parent)).map_err(failed)?;
                 match entry.kind {
@@ -464,7 +464,7 @@ impl Applier<'_> {
         if opaque {
             self.mark_opaque(&made)?;
         }
-        if self.times.len() >= MOST_TIMES {
+        if self.times.len() >= MAX_TIMES {
             self.flush_times()?;
         }
 

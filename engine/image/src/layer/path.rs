@@ -40,9 +40,9 @@ pub enum PathError {
     },
 }
 
-/// Meaning of an archive entry's path.
+/// Kind of an archive entry, as its path tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum EntryPath {
     /// The root directory of the archive.
     Root,
     /// An ordinary file or directory.
@@ -109,10 +109,10 @@ pub fn clean(path: &[u8]) -> Result<Vec<&[u8]>, PathError> {
 ///
 /// # Errors
 /// Fails if the path is invalid.
-pub fn place(path: &[u8], whiteouts: bool) -> Result<Place, PathError> {
+pub fn classify(path: &[u8], whiteouts: bool) -> Result<EntryPath, PathError> {
     let parts = clean(path)?;
     let Some((name, above)) = parts.split_last() else {
-        return Ok(Place::Root);
+        return Ok(EntryPath::Root);
     };
 
     let parent: PathBuf = above
@@ -120,7 +120,7 @@ pub fn place(path: &[u8], whiteouts: bool) -> Result<Place, PathError> {
         .map(|part| Path::new(OsStr::from_bytes(part)))
         .collect();
     if !whiteouts {
-        return Ok(Place::Name {
+        return Ok(EntryPath::Name {
             parent,
             name: name.to_vec(),
         });
@@ -130,30 +130,30 @@ pub fn place(path: &[u8], whiteouts: bool) -> Result<Place, PathError> {
         path: String::from_utf8_lossy(path).into_owned(),
     };
     if above == [AUFS_LINKS.as_bytes()] {
-        return Ok(Place::LinkTarget {
+        return Ok(EntryPath::LinkTarget {
             name: name.to_vec(),
         });
     }
     if parts[0].starts_with(RESERVED) && parts[0] != OPAQUE {
-        return Ok(Place::Reserved);
+        return Ok(EntryPath::Reserved);
     }
     if above.iter().any(|part| part.starts_with(WHITEOUT)) {
         return Err(invalid());
     }
     if *name == OPAQUE {
-        return Ok(Place::Opaque { parent });
+        return Ok(EntryPath::Opaque { parent });
     }
     if name.starts_with(RESERVED) {
-        return Ok(Place::Reserved);
+        return Ok(EntryPath::Reserved);
     }
 
     match name.strip_prefix(WHITEOUT) {
         Some(b"" | b"." | b"..") => Err(invalid()),
-        Some(gone) => Ok(Place::Whiteout {
+        Some(gone) => Ok(EntryPath::Whiteout {
             parent,
             name: gone.to_vec(),
         }),
-        None => Ok(Place::Name {
+        None => Ok(EntryPath::Name {
             parent,
             name: name.to_vec(),
         }),
@@ -166,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    fn named(parent: &str, name: &str) -> Place {
-        Place::Name {
+    fn named(parent: &str, name: &str) -> EntryPath {
+        EntryPath::Name {
             parent: PathBuf::from(parent),
             name: name.as_bytes().to_vec(),
         }
@@ -175,15 +175,18 @@ mod tests {
 
     #[test]
     fn paths_are_cleaned_as_go_does() {
-        assert_eq!(place(b"a/b", true), Ok(named("a", "b")));
-        assert_eq!(place(b"./a/./b//", true), Ok(named("a", "b")));
-        assert_eq!(place(b"/etc/passwd", true), Ok(named("etc", "passwd")));
-        assert_eq!(place(b"/../../x", true), Ok(named("", "x")));
-        assert_eq!(place(b"a/../b", true), Ok(named("", "b")));
-        assert_eq!(place(b"./", true), Ok(Place::Root));
+        assert_eq!(classify(b"a/b", true), Ok(named("a", "b")));
+        assert_eq!(classify(b"./a/./b//", true), Ok(named("a", "b")));
+        assert_eq!(classify(b"/etc/passwd", true), Ok(named("etc", "passwd")));
+        assert_eq!(classify(b"/../../x", true), Ok(named("", "x")));
+        assert_eq!(classify(b"a/../b", true), Ok(named("", "b")));
+        assert_eq!(classify(b"./", true), Ok(EntryPath::Root));
         for path in ["../x", "..", "a/../../x", "./../x"] {
             assert!(
-                matches!(place(path.as_bytes(), true), Err(PathError::Outside { .. })),
+                matches!(
+                    classify(path.as_bytes(), true),
+                    Err(PathError::Outside { .. })
+                ),
                 "{path}"
             );
         }
@@ -194,43 +197,43 @@ mod tests {
         for path in [".wh.", "a/.wh..", "a/.wh...", ".wh.a/b", "x/.wh.y/z"] {
             assert!(
                 matches!(
-                    place(path.as_bytes(), true),
+                    classify(path.as_bytes(), true),
                     Err(PathError::Whiteout { .. })
                 ),
                 "{path}"
             );
         }
-        let gone = Place::Whiteout {
+        let gone = EntryPath::Whiteout {
             parent: PathBuf::from("a"),
             name: b"b".to_vec(),
         };
-        assert_eq!(place(b"a/.wh.b", true), Ok(gone));
+        assert_eq!(classify(b"a/.wh.b", true), Ok(gone));
         assert_eq!(
-            place(b"a/.wh..wh..opq", true),
-            Ok(Place::Opaque {
+            classify(b"a/.wh..wh..opq", true),
+            Ok(EntryPath::Opaque {
                 parent: PathBuf::from("a")
             })
         );
         assert_eq!(
-            place(b".wh..wh..opq", true),
-            Ok(Place::Opaque {
+            classify(b".wh..wh..opq", true),
+            Ok(EntryPath::Opaque {
                 parent: PathBuf::new()
             })
         );
-        assert_eq!(place(b".wh..wh.orph/1.2", true), Ok(Place::Reserved));
-        assert_eq!(place(b".wh..wh.aufs", true), Ok(Place::Reserved));
-        assert_eq!(place(b"a/.wh.b", false), Ok(named("a", ".wh.b")));
+        assert_eq!(classify(b".wh..wh.orph/1.2", true), Ok(EntryPath::Reserved));
+        assert_eq!(classify(b".wh..wh.aufs", true), Ok(EntryPath::Reserved));
+        assert_eq!(classify(b"a/.wh.b", false), Ok(named("a", ".wh.b")));
     }
 
     proptest! {
         #[test]
         fn whatever_is_accepted_is_below_the_root(path in "[a./\\x00]{0,24}|(\\.\\.|\\.|a|\\.wh\\.|b|/){0,12}") {
-            if let Ok(place) = place(path.as_bytes(), true) {
-                let (parent, name) = match place {
-                    Place::Name { parent, name } | Place::Whiteout { parent, name } => (parent, name),
-                    Place::Opaque { parent } => (parent, b"x".to_vec()),
-                    Place::LinkTarget { name } => (PathBuf::from(AUFS_LINKS), name),
-                    Place::Root | Place::Reserved => return Ok(()),
+            if let Ok(entry_path) = classify(path.as_bytes(), true) {
+                let (parent, name) = match entry_path {
+                    EntryPath::Name { parent, name } | EntryPath::Whiteout { parent, name } => (parent, name),
+                    EntryPath::Opaque { parent } => (parent, b"x".to_vec()),
+                    EntryPath::LinkTarget { name } => (PathBuf::from(AUFS_LINKS), name),
+                    EntryPath::Root | EntryPath::Reserved => return Ok(()),
                 };
                 prop_assert!(!name.is_empty() && name != b"." && name != b".." && !name.contains(&b'/'));
                 prop_assert!(parent.is_relative());

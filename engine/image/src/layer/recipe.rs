@@ -28,7 +28,7 @@ const GATHER: usize = 64 * 1024;
 /// damaged.
 const LONGEST_RAW: u32 = 4 << 20;
 const LONGEST_PATH: u32 = 64 << 10;
-const MOST_EXTENTS: u32 = 1 << 20;
+const MAX_EXTENTS: u32 = 1 << 20;
 
 /// Writes the recipe of a layer while the layer is unpacked.
 pub struct RecipeWriter {
@@ -137,7 +137,7 @@ pub fn follow(
                 let path = bytes(&mut recipe, LONGEST_PATH)?;
                 let inode = u64::from_le_bytes(take(&mut recipe)?);
                 let count = u32::from_le_bytes(take(&mut recipe)?);
-                if count > MOST_EXTENTS {
+                if count > MAX_EXTENTS {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
                         "the recipe of the layer is damaged",

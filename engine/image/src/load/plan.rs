@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_model::go_json;
 use shoal_proto::error::Failure;
 
-use super::{Archive, Item, MOST_DOCUMENTS, clean};
+use super::{Archive, Item, MAX_TOTAL_DOCUMENT_BYTES, clean};
 use crate::content::{ContentPin, ContentStore};
 use crate::digest::Digest;
 use crate::document::Document;
@@ -108,22 +108,22 @@ impl Archive {
     ) -> Result<(), Failure> {
         let source = self.source(descriptor);
         let top = source.as_ref().unwrap_or(descriptor);
-        let mut kept = Kept::default();
-        if top.is_attestation() || !self.wants(top) || !self.keep(top, content, 0, &mut kept)? {
+        let mut retained = ManifestContent::default();
+        if top.is_attestation() || !self.wants(top) || !self.keep(top, content, 0, &mut retained)? {
             return Ok(());
         }
         let pins = || {
-            let pins = kept.pins.iter();
+            let pins = retained.pins.iter();
             pins.filter_map(|pin| content.pin(&pin.digest())).collect()
         };
-        let mut others = kept.images.clone();
+        let mut others = retained.images.clone();
         for image in images.iter_mut() {
             let id = Digest::of(&image.config);
             others.remove(&id);
             // Several indexes can list the same image, so its name decides.
             let meant = image.names.iter().find_map(|name| named.get(name));
             let is_meant = meant.is_none_or(|meant| *meant == descriptor.digest);
-            if is_meant && kept.images.contains_key(&id) && image.target.is_none() {
+            if is_meant && retained.images.contains_key(&id) && image.target.is_none() {
                 image.target = Some(top.digest);
                 image.packed = pins();
             }
@@ -163,39 +163,40 @@ impl Archive {
         descriptor: &Descriptor,
         content: &Arc<ContentStore>,
         depth: usize,
-        kept: &mut Kept,
+        retained: &mut ManifestContent,
     ) -> Result<bool, Failure> {
         // An index can list the same manifest many times.
-        if let Some(known) = kept.seen.get(&descriptor.digest) {
+        if let Some(known) = retained.seen.get(&descriptor.digest) {
             return Ok(*known);
         }
-        kept.seen.insert(descriptor.digest, false);
+        retained.seen.insert(descriptor.digest, false);
         let Ok(bytes) = self.blob(descriptor) else {
             return Ok(false);
         };
         // Many indexes can list the same large one.
         let parsed = self.parsed.get() + bytes.len() as u64;
         self.parsed.set(parsed);
-        if parsed > 4 * MOST_DOCUMENTS {
+        if parsed > 4 * MAX_TOTAL_DOCUMENT_BYTES {
             return Err(Failure::invalid(
                 "the indexes of the archive list each other too often",
             ));
         }
         match Node::parse(bytes, &descriptor.media_type) {
             Ok(Node::Manifest { config, layers }) => {
-                let Some(pins) = self.packed_layers(&config, &layers, content, kept.has_platforms)
+                let Some(pins) =
+                    self.packed_layers(&config, &layers, content, retained.has_platforms)
                 else {
                     return Ok(false);
                 };
-                kept.pins.extend(pins);
-                kept.images.insert(config.digest, layers);
+                retained.pins.extend(pins);
+                retained.images.insert(config.digest, layers);
             }
             Ok(Node::Index(children)) if depth < DEEPEST => {
                 let images = children.iter().filter(|child| !child.is_attestation());
-                kept.has_platforms |= self.platform.is_none() && images.count() > 1;
+                retained.has_platforms |= self.platform.is_none() && images.count() > 1;
                 let mut any = false;
                 for child in children.iter().filter(|child| self.wants(child)) {
-                    any |= self.keep(child, content, depth + 1, kept)?;
+                    any |= self.keep(child, content, depth + 1, retained)?;
                 }
                 if !any {
                     return Ok(false);
@@ -203,8 +204,8 @@ impl Archive {
             }
             _ => return Ok(false),
         }
-        kept.pins.push(content.put(bytes)?);
-        kept.seen.insert(descriptor.digest, true);
+        retained.pins.push(content.put(bytes)?);
+        retained.seen.insert(descriptor.digest, true);
         Ok(true)
     }
 
@@ -463,7 +464,7 @@ fn split_by_manifest(
 
 /// Content that an original manifest needs.
 #[derive(Default)]
-struct Kept {
+struct ManifestContent {
     /// Whether an index lists several platforms, which would be lost without their manifests.
     has_platforms: bool,
     /// Documents that have been looked at, and whether they were stored.

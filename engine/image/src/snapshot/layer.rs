@@ -7,7 +7,7 @@ use std::path::Path;
 use shoal_engine_sys::fs::{self, Directory};
 
 use super::diff::{Changed, DELETED};
-use crate::pack::{Kept, Packer};
+use crate::pack::{Packer, XattrFilter};
 use shoal_model::remap::IdMap;
 
 /// Writes the changed files of `upper` to an archive. A deleted file becomes a whiteout.
@@ -20,7 +20,7 @@ pub(super) fn pack(
     map: Option<IdMap>,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    let mut packer = Packer::new(output, Kept::All, map);
+    let mut packer = Packer::new(output, XattrFilter::All, map);
     for change in changes {
         let path = change.path.strip_prefix("/").unwrap_or(&change.path);
         if change.kind == DELETED {

@@ -7,7 +7,7 @@ use super::pax::Records;
 use super::{EntryKind, Tap, TarEntry, TarError, TarReader};
 
 /// Maximum number of parts with content in one file.
-const MOST_EXTENTS: usize = 1 << 18;
+const MAX_EXTENTS: usize = 1 << 18;
 
 impl<R: BufRead, T: Tap> TarReader<R, T> {
     /// Reads the list of the parts of a sparse file that have content. In version 1.0 of the
@@ -92,7 +92,7 @@ impl<R: BufRead, T: Tap> TarReader<R, T> {
                 .ok_or_else(|| self.malformed("a sparse map that ends in the middle"))?;
             self.old_extents(&next[..504], &mut extents)?;
             more = next[504] != 0;
-            if extents.len() > MOST_EXTENTS {
+            if extents.len() > MAX_EXTENTS {
                 return Err(self.malformed("a sparse file in too many pieces"));
             }
         }
@@ -138,7 +138,7 @@ impl<R: BufRead, T: Tap> TarReader<R, T> {
                         numbers.push(number);
                         if numbers.len() == 1 {
                             let count = usize::try_from(number).unwrap_or(usize::MAX);
-                            if count > MOST_EXTENTS {
+                            if count > MAX_EXTENTS {
                                 return Err(self.malformed("a sparse file in too many pieces"));
                             }
                             needed = 1 + 2 * count;

@@ -13,7 +13,7 @@ const REQUEST: [u8; 8] = [8, 0, 0xa4, 0x97, 0x53, 0x68, 0, 0];
 /// Type of an echo reply.
 const REPLY: u8 = 0;
 /// Largest number of packets to read at once, so that a flood cannot keep the reader busy.
-const MOST_PACKETS: usize = 4096;
+const MAX_PACKETS: usize = 4096;
 
 /// A raw socket that never blocks.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl Echo {
             let (length, _) = net::recv(&self.0, &mut packet, RecvFlags::empty()).ok()?;
             Some(sender_of_reply(&packet[..length]))
         };
-        let packets = std::iter::from_fn(receive).take(MOST_PACKETS);
+        let packets = std::iter::from_fn(receive).take(MAX_PACKETS);
         packets.flatten().collect()
     }
 }

@@ -38,7 +38,7 @@ const HALF_CLOSED_INTERVAL: Duration = Duration::from_secs(15);
 /// TCP keep-alive: idle time before the first probe, and interval between probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
-const MOST_THREADS: usize = 8;
+const MAX_THREADS: usize = 8;
 const BUFFER_BYTES: usize = 16 << 10;
 const PIPE_BYTES: usize = 1 << 20;
 
@@ -46,7 +46,7 @@ const PIPE_BYTES: usize = 1 << 20;
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     Builder::new_multi_thread()
-        .worker_threads(processors.min(MOST_THREADS))
+        .worker_threads(processors.min(MAX_THREADS))
         .thread_name("relay")
         .enable_all()
         .build()
@@ -213,7 +213,7 @@ impl Pipe {
         }
 
         let mut spares = SPARE_PIPES.lock();
-        if spares.len() < MOST_THREADS {
+        if spares.len() < MAX_THREADS {
             spares.push(self);
         }
         Ok(())

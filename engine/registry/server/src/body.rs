@@ -14,10 +14,10 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 /// Maximum number of bytes that the registry reads without a use for them.
-const MOST: usize = 256 << 20;
+const MAX_DRAINED_BYTES: usize = 256 << 20;
 
 /// Time limit for reading them.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a request. Dropping the value lets the client finish and read the answer.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Drop for RequestBody {
             return;
         }
         if let (Some(body), Ok(runtime)) = (self.body.take(), Handle::try_current()) {
-            runtime.spawn(timeout(PATIENCE, read_rest(body)));
+            runtime.spawn(timeout(DRAIN_TIMEOUT, read_rest(body)));
         }
     }
 }
@@ -79,7 +79,7 @@ async fn read_rest(mut body: Incoming) {
     let mut read = 0;
     while let Some(Ok(frame)) = body.frame().await {
         read += frame.data_ref().map_or(0, Bytes::len);
-        if read > MOST {
+        if read > MAX_DRAINED_BYTES {
             return;
         }
     }

@@ -35,7 +35,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 const REST: Duration = Duration::from_secs(5);
 
 /// Time that a client waits until its blob begins to arrive.
-const PATIENCE: Duration = Duration::from_secs(30);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause before the store is asked again for a blob that has not begun to arrive.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -385,7 +385,7 @@ async fn arriving(
     mut loading: Option<tokio::task::JoinHandle<Result<(), Refusal>>>,
 ) -> Result<ByteStream, Refusal> {
     let permit = Arc::clone(&shared.transfers).acquire_owned().await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + FIRST_BYTE_TIMEOUT;
     while Instant::now() < deadline {
         let is_loading = cache.loading().contains(digest);
         if let Some((_, bytes)) = shared.content.stream_arriving(digest, part.clone()) {

@@ -38,7 +38,7 @@ const CUT: &str = "BLOB_UPLOAD_INVALID";
 const QUEUE: usize = 16;
 
 /// Maximum number of unfinished uploads. Each has an open file, and a process can usually have 1,024.
-const MOST: usize = 500;
+const MAX_UPLOADS: usize = 500;
 
 /// Header with the id of an upload, which old clients expect.
 const UPLOAD_ID: HeaderName = HeaderName::from_static("docker-upload-uuid");
@@ -106,7 +106,7 @@ impl Uploads {
             received,
         };
         let mut uploads = self.lock();
-        if uploads.len() >= MOST {
+        if uploads.len() >= MAX_UPLOADS {
             let text = "too many unfinished uploads";
             let status = StatusCode::TOO_MANY_REQUESTS;
             return Err(Refusal::new(status, "TOOMANYREQUESTS", text));

@@ -20,7 +20,7 @@ const OFFER_LIFE: Duration = Duration::from_secs(3600);
 
 /// Time that a request waits while this node looks for the image or packs it. The other node then asks
 /// again.
-const PATIENCE: Duration = Duration::from_secs(15);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An image with the content that this node has or is loading.
 #[derive(Debug, Default)]
@@ -209,7 +209,7 @@ impl Offers {
         // turn. If it made that node wait for its search, each would wait for the other.
         let is_holder = images.can_offer(&reference.to_string());
         let known = stage.wait_for(|stage| is_holder || !matches!(stage, Stage::Sought));
-        let stage = match timeout(PATIENCE, known).await {
+        let stage = match timeout(OFFER_TIMEOUT, known).await {
             Ok(Ok(stage)) => stage.clone(),
             // The search has failed.
             Ok(Err(_)) => return Answer::NotOffered,
@@ -220,7 +220,7 @@ impl Offers {
         }
 
         // The packing continues if the client does not wait for it.
-        let Ok(packing) = timeout(PATIENCE, packing.lock_owned()).await else {
+        let Ok(packing) = timeout(OFFER_TIMEOUT, packing.lock_owned()).await else {
             return Answer::Later;
         };
         let images = images.clone();
@@ -228,7 +228,7 @@ impl Offers {
             let _packing = packing;
             stored(&images, &reference)
         });
-        match timeout(PATIENCE, packed).await {
+        match timeout(OFFER_TIMEOUT, packed).await {
             Ok(Ok(Ok(contents))) => Answer::Known(Arc::new(contents)),
             Ok(Ok(Err(failure))) if failure.kind == ErrorKind::NotFound => Answer::NotOffered,
             Ok(Ok(Err(failure))) => {

@@ -70,9 +70,9 @@ pub(crate) async fn serve(
     }
 }
 
-/// What a request asks for.
+/// The content that a request names.
 #[derive(Debug, PartialEq, Eq)]
-enum Wish {
+enum Resource {
     /// A manifest. `None` stands for the one that the image's reference points to.
     Manifest(Option<Digest>),
     Blob(Digest),
@@ -80,12 +80,12 @@ enum Wish {
 
 /// Reads the path `/v2/NAME/manifests/REFERENCE` or `/v2/NAME/blobs/DIGEST`, and the image in the
 /// query.
-fn read_wish(uri: &Uri) -> Option<(Reference, Wish)> {
+fn parse_resource(uri: &Uri) -> Option<(Reference, Resource)> {
     let mut parts = uri.path().strip_prefix("/v2/")?.rsplitn(3, '/');
     let (last, kind, _) = (parts.next()?, parts.next()?, parts.next()?);
-    let wish = match (kind, last.parse::<Digest>()) {
-        ("manifests", digest) => Wish::Manifest(digest.ok()),
-        ("blobs", Ok(digest)) => Wish::Blob(digest),
+    let resource = match (kind, last.parse::<Digest>()) {
+        ("manifests", digest) => Resource::Manifest(digest.ok()),
+        ("blobs", Ok(digest)) => Resource::Blob(digest),
         _ => return None,
     };
     let url = Url::parse("https://node/")
@@ -93,7 +93,7 @@ fn read_wish(uri: &Uri) -> Option<(Reference, Wish)> {
         .join(&uri.to_string())
         .ok()?;
     let (_, image) = url.query_pairs().find(|(key, _)| key == IMAGE)?;
-    Some((Reference::parse(&image).ok()?, wish))
+    Some((Reference::parse(&image).ok()?, resource))
 }
 
 async fn answer(
@@ -106,7 +106,7 @@ async fn answer(
     }
 
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let Some((image, wish)) = read_wish(request.uri()).filter(|_| is_read) else {
+    let Some((image, resource)) = parse_resource(request.uri()).filter(|_| is_read) else {
         return refusal(StatusCode::NOT_FOUND, "UNSUPPORTED", "unknown request");
     };
     let offered = match permitted(shared, guard, &image).await {
@@ -122,9 +122,9 @@ async fn answer(
         }
         Answer::NotOffered => return not_offered(&image, ""),
     };
-    let mut response = match wish {
-        Wish::Manifest(digest) => manifest(&contents, digest.as_ref()),
-        Wish::Blob(digest) => blob(shared, &contents, digest, request.headers())
+    let mut response = match resource {
+        Resource::Manifest(digest) => manifest(&contents, digest.as_ref()),
+        Resource::Blob(digest) => blob(shared, &contents, digest, request.headers())
             .await
             .unwrap_or_else(|failure| {
                 let status = StatusCode::INTERNAL_SERVER_ERROR;
@@ -288,21 +288,21 @@ mod tests {
         for (uri, expected) in [
             (
                 format!("/v2/team/app/manifests/1?{image}"),
-                Some((app.clone(), Wish::Manifest(None))),
+                Some((app.clone(), Resource::Manifest(None))),
             ),
             (
                 format!("/v2/team/app/manifests/{digest}?a=b&{image}"),
-                Some((app.clone(), Wish::Manifest(Some(digest)))),
+                Some((app.clone(), Resource::Manifest(Some(digest)))),
             ),
             (
                 format!("/v2/team/app/blobs/{digest}?{image}"),
-                Some((app.clone(), Wish::Blob(digest))),
+                Some((app.clone(), Resource::Blob(digest))),
             ),
             (format!("/v2/team/app/blobs/{digest}"), None),
             (format!("/v2/team/app/tags/list?{image}"), None),
             ("/v2/".to_owned(), None),
         ] {
-            assert_eq!(read_wish(&uri.parse().unwrap()), expected, "{uri}");
+            assert_eq!(parse_resource(&uri.parse().unwrap()), expected, "{uri}");
         }
     }
 }

@@ -15,7 +15,7 @@ use shoal_registry::{Credentials, PullRequest, PushRequest, Registry, RegistryOp
 use super::server::TestLayer;
 
 /// Number of times that a test looks whether the threads of a stopped pull have ended.
-const PATIENCE: u32 = 3_000;
+const MAX_POLLS: u32 = 3_000;
 
 pub(crate) struct Node {
     pub(crate) host: tempfile::TempDir,
@@ -67,7 +67,7 @@ impl Node {
         let layers = Arc::downgrade(images.layers());
         drop((images, registry));
         // The threads of a stopped pull would go on writing to the files.
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_POLLS {
             if content.strong_count() + layers.strong_count() == 0 {
                 break;
             }
@@ -121,7 +121,7 @@ impl Node {
             let paths = ["blobs/sha256", "partial", "layers", "staging"];
             paths.map(|path| (path, self.count(path)))
         };
-        for _ in 0..PATIENCE {
+        for _ in 0..MAX_POLLS {
             if left().iter().all(|(_, count)| *count == 0) {
                 return;
             }

@@ -76,7 +76,7 @@ pub(super) fn run(
         }
     };
 
-    let created = Message::Created(std::process::id(), Some(watch.took));
+    let created = Message::Created(std::process::id(), Some(watch.timings));
     let sent = created.send(&pipes.messages);
     // An error means that the shim has died or has abandoned the container.
     if sent.and_then(|()| pipes.wait()).is_err() {
@@ -110,10 +110,10 @@ fn build(
     // This process still holds file descriptors of the host. Processes that share a namespace with
     // this process must not be able to trace it and take the descriptors.
     process::hide_from_tracers().map_err(|error| cannot("prevent tracing", &error))?;
-    watch.took.specification_ns = watch.lap();
+    watch.timings.specification_ns = watch.lap();
 
     enter_cgroup(config, linux)?;
-    watch.took.cgroup_ns = watch.lap();
+    watch.timings.cgroup_ns = watch.lap();
 
     let console = match &streams {
         ChildStreams::Terminal { console_socket } => Some(connect_console(console_socket)?),
@@ -142,7 +142,7 @@ fn build(
     root.enter(linux)
         .map_err(|error| cannot("enter the root file system", &error))?;
     drop(root);
-    watch.took.mounts_ns = watch.lap();
+    watch.timings.mounts_ns = watch.lap();
 
     let inside =
         Directory::open(Path::new("/")).map_err(|error| cannot("open the root", &error))?;
@@ -160,7 +160,7 @@ fn build(
     }
     become_user(&inside, oci)?;
     launch.find()?;
-    watch.took.user_ns = watch.lap();
+    watch.timings.user_ns = watch.lap();
     Ok(launch)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::shim::protocol::Took;
+use crate::shim::protocol::CreateTimings;
 
 /// Returns the time of the monotonic clock. All processes of a time namespace see the same clock,
 /// and nobody can set it.
@@ -23,7 +23,7 @@ pub(super) struct Watch {
     last: Duration,
     /// Duration of the current step up to the last pause.
     before: Duration,
-    pub(super) took: Took,
+    pub(super) timings: CreateTimings,
 }
 
 impl Watch {
@@ -32,9 +32,9 @@ impl Watch {
         let mut watch = Self {
             last: forked_at,
             before: Duration::ZERO,
-            took: Took::default(),
+            timings: CreateTimings::default(),
         };
-        watch.took.clone_ns = watch.lap();
+        watch.timings.clone_ns = watch.lap();
         watch
     }
 
@@ -74,7 +74,7 @@ mod tests {
         let mut watch = Watch {
             last: seconds(10),
             before: Duration::ZERO,
-            took: Took::default(),
+            timings: CreateTimings::default(),
         };
         assert_eq!(watch.lap_at(seconds(12)), 2_000_000_000);
 

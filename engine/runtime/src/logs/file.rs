@@ -9,7 +9,7 @@
 //! - A reader holds a shared lock ([`lock_for_reading`]) on the files that it has not finished. The writer
 //!   deletes and compresses only files without a lock, so a reader that follows the log misses nothing,
 //!   however often the log is rotated meanwhile. But the container never waits for a reader, and a reader
-//!   must not fill the disk. So at most [`MOST_KEPT_BYTES`] stay beyond `max-file`, or one file.
+//!   must not fill the disk. So at most [`MAX_KEPT_BYTES`] stay beyond `max-file`, or one file.
 //! - Each file has a number ([`sequence`]) that is one higher than that of the file before. By these
 //!   numbers a reader that was too slow notices that lines are missing.
 //! - If a full disk interrupts a write, the next write begins with the missing bytes. So only the
@@ -33,9 +33,9 @@ use crate::shim::config::LogFile;
 const COMPRESSION_NICENESS: i32 = 10;
 
 /// Maximum size of the files that are kept beyond `max-file` for readers.
-const MOST_KEPT_BYTES: u64 = 64 << 20;
+const MAX_KEPT_BYTES: u64 = 64 << 20;
 /// Maximum number of these files. Each rotation renames all of them.
-const MOST_KEPT_FILES: u64 = 100;
+const MAX_KEPT_FILES: u64 = 100;
 /// Extended attribute with the number of a log file in the order of writing.
 const SEQUENCE: &str = "user.shoal.sequence";
 
@@ -193,7 +193,7 @@ impl RotatedFile {
     /// Deletes the files beyond `max_file`, the oldest first, up to a file that a reader still needs.
     fn delete_oldest(&mut self) -> io::Result<()> {
         let size = self.options.max_size_bytes.unwrap_or_default().max(1);
-        let most = (MOST_KEPT_BYTES / size).clamp(1, MOST_KEPT_FILES);
+        let most = (MAX_KEPT_BYTES / size).clamp(1, MAX_KEPT_FILES);
         while self.kept > 0 {
             let number = self.options.max_file.max(1) + self.kept - 1;
             let may_stay = u64::from(self.kept) <= most;
@@ -467,7 +467,7 @@ mod tests {
         fill(&mut log);
         let reader = File::open(log.path()).unwrap();
         lock_for_reading(&reader).unwrap();
-        let most = usize::try_from(MOST_KEPT_FILES).unwrap() + 2;
+        let most = usize::try_from(MAX_KEPT_FILES).unwrap() + 2;
         for _ in 0..2 * most {
             fill(&mut log);
             assert!(files(folder.path()).len() <= most);

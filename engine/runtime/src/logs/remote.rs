@@ -33,7 +33,7 @@ const FINISH_TIMEOUT_SECONDS: i64 = 8;
 /// The same time for a service that has taken nothing since its connection broke.
 const AWAY_TIMEOUT_SECONDS: i64 = 2;
 /// A message takes at most so many times the memory that it counts for in non-blocking mode.
-const MOST_OVERHEAD: usize = 16;
+const MAX_OVERHEAD: usize = 16;
 const RETRY: Duration = Duration::from_secs(1);
 /// Time limit for a later TCP connection. The kernel's own attempts would soon be a minute apart.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -180,7 +180,7 @@ impl Remote {
                 .message
                 .bytes
                 .len()
-                .max(message.len().div_ceil(MOST_OVERHEAD)),
+                .max(message.len().div_ceil(MAX_OVERHEAD)),
         };
         let fits = self.queue.is_empty() || self.queued_bytes + size <= self.limit();
         // In blocking mode, the message is queued even if the queue is full. The caller checks

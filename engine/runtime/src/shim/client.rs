@@ -37,7 +37,7 @@ use super::config::{
     ShimState,
 };
 use super::protocol::{
-    self, FailureKind, FrameKind, Request, Response, RuntimeFailure, ShimStatus, Took,
+    self, CreateTimings, FailureKind, FrameKind, Request, Response, RuntimeFailure, ShimStatus,
 };
 use super::zygote::Zygote;
 use crate::spec::BuiltSpec;
@@ -127,7 +127,7 @@ pub struct Shim {
     /// cancelled request may still arrive on the old one.
     control: Arc<Mutex<Option<Connection>>>,
     pid: u32,
-    took: Option<Took>,
+    timings: Option<CreateTimings>,
 }
 
 impl Shim {
@@ -198,11 +198,11 @@ impl Shim {
             .map_err(spawned)?;
         let mut connection = Connection::new(ours, dir);
         match connection.response_unless(given_up).await? {
-            Response::Created { pid, took } => Ok(Self {
+            Response::Created { pid, timings } => Ok(Self {
                 dir: Arc::new(dir.to_owned()),
                 control: Arc::new(Mutex::new(Some(connection))),
                 pid,
-                took,
+                timings,
             }),
             other => Err(unexpected(dir, other)),
         }
@@ -220,7 +220,7 @@ impl Shim {
             dir: Arc::new(dir.to_owned()),
             control: Arc::new(Mutex::new(Some(connection))),
             pid: status.pid,
-            took: None,
+            timings: None,
         })
     }
 
@@ -236,8 +236,8 @@ impl Shim {
 
     /// Returns the duration of each step of the container's creation. Returns `None` for a shim
     /// found by [`Shim::connect`].
-    pub fn took(&self) -> Option<Took> {
-        self.took
+    pub fn timings(&self) -> Option<CreateTimings> {
+        self.timings
     }
 
     /// Starts the program of the created container, and returns once the program was executed. For

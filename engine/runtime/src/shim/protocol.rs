@@ -144,7 +144,8 @@ pub enum Response {
         pid: u32,
         /// Duration of each step of the creation, if the runtime measured it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        took: Option<Took>,
+        #[serde(rename = "took")]
+        timings: Option<CreateTimings>,
     },
     Status(ShimStatus),
     /// The process has exited.
@@ -155,7 +156,7 @@ pub enum Response {
 
 /// Duration of each step of a container's creation, in nanoseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Took {
+pub struct CreateTimings {
     /// Time for creating the init process in its new namespaces.
     pub clone_ns: u64,
     /// Time for reading the OCI specification.

@@ -157,10 +157,10 @@ impl Server {
             if let Some(pid) = created.pid {
                 self.record_init(pid)?;
             }
-            Ok((created.pid.unwrap_or(0), created.took))
+            Ok((created.pid.unwrap_or(0), created.timings))
         });
         let answer = match created {
-            Ok((pid, took)) => Response::Created { pid, took },
+            Ok((pid, timings)) => Response::Created { pid, timings },
             Err(failure) => {
                 if let Err(cleanup) = self.runtime.delete() {
                     say(&format!(

@@ -6,7 +6,7 @@ use shoal_runtime::logs::remote::Buffer;
 use shoal_runtime::shim::client::{AttachEvent, AttachOptions};
 use shoal_runtime::shim::config::{LogFile, LogSink, WindowSize};
 
-use super::sandbox::{Backend, Sandbox, patience, read_all};
+use super::sandbox::{Backend, Sandbox, read_all, scaled_timeout};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     (
@@ -163,7 +163,7 @@ fn a_stuck_client_does_not_stop_the_container(backend: Backend) {
     sandbox.wait_for(async {
         let stuck = running.shim.attach(AttachOptions::default()).await.unwrap();
         running.shim.start().await.unwrap();
-        let exit = tokio::time::timeout(patience(20), running.shim.wait())
+        let exit = tokio::time::timeout(scaled_timeout(20), running.shim.wait())
             .await
             .expect("it ends")
             .unwrap();

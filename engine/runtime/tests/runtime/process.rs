@@ -302,12 +302,15 @@ fn a_container_in_a_user_namespace_can_have_its_own_clocks(backend: Backend) {
     );
     shoal_engine_sys::netns::unbind(&place).unwrap();
     let running = created.unwrap();
-    let took = running.shim.took().unwrap();
-    let total_ns =
-        took.clone_ns + took.specification_ns + took.cgroup_ns + took.mounts_ns + took.user_ns;
+    let timings = running.shim.timings().unwrap();
+    let total_ns = timings.clone_ns
+        + timings.specification_ns
+        + timings.cgroup_ns
+        + timings.mounts_ns
+        + timings.user_ns;
     assert!(
         total_ns < 900_000_000_000,
-        "the offset between the clocks was counted as time: {took:?}"
+        "the offset between the clocks was counted as time: {timings:?}"
     );
     let outcome = sandbox.finish(&running);
     let lines: Vec<&str> = outcome.stdout.lines().map(str::trim).collect();

@@ -302,15 +302,15 @@ pub(crate) fn cgroup_directory(cgroup: &str, controller: &str) -> PathBuf {
 
 /// Returns a deadline of `seconds`, multiplied by the number in `SHOAL_TEST_PATIENCE`, which slow
 /// machines set.
-pub(crate) fn patience(seconds: u64) -> Duration {
+pub(crate) fn scaled_timeout(seconds: u64) -> Duration {
     let factor = std::env::var("SHOAL_TEST_PATIENCE").map_or(1, |factor| factor.parse().unwrap());
     Duration::from_secs(seconds * factor)
 }
 
-/// Waits until `condition` returns true. Panics after ten seconds, times the patience; `what` names
+/// Waits until `condition` returns true. Panics after ten seconds, scaled for slow hosts; `what` names
 /// the condition.
 pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + patience(10);
+    let deadline = tokio::time::Instant::now() + scaled_timeout(10);
     while !condition() {
         assert!(tokio::time::Instant::now() < deadline, "never: {what}");
         std::thread::park_timeout(Duration::from_millis(10));

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_proto::control::AttachmentWish;
+use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::super::files;
@@ -68,7 +68,7 @@ async fn attach_by_name(
     let Some(cluster) = inner.cluster.networks().await else {
         return Ok(None);
     };
-    let request = AttachmentWish {
+    let request = AttachmentSpec {
         network: name.to_owned(),
         container_id: record.id.clone(),
         name: record.name.clone(),
@@ -122,7 +122,7 @@ fn request(
     record: &Record,
     name: &str,
     settings: &EndpointSettings,
-) -> Result<AttachmentWish, Failure> {
+) -> Result<AttachmentSpec, Failure> {
     // Other nodes derive the MAC address of an endpoint from its IP address, so users cannot choose
     // the MAC address. Tools that recreate a container only copy the one that it had.
     let is_chosen = |mac: &String| !mac.is_empty() && !mac.starts_with("02:42:");
@@ -138,7 +138,7 @@ fn request(
     if !hostname.is_empty() && !options.aliases.contains(hostname) {
         options.aliases.push(hostname.clone());
     }
-    Ok(AttachmentWish {
+    Ok(AttachmentSpec {
         network: overlay_id(record, name).unwrap_or(name).to_owned(),
         container_id: record.id.clone(),
         name: record.name.clone(),

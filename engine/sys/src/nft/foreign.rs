@@ -31,7 +31,7 @@ const IPV4: u8 = 2;
 const FAMILIES: [u8; 2] = [INET, IPV4];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
+struct ChainRef {
     family: u8,
     table: String,
     chain: String,
@@ -48,7 +48,7 @@ struct Listed {
 /// The position of Shoal's rules in a chain that refuses packets by default.
 #[derive(Debug)]
 struct Position {
-    chain: Found,
+    chain: ChainRef,
     /// Handle of the first rule of the chain's ending; `None` if only the policy refuses packets.
     before: Option<u64>,
 }
@@ -180,7 +180,7 @@ fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usi
 /// position if the chain needs them.
 fn accept_in_chain(
     table: &mut Table,
-    (found, drops): (Found, bool),
+    (found, drops): (ChainRef, bool),
     links: &BTreeSet<String>,
     wanted: &BTreeSet<String>,
 ) -> Result<(usize, Option<Position>), NetlinkError> {
@@ -195,7 +195,7 @@ fn accept_in_chain(
         let chain = chain.to_owned();
         let rules = rules_of(
             table.socket(),
-            &Found {
+            &ChainRef {
                 chain,
                 ..found.clone()
             },
@@ -329,7 +329,7 @@ fn be32(value: &[u8]) -> u32 {
 }
 
 /// Returns the chains for forwarded packets, each with the information whether its policy drops them.
-fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(Found, bool)>, NetlinkError> {
+fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(ChainRef, bool)>, NetlinkError> {
     let mut chains = BTreeSet::new();
     for family in FAMILIES {
         for answer in socket.dump(&message(
@@ -348,7 +348,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(Found, bool)>,
             let policy = find(5).map(be32);
             if number == Some(HOOK_FORWARD) {
                 let text = |kind| find(kind).map(text_of).unwrap_or_default();
-                let chain = Found {
+                let chain = ChainRef {
                     family,
                     table: text(1),
                     chain: text(3),
@@ -362,7 +362,7 @@ fn forward_chains(socket: &mut NetlinkSocket) -> Result<BTreeSet<(Found, bool)>,
 }
 
 /// Returns the rules of a chain in their order.
-fn rules_of(socket: &mut NetlinkSocket, found: &Found) -> Result<Vec<Listed>, NetlinkError> {
+fn rules_of(socket: &mut NetlinkSocket, found: &ChainRef) -> Result<Vec<Listed>, NetlinkError> {
     let request = message(
         found.family,
         wire::GETRULE,
@@ -399,7 +399,7 @@ fn attribute(data: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(data).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
-fn remove_rule(found: &Found, handle: u64) -> Request {
+fn remove_rule(found: &ChainRef, handle: u64) -> Request {
     message(
         found.family,
         wire::DELRULE,

@@ -14,7 +14,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
-use shoal_proto::control::AttachmentWish;
+use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{AttachmentId, IdSource, NodeId};
 use shoal_proto::object::{Attachment, Network};
@@ -27,25 +27,25 @@ use crate::store::Store;
 pub(super) fn attach(
     store: &Store,
     node: NodeId,
-    wish: &AttachmentWish,
+    spec: &AttachmentSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
     if store.node(node).is_none() {
         return Err(Failure::not_found(format!("node {node} not found")));
     }
 
-    check(wish)?;
-    let network = find(store, &wish.network)?;
-    let known = store.attachment_of(node, network.id, &wish.container_id);
+    check(spec)?;
+    let network = find(store, &spec.network)?;
+    let known = store.attachment_of(node, network.id, &spec.container_id);
     let attachment = Attachment {
         id: known.map_or_else(|| AttachmentId::generate(ids), |known| known.id),
         meta: known.map(|known| known.meta).unwrap_or_default(),
         node_id: node,
         network: network.id,
-        container_id: wish.container_id.clone(),
-        name: wish.name.clone(),
-        aliases: wish.aliases.clone(),
-        addr: address(store, network, wish, known.map(|known| known.addr.addr()))?,
+        container_id: spec.container_id.clone(),
+        name: spec.name.clone(),
+        aliases: spec.aliases.clone(),
+        addr: address(store, network, spec, known.map(|known| known.addr.addr()))?,
     };
     let reply = Reply::Attachment(attachment.id);
     Ok(match known {
@@ -78,20 +78,20 @@ pub(super) fn detach(store: &Store, node: NodeId, ids: &[AttachmentId]) -> Plann
 /// Longest id or name, in bytes.
 const LONGEST: usize = 255;
 /// Largest number of aliases of one container on one network.
-const MOST_ALIASES: usize = 64;
+const MAX_ALIASES: usize = 64;
 
 /// Checks the number and the length of the texts in a request, because the store keeps them
 /// unchanged.
-fn check(wish: &AttachmentWish) -> Result<(), Failure> {
-    let texts = [&wish.container_id, &wish.name]
+fn check(spec: &AttachmentSpec) -> Result<(), Failure> {
+    let texts = [&spec.container_id, &spec.name]
         .into_iter()
-        .chain(&wish.aliases);
-    if wish.container_id.is_empty()
-        || wish.aliases.len() > MOST_ALIASES
+        .chain(&spec.aliases);
+    if spec.container_id.is_empty()
+        || spec.aliases.len() > MAX_ALIASES
         || texts.into_iter().any(|t| t.len() > LONGEST)
     {
         return Err(Failure::invalid(format!(
-            "a container on a network needs an id, and can have at most {MOST_ALIASES} aliases; \
+            "a container on a network needs an id, and can have at most {MAX_ALIASES} aliases; \
              ids, names and aliases can have at most {LONGEST} bytes"
         )));
     }
@@ -124,7 +124,7 @@ fn find<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Network>, Failure> {
 fn address(
     store: &Store,
     network: &Network,
-    wish: &AttachmentWish,
+    spec: &AttachmentSpec,
     now: Option<Ipv4Addr>,
 ) -> Result<Ipv4Net, Failure> {
     let name = &network.spec.name;
@@ -139,7 +139,7 @@ fn address(
             && addr != allocation.subnet.broadcast()
     };
     let is_free = |addr: Ipv4Addr| is_usable(addr) && !store.is_address_taken(network.id, addr);
-    let addr = match (wish.addr, now) {
+    let addr = match (spec.addr, now) {
         (Some(wanted), Some(now)) if wanted == now => now,
         (Some(wanted), _) if !is_usable(wanted) => {
             let subnet = allocation.subnet;
@@ -154,7 +154,7 @@ fn address(
         }
         (Some(wanted), _) => wanted,
         (None, Some(now)) => now,
-        (None, None) => match wish.last_addr.filter(|last| is_free(*last)) {
+        (None, None) => match spec.last_addr.filter(|last| is_free(*last)) {
             Some(last) => last,
             None => free_address(store, store, network).map_err(Failure::conflict)?,
         },

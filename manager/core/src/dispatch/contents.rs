@@ -12,7 +12,7 @@ use crate::store::Store;
 
 /// Number of updates without a new session after which the encoded contents are dropped. Nodes connect
 /// at the same time after a manager has started or failed; later, the memory would be wasted.
-const PATIENCE: u32 = 1_000;
+const MAX_IDLE_UPDATES: u32 = 1_000;
 
 /// The contents of the networks that nodes needed recently.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Contents {
     /// Stores the changed items of a network, and returns them for messages.
     pub(super) fn update(&mut self, id: NetworkId, changed: Items) -> Shared {
         self.updates += 1;
-        if self.updates > PATIENCE {
+        if self.updates > MAX_IDLE_UPDATES {
             self.clear();
         }
 

@@ -5,9 +5,9 @@ use shoal_proto::codec;
 use crate::change::Change;
 
 /// Largest number of changes in one entry. Swarm limits its transactions to 200.
-const MOST_CHANGES: usize = 2_000;
+const MAX_CHANGES: usize = 2_000;
 /// Largest size of one entry in bytes.
-const MOST_BYTES: usize = 3 << 19;
+const MAX_BYTES: usize = 3 << 19;
 
 /// Returns the size of a change in the log in bytes: exact for whole objects, and a generous
 /// estimate for other changes.
@@ -42,7 +42,7 @@ pub(super) fn cut(changes: Vec<Change>) -> Vec<Vec<Change>> {
     let mut bytes = 0;
     for change in changes {
         let size = size(&change);
-        if !batch.is_empty() && (batch.len() >= MOST_CHANGES || bytes + size > MOST_BYTES) {
+        if !batch.is_empty() && (batch.len() >= MAX_CHANGES || bytes + size > MAX_BYTES) {
             batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }

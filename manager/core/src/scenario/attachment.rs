@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet, EndpointOwner};
-use shoal_proto::control::{AttachmentWish, ControlRequest};
+use shoal_proto::control::{AttachmentSpec, ControlRequest};
 use shoal_proto::error::ErrorKind;
 use shoal_proto::id::{AttachmentId, NetworkId, NodeId};
 use shoal_proto::object::{Attachment, NodeState};
@@ -32,8 +32,8 @@ fn addr(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 5, 0, last)
 }
 
-fn at(last: u8, container: &str) -> AttachmentWish {
-    AttachmentWish {
+fn at(last: u8, container: &str) -> AttachmentSpec {
+    AttachmentSpec {
         addr: Some(addr(last)),
         ..joining("app", container)
     }
@@ -48,7 +48,7 @@ fn an_attachment_is_made_once_and_keeps_its_address_whoever_leads() {
         (app, "10.5.0.2/29".to_owned())
     );
     world.fail_over();
-    let renamed = AttachmentWish {
+    let renamed = AttachmentSpec {
         aliases: vec!["db".into()],
         ..joining(&app.to_string(), "c")
     };
@@ -88,13 +88,13 @@ fn addresses_are_given_as_asked_for_and_never_twice() {
         ErrorKind::Conflict
     );
     for outside in [Ipv4Addr::new(10, 6, 0, 2), addr(0), addr(7)] {
-        let wish = AttachmentWish {
+        let spec = AttachmentSpec {
             addr: Some(outside),
             ..joining("app", "b")
         };
         assert_eq!(
             world
-                .attach(2, wish)
+                .attach(2, spec)
                 .expect_err("not an address of it")
                 .kind,
             ErrorKind::InvalidArgument
@@ -102,7 +102,7 @@ fn addresses_are_given_as_asked_for_and_never_twice() {
     }
 
     // The container gets its last address again if it is free, else another one.
-    let last = AttachmentWish {
+    let last = AttachmentSpec {
         last_addr: Some(addr(4)),
         ..joining("app", "b")
     };
@@ -110,7 +110,7 @@ fn addresses_are_given_as_asked_for_and_never_twice() {
         world.attach(2, last.clone()).expect("free").addr.addr(),
         addr(4)
     );
-    let other = AttachmentWish {
+    let other = AttachmentSpec {
         container_id: "d".into(),
         ..last
     };
@@ -154,13 +154,13 @@ fn what_cannot_be_attached_to_is_refused_in_words() {
         );
     }
 
-    let many = AttachmentWish {
+    let many = AttachmentSpec {
         aliases: vec!["a".into(); 65],
         ..joining("app", "c")
     };
-    for wish in [many, joining("app", &"c".repeat(256)), joining("app", "")] {
+    for spec in [many, joining("app", &"c".repeat(256)), joining("app", "")] {
         assert_eq!(
-            world.attach(1, wish).expect_err("out of bounds").kind,
+            world.attach(1, spec).expect_err("out of bounds").kind,
             ErrorKind::InvalidArgument
         );
     }
@@ -292,7 +292,7 @@ fn a_node_is_told_of_its_attachments_and_of_the_others_on_its_networks() {
     let near = world
         .attach(
             1,
-            AttachmentWish {
+            AttachmentSpec {
                 aliases: vec!["db".into()],
                 ..joining("app", "c")
             },
@@ -351,11 +351,11 @@ fn a_node_is_told_of_its_attachments_and_of_the_others_on_its_networks() {
 #[test]
 fn aliases_lead_only_to_containers_on_nodes_that_are_up() {
     let (mut world, _) = world();
-    let wish = AttachmentWish {
+    let spec = AttachmentSpec {
         aliases: vec!["db".into()],
         ..joining("app", "c")
     };
-    world.attach(1, wish).expect("attached");
+    world.attach(1, spec).expect("attached");
     world.attach(2, joining("app", "d")).expect("attached");
     let mut hub = Hub::new(world.store.clone());
     drop(hub.attach(NodeId::from_bits(2)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use shoal_proto::control::{AttachmentWish, ControlRequest};
+use shoal_proto::control::{AttachmentSpec, ControlRequest};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{
@@ -241,13 +241,13 @@ impl Story {
     }
 
     fn attach(&mut self, node: u128, container: u8) {
-        let wish = AttachmentWish {
+        let spec = AttachmentSpec {
             last_addr: Some(Ipv4Addr::new(10, 77, 0, 2 + container)),
             ..joining("tiny", &format!("c{container}"))
         };
 
         // The request may fail because the node does not exist or no address is free.
-        let _ = self.world.attach(node, wish);
+        let _ = self.world.attach(node, spec);
     }
 
     fn detach(&mut self, node: u128, container: u8) {
@@ -576,9 +576,9 @@ proptest! {
 
 /// A service for the scheduler test: replicas, memory in GiB, constraint, maximum per node, host
 /// port.
-type Wish = (u8, u8, Option<u8>, u8, Option<u8>);
+type Workload = (u8, u8, Option<u8>, u8, Option<u8>);
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn workload() -> impl Strategy<Value = Workload> {
     (
         0..12u8,
         0..5u8,
@@ -588,7 +588,10 @@ fn wish() -> impl Strategy<Value = Wish> {
     )
 }
 
-fn wished(number: usize, (replicas, memory, label, most, host_port): Wish) -> ServiceSpec {
+fn workload_spec(
+    number: usize,
+    (replicas, memory, label, most, host_port): Workload,
+) -> ServiceSpec {
     let mut spec = with_task(
         replicated(&format!("s{number}"), u64::from(replicas)),
         |task| {
@@ -629,15 +632,15 @@ proptest! {
     #[test]
     fn placement_is_sound_and_complete(
         labels in prop::collection::vec(0..3u8, 0..6),
-        wishes in prop::collection::vec(wish(), 0..8),
+        workloads in prop::collection::vec(workload(), 0..8),
     ) {
         let mut world = World::new(labels.len() as u128);
         for (index, label) in labels.iter().enumerate() {
             world.label(index as u128 + 1, "l", &label.to_string());
         }
 
-        for (number, wish) in wishes.iter().enumerate() {
-            world.create(wished(number, *wish));
+        for (number, workload) in workloads.iter().enumerate() {
+            world.create(workload_spec(number, *workload));
         }
 
         world.run();

@@ -19,7 +19,7 @@ use crate::scheduler::is_spread_descriptor;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
 
 /// Largest number of slots in one service.
-const MOST_REPLICAS: u64 = 1_000_000;
+const MAX_REPLICAS: u64 = 1_000_000;
 /// Longest duration in a spec; longer ones are mistakes.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -44,10 +44,10 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
     size("service", spec)?;
     dns_name(&spec.name)?;
     if let ServiceMode::Replicated { replicas } = spec.mode
-        && replicas > MOST_REPLICAS
+        && replicas > MAX_REPLICAS
     {
         return Err(Failure::invalid(format!(
-            "replicas must be at most {MOST_REPLICAS}, not {replicas}"
+            "replicas must be at most {MAX_REPLICAS}, not {replicas}"
         )));
     }
 

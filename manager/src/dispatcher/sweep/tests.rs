@@ -114,7 +114,7 @@ fn no_setting_takes_a_node_down_before_two_and_a_half_periods() {
 }
 
 #[test]
-fn a_cluster_with_older_managers_has_the_same_patience() {
+fn a_cluster_with_older_managers_has_the_same_grace_period() {
     let case = Case::new().with(|case| case.limits.has_suspects = false);
     assert_eq!(case.absent().times(), [None, Some(13_000)]);
 }

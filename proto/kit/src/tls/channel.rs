@@ -245,10 +245,10 @@ impl Service<Uri> for Connector {
 /// Maximum size of the data that a stream receives before its reader takes it.
 pub const STREAM_WINDOW: u32 = 1 << 20;
 /// Maximum number of streams of a connection to a manager.
-pub const MOST_STREAMS: u32 = 1024;
+pub const MAX_STREAMS: u32 = 1024;
 /// Maximum size of the unread data of all streams of a connection together. It has room for the full window of each
 /// stream. Otherwise, clients that stop reading the logs of services would hold up the heartbeats of an agent.
-pub const CONNECTION_WINDOW: u32 = MOST_STREAMS * STREAM_WINDOW;
+pub const CONNECTION_WINDOW: u32 = MAX_STREAMS * STREAM_WINDOW;
 
 fn endpoint(addr: &str, options: &DialOptions) -> Result<Endpoint, DialError> {
     let invalid = |_| DialError::InvalidAddress {

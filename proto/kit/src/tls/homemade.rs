@@ -21,7 +21,7 @@ use x509_parser::prelude::{
 use super::provider;
 
 /// Limits the work that a stranger can cause.
-const MOST_INTERMEDIATES: usize = 4;
+const MAX_INTERMEDIATES: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -57,7 +57,7 @@ impl Check<'_> {
             return false;
         };
         let authorities: Vec<_> = self.authorities.iter().filter_map(parse).collect();
-        let shown = intermediates.iter().take(MOST_INTERMEDIATES);
+        let shown = intermediates.iter().take(MAX_INTERMEDIATES);
         // Only a trusted certificate can be an authority without saying so.
         let mut shown: Vec<_> = shown.filter_map(parse).filter(|one| one.is_ca()).collect();
         let mut chain = vec![own];

@@ -14,7 +14,7 @@ use shoal_proto::object::Task;
 use crate::checks::{Violation, slots};
 
 /// Time that the managers and agents have for stopping a replaced container.
-const PATIENCE: Duration = Duration::from_secs(90);
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A slot of a replicated service, or the node's slot of a global one.
 type Slot = (ServiceId, u64, Option<NodeId>);
@@ -51,7 +51,7 @@ impl Overlaps {
         self.0.retain(|slot, _| counts.contains_key(slot));
         for (slot, count) in counts {
             let since = *self.0.entry(slot).or_insert(now);
-            if now.saturating_sub(since) > PATIENCE {
+            if now.saturating_sub(since) > STOP_TIMEOUT {
                 let (service, number, _) = slot;
                 let name = store.service(service).map(|one| one.spec.name.clone());
                 return Err(Violation::new(

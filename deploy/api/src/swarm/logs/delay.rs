@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 const DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of waiting lines. A further line releases the oldest one.
-const MOST_LINES: usize = 2048;
+const MAX_LINES: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(super) struct Delay {
@@ -49,7 +49,7 @@ impl Delay {
 
     /// Takes the oldest line if it is due.
     pub(super) fn pop(&mut self, now: Instant) -> Option<LogChunk> {
-        if self.next()? > now && self.lines.len() <= MOST_LINES {
+        if self.next()? > now && self.lines.len() <= MAX_LINES {
             return None;
         }
         self.lines.pop_front().map(|(_, line)| line)
@@ -97,7 +97,7 @@ mod tests {
         let now = Instant::now();
         let mut delay = Delay::default();
         delay.set_starting(true, now);
-        for time in (0..).take(MOST_LINES + 2) {
+        for time in (0..).take(MAX_LINES + 2) {
             delay.push(line("old", time), now);
         }
         assert_eq!(due(&mut delay, now), [0, 1]);

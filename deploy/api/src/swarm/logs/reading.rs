@@ -16,7 +16,7 @@ const ASK_SOON: Duration = Duration::from_millis(100);
 const TOLD_FAILURE: u32 = 2;
 /// Number of failures in a row after which the log of an ended task is no longer requested. The log
 /// of a running task is requested again after any number of failures.
-const MOST_FAILURES: u32 = 5;
+const MAX_FAILURES: u32 = 5;
 
 /// Progress of reading the log of one task.
 #[derive(Debug, Default)]
@@ -80,7 +80,7 @@ impl Reading {
             });
             if !*has_ended {
                 progress.failures_after_end = 0;
-            } else if progress.failures_after_end >= MOST_FAILURES {
+            } else if progress.failures_after_end >= MAX_FAILURES {
                 progress.again_at = None;
             }
             if !is_new && progress.again_at.is_none_or(|at| at > now) {
@@ -295,7 +295,7 @@ mod tests {
             }
             now += ASK_AGAIN;
         }
-        assert_eq!(asked, MOST_FAILURES);
+        assert_eq!(asked, MAX_FAILURES);
         assert_eq!(reading.next(), None);
     }
 }

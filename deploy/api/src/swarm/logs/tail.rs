@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use shoal_proto::wire::LogChunk;
 
 /// Maximum size of the lines that are kept.
-const MOST_BYTES: usize = 64 << 20;
+const MAX_BYTES: usize = 64 << 20;
 
 /// Keeps the last lines until all existing lines have been read.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ impl Tail {
     pub(super) fn new(most_lines: usize) -> Self {
         Self {
             most_lines,
-            most_bytes: MOST_BYTES,
+            most_bytes: MAX_BYTES,
             lines: VecDeque::new(),
             bytes: 0,
             is_cut: false,

@@ -12,7 +12,7 @@ use super::text::{self, Recent, Stamps};
 use super::trace::{Step, Trace, status_seconds};
 
 /// Time after which the output of a hidden step interrupts that of the shown one.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_OUTPUT_DELAY: Duration = Duration::from_secs(5);
 /// Time without output after which another step can take the place of the shown one.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Least time between two lines about an unfinished transfer.
@@ -165,7 +165,7 @@ impl Plain {
         };
         let waits_long = |number: &usize| {
             let since = self.blocks[number].waits_since;
-            since.is_some_and(|since| now.since(since) >= PATIENCE)
+            since.is_some_and(|since| now.since(since) >= MAX_OUTPUT_DELAY)
         };
         if working.contains(&current) {
             return longest.filter(waits_long).or(Some(current));

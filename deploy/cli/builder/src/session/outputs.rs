@@ -1,7 +1,7 @@
 //! Results of the build that come to this client: one stream of bytes for an archive, or files for a folder.
 
 mod folder;
-mod place;
+mod output_file;
 
 use std::convert::Infallible;
 use std::os::fd::AsFd as _;
@@ -21,12 +21,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Turns;
 use super::call::{self, Answers, failed};
-pub use place::Place;
+pub use output_file::OutputFile;
 
 /// Header with the position of the output in the request.
 const EXPORTER: &str = "buildkit-attachable-exporter-id";
 
-/// Place of an output.
+/// Destination of an output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// Archive in a file.
@@ -38,7 +38,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Checks the place before the build.
+    /// Checks the destination before the build.
     ///
     /// # Errors
     /// Fails if the output could not be written there.
@@ -73,7 +73,7 @@ impl Target {
 /// A target that has been found.
 #[derive(Debug, Clone)]
 enum Output {
-    File(Place),
+    File(OutputFile),
     Stdout,
     Folder(PathBuf),
 }
@@ -81,7 +81,7 @@ enum Output {
 impl Output {
     fn find(target: &Target, all: &[Option<Target>]) -> Self {
         match target {
-            Target::File(path) => Self::File(Place::new(path, all)),
+            Target::File(path) => Self::File(OutputFile::new(path, all)),
             Target::Stdout => Self::Stdout,
             Target::Folder(path) => Self::Folder(path.clone()),
         }
@@ -173,13 +173,13 @@ async fn write(
     turns: Turns,
 ) -> Result<Response<Answers<BytesMessage>>, Status> {
     let (path, mut output): (_, Box<dyn AsyncWrite + Send + Unpin>) = match target {
-        Output::File(place) => {
+        Output::File(output_file) => {
             let turn = turns.read().await;
-            let file = place.create();
+            let file = output_file.create();
             drop(turn);
-            let file = file.map_err(|error| failed("write", place.path(), &error))?;
+            let file = file.map_err(|error| failed("write", output_file.path(), &error))?;
             let file = tokio::fs::File::from_std(file);
-            (place.path().to_owned(), Box::new(file))
+            (output_file.path().to_owned(), Box::new(file))
         }
         Output::Folder(path) => {
             let text = format!("{} is no archive", path.display());

@@ -122,10 +122,10 @@ pub(super) fn local(path: &str, follow: bool) -> anyhow::Result<CopySource> {
 /// Describes the destination with this absolute path. The copy goes to the target of a symbolic link, even if the
 /// target does not exist yet.
 pub(super) fn local_destination(path: &str) -> anyhow::Result<Destination> {
-    const MOST_LINKS: usize = 40;
+    const MAX_LINKS: usize = 40;
 
     let mut real = PathBuf::from(path);
-    for _ in 0..MOST_LINKS {
+    for _ in 0..MAX_LINKS {
         let Ok(target) = std::fs::read_link(&real) else {
             let found = std::fs::metadata(&real).ok();
             // The copy would replace a device such as `/dev/null`.

@@ -48,7 +48,7 @@ pub(super) fn status(service: &Value, rolling_back: bool) -> Verdict {
 
 /// Progress of one slot of a replicated service, or of one node of a global service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct TaskRow {
     /// Text before the progress bar.
     pub(super) label: String,
     /// Number of completed [`STEPS`].
@@ -66,7 +66,7 @@ pub(super) struct State {
     rollback: bool,
     /// Whether an update has not created tasks yet.
     begins: bool,
-    places: Vec<Place>,
+    task_rows: Vec<TaskRow>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,10 +142,10 @@ impl State {
 
         slots.retain(|_, task| job || is_present(task));
         let running = slots.values().filter(|task| done(task, job)).count();
-        let places = match wanted {
+        let task_rows = match wanted {
             0..=BARS => (1..=wanted)
                 .zip(slots.values().map(Some).chain(std::iter::repeat(None)))
-                .map(|(number, task)| place(format!("{number}/{wanted}"), task.copied(), job))
+                .map(|(number, task)| task_row(format!("{number}/{wanted}"), task.copied(), job))
                 .collect(),
             _ => Vec::new(),
         };
@@ -156,7 +156,7 @@ impl State {
             job,
             rollback,
             begins: false,
-            places,
+            task_rows,
         }
     }
 
@@ -185,10 +185,10 @@ impl State {
                 .to_owned()
         };
 
-        let places = match by_node.len() {
+        let task_rows = match by_node.len() {
             0..=BARS => by_node
                 .iter()
-                .map(|(node, task)| place(label(node), Some(task), job))
+                .map(|(node, task)| task_row(label(node), Some(task), job))
                 .collect(),
             _ => Vec::new(),
         };
@@ -199,7 +199,7 @@ impl State {
             job,
             rollback,
             begins: false,
-            places,
+            task_rows,
         }
     }
 
@@ -230,14 +230,14 @@ impl State {
             bar: None,
         };
 
-        let line = |place: &Place| Line {
-            label: place.label.clone(),
-            words: place.words.clone(),
-            bar: Some((place.step, STEPS.len())),
+        let line = |task_row: &TaskRow| Line {
+            label: task_row.label.clone(),
+            words: task_row.words.clone(),
+            bar: Some((task_row.step, STEPS.len())),
         };
 
         std::iter::once(overall)
-            .chain(self.places.iter().map(line))
+            .chain(self.task_rows.iter().map(line))
             .collect()
     }
 }
@@ -265,9 +265,9 @@ fn done(task: &Value, job: bool) -> bool {
     task.text("Status.State") == if job { "complete" } else { "running" } || is_finished(task)
 }
 
-fn place(label: String, task: Option<&Value>, job: bool) -> Place {
+fn task_row(label: String, task: Option<&Value>, job: bool) -> TaskRow {
     let Some(task) = task else {
-        return Place {
+        return TaskRow {
             label,
             step: 0,
             words: String::new(),
@@ -288,7 +288,7 @@ fn place(label: String, task: Option<&Value>, job: bool) -> Place {
         (error, _) => error.to_owned(),
     };
 
-    Place { label, step, words }
+    TaskRow { label, step, words }
 }
 
 /// Returns the reason why a task has no node yet.

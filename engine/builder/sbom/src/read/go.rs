@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::Found;
+use super::FileInventory;
 use crate::package::{Kind, Package};
 
 /// Reads `go.mod`. From Go 1.17 on, it also lists the modules that the direct ones need.
-pub(super) fn module(text: &str) -> Result<Found, String> {
+pub(super) fn module(text: &str) -> Result<FileInventory, String> {
     let mut modules = BTreeMap::new();
     let mut replaced = Vec::new();
     let mut block = String::new();
@@ -51,12 +51,12 @@ pub(super) fn module(text: &str) -> Result<Found, String> {
         }
     }
     let packages = modules.into_iter();
-    Ok(Found {
+    Ok(FileInventory {
         packages: packages
             .map(|(name, version)| Package::new(Kind::Go, name, version))
             .collect(),
         is_complete_go: is_complete,
-        ..Found::default()
+        ..FileInventory::default()
     })
 }
 

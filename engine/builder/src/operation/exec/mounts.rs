@@ -31,11 +31,11 @@ pub struct Mounts {
     /// The mounts of the container.
     pub list: Vec<ContainerMount>,
     /// For each mount of the step, where its files are.
-    places: Vec<Place>,
+    bindings: Vec<Binding>,
 }
 
 #[derive(Debug, Clone)]
-enum Place {
+enum Binding {
     /// A position in [`Mounts::list`].
     Container(usize),
     /// Like `Container`, but nothing can change these files.
@@ -47,8 +47,8 @@ enum Place {
 impl Mounts {
     /// Returns the files of the mount number `mount` of the step if the container cannot change them.
     pub fn unchanged(&self, mount: usize) -> Option<Tree> {
-        match self.places.get(mount) {
-            Some(Place::Unchanged(tree)) => Some(tree.clone()),
+        match self.bindings.get(mount) {
+            Some(Binding::Unchanged(tree)) => Some(tree.clone()),
             _ => None,
         }
     }
@@ -58,8 +58,8 @@ impl Mounts {
     /// # Errors
     /// Fails if the container has no such mount that it can change.
     pub fn position(&self, mount: usize) -> Result<usize, BuildError> {
-        match self.places.get(mount) {
-            Some(Place::Container(position)) => Ok(*position),
+        match self.bindings.get(mount) {
+            Some(Binding::Container(position)) => Ok(*position),
             _ => Err(BuildError::invalid(format!(
                 "invalid step: mount {mount} is no folder that it can change"
             ))),
@@ -99,8 +99,8 @@ pub async fn prepare(
             pb::MountType::Cache => opened.remove(&number),
         };
 
-        let place = match source {
-            None => Place::Absent,
+        let binding = match source {
+            None => Binding::Absent,
             Some(source) => {
                 let is_tree = kind == pb::MountType::Bind;
                 // A cache mount that was asked for with `readonly` still belongs to other steps, too.
@@ -112,13 +112,13 @@ pub async fn prepare(
                     is_read_only,
                 });
                 if is_tree && is_read_only {
-                    Place::Unchanged(tree.unwrap_or_else(Tree::empty))
+                    Binding::Unchanged(tree.unwrap_or_else(Tree::empty))
                 } else {
-                    Place::Container(mounts.list.len() - 1)
+                    Binding::Container(mounts.list.len() - 1)
                 }
             }
         };
-        mounts.places.push(place);
+        mounts.bindings.push(binding);
     }
     Ok(mounts)
 }

@@ -18,7 +18,7 @@ use super::target::{Made, ParentSettings, Parents};
 use super::unpack;
 use crate::BuildError;
 use crate::tree::pattern::{Selection, has_wildcard};
-use crate::tree::select::{self, Found};
+use crate::tree::select::{self, ResolvedPath};
 
 /// Changes the files below a root directory.
 pub(super) struct Editor<'a> {
@@ -162,7 +162,7 @@ impl Editor<'_> {
     fn copy_folder(
         &mut self,
         job: &Job<'_>,
-        found: &Found,
+        found: &ResolvedPath,
         name: &OsStr,
         written: &mut Written,
     ) -> Result<(), BuildError> {
@@ -204,7 +204,7 @@ impl Editor<'_> {
     fn copy_file(
         &mut self,
         job: &Job<'_>,
-        found: &Found,
+        found: &ResolvedPath,
         name: &OsStr,
         written: &mut Written,
     ) -> Result<(), BuildError> {

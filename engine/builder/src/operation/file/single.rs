@@ -20,7 +20,7 @@ use crate::BuildError;
 const SMALL: u64 = 128 << 10;
 
 /// Number of replaced files that the log of a step names.
-const MOST_WARNINGS: usize = 10;
+const MAX_WARNINGS: usize = 10;
 
 /// The files that the copies of one instruction have written, so that none of them gets lost in silence.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Written {
                 "{both}: choose a folder as the target, or use two instructions if the second is to replace the first"
             )));
         }
-        if self.warnings.len() < MOST_WARNINGS {
+        if self.warnings.len() < MAX_WARNINGS {
             self.warnings
                 .push(format!("warning: {both}; the second one stays\n"));
         }

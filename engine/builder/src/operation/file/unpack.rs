@@ -12,17 +12,17 @@ use shoal_image::tar::{NoTap, looks_like_tar};
 use shoal_proto::error::Failure;
 
 use crate::BuildError;
-use crate::tree::select::Found;
+use crate::tree::select::ResolvedPath;
 
 /// Size of a block of a tar archive in bytes.
 const BLOCK: u64 = 512;
 
-fn open(found: &Found) -> io::Result<File> {
+fn open(found: &ResolvedPath) -> io::Result<File> {
     found.parent.open_regular(found.name())
 }
 
 /// Returns whether a file is a tar archive with entries, compressed or not.
-pub(super) fn is_archive(found: &Found) -> io::Result<bool> {
+pub(super) fn is_archive(found: &ResolvedPath) -> io::Result<bool> {
     if found.metadata.kind != FileKind::File || found.metadata.size == 0 {
         return Ok(false);
     }
@@ -37,7 +37,7 @@ pub(super) fn is_archive(found: &Found) -> io::Result<bool> {
 
 /// Unpacks an archive into a folder. Files in it get the owner, if there is one.
 pub(super) fn unpack(
-    found: &Found,
+    found: &ResolvedPath,
     (root, folder): (&Directory, &Path),
     owner: Option<(u32, u32)>,
     limits: &Limits,

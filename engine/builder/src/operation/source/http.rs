@@ -30,7 +30,7 @@ use tokio_util::io::ReaderStream;
 
 use super::secret;
 use crate::cache::key;
-use crate::cache::{Description, Found, NewResult};
+use crate::cache::{Description, NewResult, StepResult};
 use crate::operation::{Fetch, Resolved, Source, StepContext};
 use crate::session::UPLOAD_HOST;
 use crate::{BuildError, Tree};
@@ -45,7 +45,7 @@ use encoding::Encoding;
 const MODE: u32 = 0o600;
 
 /// Time after which a server that sends nothing has failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Minimum number of bytes between two messages about the progress.
 const STEP: u64 = 1 << 20;
@@ -183,7 +183,7 @@ impl HttpSource {
 
         let client = context.services.registry.web_client()?;
         let request = client.get(self.url.clone()).headers(headers).send();
-        let answer = tokio::time::timeout(PATIENCE, request).await;
+        let answer = tokio::time::timeout(IDLE_TIMEOUT, request).await;
         let answer = answer
             .map_err(|_| self.failure("the server does not answer"))?
             .map_err(|error| self.failure(&chain(&error.without_url())))?;
@@ -242,7 +242,7 @@ impl HttpSource {
         let damaged = |error: io::Error| self.failure(&format!("invalid gzip encoding: {error}"));
         let (mut current, mut shown) = (0, 0);
         loop {
-            let chunk = tokio::time::timeout(PATIENCE, answer.chunk()).await;
+            let chunk = tokio::time::timeout(IDLE_TIMEOUT, answer.chunk()).await;
             let chunk = chunk
                 .map_err(|_| self.failure("the server has stopped sending"))?
                 .map_err(|error| self.failure(&chain(&error.without_url())))?;
@@ -344,7 +344,7 @@ impl HttpSource {
             keys.push(self.request_key());
         }
         let note = serde_json::to_string(&validators).map_err(|error| Failure::internal(&error))?;
-        let _: Found = cache.add(NewResult {
+        let _: StepResult = cache.add(NewResult {
             keys,
             foreign_keys: Vec::new(),
             operation: None,

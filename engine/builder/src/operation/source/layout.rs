@@ -40,7 +40,7 @@ pub(crate) struct LayoutRequest {
 /// An image whose layers need not be on this node.
 #[derive(Debug)]
 pub(super) struct LayoutImage {
-    place: ContentProvider,
+    provider: ContentProvider,
     /// Packed layers with the digests of their uncompressed archives, starting with the lowest.
     layers: Vec<(Descriptor, Digest)>,
 }
@@ -57,8 +57,8 @@ impl LayoutImage {
     ) -> Result<Tree, BuildError> {
         let layers = self.layers.iter();
         let layers = layers.map(|(packed, unpacked)| {
-            let place = &self.place;
-            place.layer(images, packed, unpacked, report)
+            let provider = &self.provider;
+            provider.layer(images, packed, unpacked, report)
         });
         Ok(try_join_all(layers)
             .await?
@@ -92,13 +92,13 @@ pub(crate) async fn find(
     let mut last = BuildError::invalid("the build client has no session");
     for session in sessions {
         let session = services.sessions.get(&session).await?;
-        let place = ContentProvider::Client(ClientStore::new(&session, format!("oci:{store}")));
+        let provider = ContentProvider::Client(ClientStore::new(&session, format!("oci:{store}")));
         let top = Descriptor::new("", digest, 0);
-        match place.manifest(&top).await {
+        match provider.manifest(&top).await {
             Ok(bytes) => {
-                let found = read(&place, bytes, &request.platform.clone().or_host()).await;
+                let found = read(&provider, bytes, &request.platform.clone().or_host()).await;
                 let (config, layers) = found.map_err(|error| error.context(name))?;
-                let image = LayoutImage { place, layers };
+                let image = LayoutImage { provider, layers };
                 return Ok(FoundImage::of_client(reference, config, image));
             }
             Err(error) => last = error,
@@ -109,7 +109,7 @@ pub(crate) async fn find(
 
 /// Returns the configuration and the layers for a platform.
 async fn read(
-    place: &ContentProvider,
+    provider: &ContentProvider,
     top: Vec<u8>,
     platform: &Platform,
 ) -> Result<(Bytes, Vec<(Descriptor, Digest)>), BuildError> {
@@ -119,7 +119,7 @@ async fn read(
         let children = match node {
             Node::Index(children) => children,
             Node::Manifest { config, layers } => {
-                let config = place.blob(&config).await?;
+                let config = provider.blob(&config).await?;
                 let document = Document::parse(&config);
                 let document = document.map_err(|error| Failure::invalid(chain(&error)))?;
                 let unpacked = document.layers().iter().copied();
@@ -132,7 +132,7 @@ async fn read(
         };
         let child = image_for(&children, platform)
             .ok_or_else(|| Failure::not_found(format!("the layout has no image for {platform}")))?;
-        bytes = place.manifest(child).await?;
+        bytes = provider.manifest(child).await?;
     }
     Err(BuildError::invalid(
         "the index contains too many other indexes",

@@ -191,15 +191,15 @@ async fn archives_are_sent_whole_or_not_at_all() {
 }
 
 #[derive(Debug)]
-struct Kept(#[expect(dead_code, reason = "keeps the folder")] tempfile::TempDir);
+struct TempLease(#[expect(dead_code, reason = "keeps the folder")] tempfile::TempDir);
 
-impl Lease for Kept {}
+impl Lease for TempLease {}
 
 fn tree_of(folder: tempfile::TempDir) -> Tree {
     Tree::Folder(Arc::new(Folder {
         path: folder.path().to_owned(),
         digest: Digest::of(b""),
-        lease: Box::new(Kept(folder)),
+        lease: Box::new(TempLease(folder)),
     }))
 }
 

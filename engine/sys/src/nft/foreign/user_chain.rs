@@ -12,7 +12,7 @@
 use super::ending::{Effect, leading_blocks};
 use super::rule::VERDICT_JUMP;
 use super::{
-    Found, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
+    ChainRef, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
     put_comment, remove_rule, rules_of,
 };
 use crate::netlink::{NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, text_of};
@@ -160,8 +160,8 @@ fn chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, NetlinkError> {
     Ok(chains)
 }
 
-fn found(chain: &str) -> Found {
-    Found {
+fn found(chain: &str) -> ChainRef {
+    ChainRef {
         family: IPV4,
         table: TABLE.to_owned(),
         chain: chain.to_owned(),

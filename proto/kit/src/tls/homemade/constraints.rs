@@ -13,7 +13,7 @@ use x509_parser::prelude::{
 };
 
 /// Maximum product of the numbers of names and limits.
-const MOST_COMPARISONS: usize = 250_000;
+const MAX_COMPARISONS: usize = 250_000;
 
 /// Returns whether the certificates `below` an issuer keep to its limits.
 pub(super) fn are_kept(issuer: &X509Certificate<'_>, below: &[X509Certificate<'_>]) -> bool {
@@ -26,7 +26,7 @@ pub(super) fn are_kept(issuer: &X509Certificate<'_>, below: &[X509Certificate<'_
         let names = Vec::from_iter(below.iter().flat_map(names));
         // The parser leaves out a malformed list.
         count_members(extension.value) == Some(lengths.len())
-            && names.len() * lengths.iter().sum::<usize>() <= MOST_COMPARISONS
+            && names.len() * lengths.iter().sum::<usize>() <= MAX_COMPARISONS
             && names.iter().all(|name| allows(limits, name))
     })
 }

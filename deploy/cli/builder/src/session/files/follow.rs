@@ -8,8 +8,8 @@ use shoal_syntax::ignore::Ignore;
 /// Most links that are followed one after another, as in the kernel.
 const DEEPEST: usize = 40;
 
-/// Most paths that are followed. Links in a circle could lead to more and more.
-const MOST: usize = 10_000;
+/// Maximum number of paths that are followed. Links in a circle could lead to more and more.
+const MAX_PATHS: usize = 10_000;
 
 /// Returns patterns for `paths`, for the links on the way to them, and for the targets of the links. `paths` can
 /// have patterns, too, and are relative to `root`. An absolute target lies in `root`, as it will in the image.
@@ -33,7 +33,7 @@ struct Links<'a> {
 
 impl Links<'_> {
     fn add(&mut self, path: Vec<String>, depth: usize) {
-        if depth > DEEPEST || self.seen.len() >= MOST || !self.seen.insert(path.clone()) {
+        if depth > DEEPEST || self.seen.len() >= MAX_PATHS || !self.seen.insert(path.clone()) {
             return;
         }
         if path.is_empty() {

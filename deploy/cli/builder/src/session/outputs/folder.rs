@@ -135,7 +135,7 @@ impl Writer {
     }
 
     /// Returns the place of an entry.
-    fn place(&self, stat: &Stat) -> Result<PathBuf, Status> {
+    fn output_file(&self, stat: &Stat) -> Result<PathBuf, Status> {
         let path = &stat.path[..];
         let is_plain = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
         let end = path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
@@ -150,7 +150,7 @@ impl Writer {
     }
 
     fn create(&mut self, stat: Stat) -> Result<(), Status> {
-        let path = self.place(&stat)?;
+        let path = self.output_file(&stat)?;
         // A link in the place of a known folder could lead out of the root.
         if self.folders.contains(&stat.path[..]) || self.files.contains(&stat.path[..]) {
             let text = format!("the daemon sends {} twice", path.display());

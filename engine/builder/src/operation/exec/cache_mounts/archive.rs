@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use shoal_engine_sys::fs::{Directory, FileKind};
 use shoal_image::layer::apply::{Existing, Target, apply};
 use shoal_image::layer::stream::Limits;
-use shoal_image::pack::{Kept, Packer};
+use shoal_image::pack::{Packer, XattrFilter};
 use shoal_image::tar::NoTap;
 use shoal_model::remap::IdMap;
 use shoal_proto::error::{Failure, chain};
@@ -34,7 +34,7 @@ impl Export {
     pub fn write(self, output: &mut impl Write, map: Option<IdMap>) -> io::Result<()> {
         let root = &self.used.mounts.0.root;
         let folder = root.enter(OsStr::new(&self.used.name))?;
-        let mut packer = Packer::new(output, Kept::All, map);
+        let mut packer = Packer::new(output, XattrFilter::All, map);
         for name in [RECORD, FILES] {
             let file = folder.open_any(Path::new(name), false)?;
             packer.handle(&file, name.as_bytes().to_vec())?;

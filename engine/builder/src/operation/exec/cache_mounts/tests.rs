@@ -1,6 +1,6 @@
 use futures::FutureExt;
 use shoal_image::ImageStoreOptions;
-use shoal_image::pack::{Kept, Packer};
+use shoal_image::pack::{Packer, XattrFilter};
 use shoal_kit::clock::ManualClock;
 
 use super::*;
@@ -167,7 +167,7 @@ async fn other_archives_are_refused() {
     assert!(mounts.import(&b"no archive"[..]).is_err());
 
     let mut other = Vec::new();
-    let mut packer = Packer::new(&mut other, Kept::All, None);
+    let mut packer = Packer::new(&mut other, XattrFilter::All, None);
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("mount.json"), "{}").unwrap();
     let files = Directory::open(folder.path()).unwrap();

@@ -1,4 +1,4 @@
-//! [`Places`], which opens the folders of many paths one after another.
+//! [`OpenParents`], which opens the folders of many paths one after another.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -9,12 +9,12 @@ use shoal_engine_sys::fs::Directory;
 /// Opens folders below a root without following links. It keeps those of the last path open, because the
 /// next path usually lies beside it.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct OpenParents {
     root: Directory,
     open: Vec<(OsString, Directory)>,
 }
 
-impl Places {
+impl OpenParents {
     pub(super) fn new(root: Directory) -> Self {
         Self {
             root,
@@ -56,15 +56,15 @@ mod tests {
         let folder = tempfile::tempdir().expect("folder");
         std::fs::create_dir_all(folder.path().join("a/b")).expect("folders");
         std::os::unix::fs::symlink("a", folder.path().join("link")).expect("link");
-        let mut places = Places::new(Directory::open(folder.path()).expect("open"));
+        let mut parents = OpenParents::new(Directory::open(folder.path()).expect("open"));
 
         for path in ["a/b/x", "a/x", "x", "a/b/y"] {
-            let (parent, name) = places.parent(Path::new(path)).expect(path);
+            let (parent, name) = parents.parent(Path::new(path)).expect(path);
             parent.make_dir(name, 0o755).expect("free name");
             assert!(folder.path().join(path).is_dir(), "{path}");
         }
         for path in ["link/x", "../x", "a/../x", "missing/x", "/"] {
-            assert!(places.parent(Path::new(path)).is_err(), "{path}");
+            assert!(parents.parent(Path::new(path)).is_err(), "{path}");
         }
     }
 }

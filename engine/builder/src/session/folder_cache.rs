@@ -1,4 +1,4 @@
-//! [`KeptFolders`], the copies of clients' folders that stay on the disk between builds.
+//! [`FolderCache`], the copies of clients' folders that stay on the disk between builds.
 //!
 //! ## Design notes
 //! - A copy never changes. A later transfer makes a new copy, which shares the unchanged files by hard
@@ -43,9 +43,9 @@ const USE_PRECISION: Duration = Duration::from_secs(60);
 /// File with a text that is new after each start of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The kept copies of folders, at most one for each key.
+/// The cached copies of folders, at most one for each key.
 #[derive(Debug)]
-pub struct KeptFolders {
+pub struct FolderCache {
     root: PathBuf,
     clock: Arc<dyn Clock>,
     boot: String,
@@ -54,23 +54,23 @@ pub struct KeptFolders {
 
 #[derive(Debug, Default)]
 struct State {
-    copies: HashMap<KeptKey, Arc<KeptCopy>>,
+    copies: HashMap<FolderKey, Arc<CachedCopy>>,
     /// Number that the next copy gets in its name.
     next: u64,
 }
 
-/// Identifies a kept copy.
+/// Identifies a cached copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct KeptKey {
+pub(super) struct FolderKey {
     /// Digest of what names the folder.
     pub(super) folder: Digest,
     /// Digest of the patterns that select files of the folder.
     pub(super) patterns: Digest,
 }
 
-/// A kept copy, for the list of the cache.
+/// A cached copy, for the list of the cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptFolder {
+pub struct CachedFolder {
     pub id: String,
     /// Name of the folder, such as `context`.
     pub name: String,
@@ -86,7 +86,7 @@ pub struct KeptFolder {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct About {
     boot: String,
-    key: KeptKey,
+    key: FolderKey,
     name: String,
     digest: Digest,
     size_bytes: u64,
@@ -110,7 +110,7 @@ struct StoredEntry {
 
 /// A complete copy on the disk. It is deleted together with the last reference once it is obsolete.
 #[derive(Debug)]
-pub(super) struct KeptCopy {
+pub(super) struct CachedCopy {
     path: PathBuf,
     about: Mutex<About>,
     is_obsolete: AtomicBool,
@@ -121,12 +121,12 @@ pub(super) struct KeptCopy {
 /// Keeps a copy while a build reads it.
 #[derive(Debug)]
 pub(super) struct Reading {
-    copy: Arc<KeptCopy>,
+    copy: Arc<CachedCopy>,
     list: OnceLock<Option<FileList>>,
 }
 
 impl Reading {
-    pub(super) fn new(copy: Arc<KeptCopy>) -> Self {
+    pub(super) fn new(copy: Arc<CachedCopy>) -> Self {
         Self {
             copy,
             list: OnceLock::new(),
@@ -147,7 +147,7 @@ impl Lease for Reading {
     }
 }
 
-impl KeptCopy {
+impl CachedCopy {
     fn about(&self) -> MutexGuard<'_, About> {
         self.about.lock()
     }
@@ -191,7 +191,7 @@ impl KeptCopy {
     }
 }
 
-impl Drop for KeptCopy {
+impl Drop for CachedCopy {
     fn drop(&mut self) {
         if self.is_obsolete.load(Ordering::Acquire) {
             remove_later(self.path.clone());
@@ -199,7 +199,7 @@ impl Drop for KeptCopy {
     }
 }
 
-/// A copy that a transfer fills. It is deleted unless [`KeptFolders::keep`] gets it.
+/// A copy that a transfer fills. It is deleted unless [`FolderCache::keep`] gets it.
 #[derive(Debug)]
 pub(super) struct NewCopy {
     path: PathBuf,
@@ -245,7 +245,7 @@ fn failed(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
     )
 }
 
-impl KeptFolders {
+impl FolderCache {
     /// Finds the copies of earlier builds, and deletes incomplete ones.
     ///
     /// # Errors
@@ -257,7 +257,7 @@ impl KeptFolders {
         let folder = open_or_make(&root).map_err(cannot)?;
         // `COPY` would take an inherited ACL into the image.
         shoal_engine_sys::fs::remove_default_acl(&folder).map_err(cannot)?;
-        let kept = Self {
+        let cache = Self {
             boot: std::fs::read_to_string(BOOT_ID)
                 .map_err(cannot)?
                 .trim()
@@ -266,8 +266,8 @@ impl KeptFolders {
             state: Mutex::default(),
             root,
         };
-        kept.find().map_err(cannot)?;
-        Ok(kept)
+        cache.find().map_err(cannot)?;
+        Ok(cache)
     }
 
     fn find(&self) -> io::Result<()> {
@@ -282,7 +282,7 @@ impl KeptFolders {
                 remove(&path);
                 continue;
             };
-            let copy = KeptCopy {
+            let copy = CachedCopy {
                 path,
                 about: Mutex::new(about.clone()),
                 is_obsolete: false.into(),
@@ -301,7 +301,7 @@ impl KeptFolders {
 
     /// Returns the copy with this key. If there is none, returns the latest one of the same folder, which has
     /// some of the files: the patterns change with each `COPY` in the Dockerfile.
-    pub(super) fn get(&self, key: &KeptKey) -> Option<Arc<KeptCopy>> {
+    pub(super) fn get(&self, key: &FolderKey) -> Option<Arc<CachedCopy>> {
         let state = self.state.lock();
         let of_folder = state.copies.iter();
         let of_folder = of_folder.filter(|(other, _)| other.folder == key.folder);
@@ -330,10 +330,10 @@ impl KeptFolders {
     pub(super) fn keep(
         &self,
         mut new: NewCopy,
-        key: KeptKey,
+        key: FolderKey,
         name: &str,
         entries: &[Entry],
-    ) -> io::Result<Arc<KeptCopy>> {
+    ) -> io::Result<Arc<CachedCopy>> {
         let mut list = Vec::new();
         for entry in entries {
             let stored = StoredEntry {
@@ -359,7 +359,7 @@ impl KeptFolders {
         };
         write_about(&new.path, &about)?;
         new.is_complete = true;
-        let copy = Arc::new(KeptCopy {
+        let copy = Arc::new(CachedCopy {
             path: new.path.clone(),
             about: Mutex::new(about),
             is_obsolete: false.into(),
@@ -373,7 +373,7 @@ impl KeptFolders {
     }
 
     /// Counts a use of a copy.
-    pub(super) fn used(&self, copy: &KeptCopy) {
+    pub(super) fn used(&self, copy: &CachedCopy) {
         let mut about = copy.about();
         about.uses += 1;
         about.last_used = self.clock.now();
@@ -387,11 +387,11 @@ impl KeptFolders {
     }
 
     /// Lists all copies.
-    pub fn list(&self) -> Vec<KeptFolder> {
+    pub fn list(&self) -> Vec<CachedFolder> {
         let state = self.state.lock();
-        let shown = |copy: &Arc<KeptCopy>| {
+        let shown = |copy: &Arc<CachedCopy>| {
             let about = copy.about();
-            KeptFolder {
+            CachedFolder {
                 id: id_of(copy),
                 name: about.name.clone(),
                 size_bytes: about.size_bytes,
@@ -429,7 +429,7 @@ fn write_about(copy: &Path, about: &About) -> io::Result<()> {
 }
 
 /// Lets a copy be deleted as soon as no build reads it.
-fn retire(copy: &KeptCopy) {
+fn retire(copy: &CachedCopy) {
     copy.is_obsolete.store(true, Ordering::Release);
 }
 
@@ -437,12 +437,12 @@ fn number_of(name: &OsStr) -> Option<u64> {
     name.to_str()?.parse().ok()
 }
 
-fn number_of_copy(copy: &KeptCopy) -> Option<u64> {
+fn number_of_copy(copy: &CachedCopy) -> Option<u64> {
     number_of(copy.path.file_name()?)
 }
 
 /// Returns the id that lists show.
-fn id_of(copy: &KeptCopy) -> String {
+fn id_of(copy: &CachedCopy) -> String {
     let name = copy.path.file_name().unwrap_or_default();
     format!("local-{}", name.to_string_lossy())
 }

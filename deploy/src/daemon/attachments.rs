@@ -23,7 +23,7 @@ use shoal_engine::Engine;
 use shoal_engine::cluster::{ClusterAddress, ClusterNetworks};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::entropy::Entropy;
-use shoal_proto::control::AttachmentWish;
+use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{AttachmentId, NetworkId};
 use shoal_proto::object::Attachment;
@@ -31,7 +31,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time that a container's start waits for an address, as in dockerd.
-const PATIENCE: Duration = Duration::from_secs(20);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time that the removal or disconnection of a container waits for the release of its
 /// address.
 const RELEASE: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ impl Held {
     }
 
     /// Returns the container, network and address of each attachment.
-    pub(crate) fn places(&self) -> BTreeSet<(String, NetworkId, Ipv4Addr)> {
+    pub(crate) fn addresses(&self) -> BTreeSet<(String, NetworkId, Ipv4Addr)> {
         let place =
             |held: &Arc<Attachment>| (held.container_id.clone(), held.network, held.addr.addr());
         self.attachments.values().map(place).collect()
@@ -77,7 +77,7 @@ impl Held {
     }
 
     /// Finds the attachment that `request` asks for.
-    fn find(&self, request: &AttachmentWish) -> Option<&Arc<Attachment>> {
+    fn find(&self, request: &AttachmentSpec) -> Option<&Arc<Attachment>> {
         self.attachments.values().find(|held| {
             let name = self.networks.get(&held.network);
             held.container_id == request.container_id
@@ -87,14 +87,14 @@ impl Held {
 }
 
 /// Current attachments, or `None` until the managers have sent the first list.
-pub(crate) type HeldPlaces = Option<Arc<Held>>;
+pub(crate) type HeldAttachments = Option<Arc<Held>>;
 
 /// Requests and releases the attachments of plain containers.
 #[derive(Debug)]
 pub(crate) struct Attachments {
     engine: Engine,
     agent: AgentHandle,
-    held: watch::Receiver<HeldPlaces>,
+    held: watch::Receiver<HeldAttachments>,
     /// Attachments that are being released. The value is true when the managers have confirmed the
     /// release.
     releasing: Mutex<BTreeMap<AttachmentId, bool>>,
@@ -105,7 +105,7 @@ impl Attachments {
     pub(crate) fn new(
         engine: Engine,
         agent: AgentHandle,
-        held: watch::Receiver<HeldPlaces>,
+        held: watch::Receiver<HeldAttachments>,
     ) -> Arc<Self> {
         Arc::new(Self {
             engine,
@@ -154,7 +154,7 @@ impl Attachments {
         if unneeded.is_empty() {
             return Ok(());
         }
-        self.agent.detach(unneeded.clone(), PATIENCE).await?;
+        self.agent.detach(unneeded.clone(), ATTACH_TIMEOUT).await?;
         let mut releasing = self.releasing.lock();
         for id in unneeded {
             releasing
@@ -191,9 +191,9 @@ impl Attachments {
 
     /// Returns the existing attachment of the container to the network. If that attachment is being
     /// released, waits until the release is complete.
-    async fn settled(&self, request: &AttachmentWish) -> Option<(Arc<Attachment>, ClusterAddress)> {
+    async fn settled(&self, request: &AttachmentSpec) -> Option<(Arc<Attachment>, ClusterAddress)> {
         let mut held = self.held.clone();
-        let is_settled = |held: &HeldPlaces| {
+        let is_settled = |held: &HeldAttachments| {
             let Some(held) = held else { return false };
             held.find(request)
                 .is_none_or(|found| !self.releasing.lock().contains_key(&found.id))
@@ -203,7 +203,7 @@ impl Attachments {
             .map(|found| (Arc::clone(found), held.place(found)))
     }
 
-    async fn obtain(&self, request: AttachmentWish) -> Result<ClusterAddress, Failure> {
+    async fn obtain(&self, request: AttachmentSpec) -> Result<ClusterAddress, Failure> {
         if let Some((found, place)) = self.settled(&request).await {
             let same_names = found.name == request.name && found.aliases == request.aliases;
             if same_names && request.addr.is_none_or(|wanted| wanted == place.addr) {
@@ -213,11 +213,11 @@ impl Attachments {
         let target = request.network.clone();
         let attached = self
             .agent
-            .attach(request, PATIENCE)
+            .attach(request, ATTACH_TIMEOUT)
             .await
             .map_err(|failure| refused(&target, &failure))?;
         let mut held = self.held.clone();
-        let arrived = |held: &HeldPlaces| {
+        let arrived = |held: &HeldAttachments| {
             let found = held
                 .as_ref()
                 .and_then(|held| held.attachments.get(&attached.id));
@@ -273,10 +273,13 @@ fn refused(network: &str, failure: &Failure) -> Failure {
 }
 
 impl ClusterNetworks for Attachments {
-    fn attach(&self, request: AttachmentWish) -> BoxFuture<'_, Result<ClusterAddress, Failure>> {
+    fn attach(&self, request: AttachmentSpec) -> BoxFuture<'_, Result<ClusterAddress, Failure>> {
         async move {
-            match tokio::time::timeout(PATIENCE + Duration::from_secs(1), self.obtain(request))
-                .await
+            match tokio::time::timeout(
+                ATTACH_TIMEOUT + Duration::from_secs(1),
+                self.obtain(request),
+            )
+            .await
             {
                 Ok(result) => result,
                 Err(_) => Err(Failure::unavailable(
@@ -296,7 +299,7 @@ impl ClusterNetworks for Attachments {
         async move {
             self.poke();
             let mut held = self.held.clone();
-            let is_released = |held: &HeldPlaces| {
+            let is_released = |held: &HeldAttachments| {
                 let unneeded = |found: &Arc<Attachment>| {
                     found.container_id == container_id
                         && !self.engine.needs_address(container_id, found.network)
@@ -339,8 +342,8 @@ mod tests {
         }
     }
 
-    fn request(network: &str, container: &str) -> AttachmentWish {
-        AttachmentWish {
+    fn request(network: &str, container: &str) -> AttachmentSpec {
+        AttachmentSpec {
             network: network.to_owned(),
             container_id: container.to_owned(),
             name: String::new(),
@@ -361,7 +364,7 @@ mod tests {
             held.find(&request("app", "d")).is_none() && held.find(&request("web", "c")).is_none()
         );
         assert_eq!(
-            held.places(),
+            held.addresses(),
             [(
                 "c".to_owned(),
                 NetworkId::from_bits(5),

@@ -8,13 +8,13 @@ use super::Target;
 
 /// A file to write during or after the build.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct OutputFile {
     path: PathBuf,
     /// Where the path may lead. `None` if its folder did not exist before the build.
     real: Option<PathBuf>,
 }
 
-impl Place {
+impl OutputFile {
     /// Finds out where a path leads. Call this before the build. Links in the folders of `outputs` do not count, because
     /// they can come from an earlier build.
     pub fn new(path: &Path, outputs: &[Option<Target>]) -> Self {
@@ -80,11 +80,11 @@ mod tests {
             ["file", "own", "new", "gone"].map(|name| folder.path().join(name));
         std::fs::write(&file, "old").unwrap();
         symlink(&file, &own).unwrap();
-        let places = [&file, &own, &new, &gone].map(|path| Place::new(path, &[]));
+        let output_files = [&file, &own, &new, &gone].map(|path| OutputFile::new(path, &[]));
 
         symlink(&file, &new).unwrap();
         symlink(folder.path().join("missing"), &gone).unwrap();
-        let are_written = places.map(|place| place.create().is_ok());
+        let are_written = output_files.map(|output_file| output_file.create().is_ok());
         assert_eq!(are_written, [true, true, false, false]);
         assert!(!folder.path().join("missing").exists());
     }
@@ -97,7 +97,11 @@ mod tests {
         symlink(folder.path().join("file"), output.join("link")).unwrap();
         symlink(folder.path(), output.join("folder")).unwrap();
         let outputs = [None, Some(Target::Folder(output.clone()))];
-        let is_written = |name: &str| Place::new(&output.join(name), &outputs).create().is_ok();
+        let is_written = |name: &str| {
+            OutputFile::new(&output.join(name), &outputs)
+                .create()
+                .is_ok()
+        };
         assert!(is_written("new"));
         assert!(!is_written("link"));
         assert!(!is_written("folder/new"));
