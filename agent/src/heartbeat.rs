@@ -1,4 +1,9 @@
 //! The signs of life in a session: the agent's heartbeats, and the manager's answers.
+//!
+//! ## Design notes
+//! The agent watches its manager with these messages instead of HTTP/2 keep-alives. A keep-alive
+//! cannot tell a stall of its own process from a dead peer, and under load, thousands of new
+//! sessions would prolong the stall.
 
 use std::error::Error as _;
 use std::time::Duration;

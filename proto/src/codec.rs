@@ -8,6 +8,9 @@
 //!
 //! Named fields keep protobuf's rules of evolution: an unknown field is skipped, and a missing
 //! field gets its default value.
+//!
+//! Shared specs and integer ids save memory: a million tasks must not carry a million copies of a
+//! spec.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

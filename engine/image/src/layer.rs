@@ -20,6 +20,9 @@
 //! - Each layer has a reference count. An image or a snapshot holds one reference, and a running
 //!   operation holds a [`LayerPin`]. The store deletes a layer when its count reaches zero.
 //! - A layer with the file `held` in its directory has one more reference, that of the build cache.
+//! - A data root on overlayfs refuses whiteouts, so layers there mark deletions with the device
+//!   0:255. The kernel ignores that mark. A store with such a layer therefore copies images for
+//!   containers, even after the store has moved to another file system.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};

@@ -1,5 +1,12 @@
 //! ID maps for `--userns-remap`: they translate user and group IDs in containers to IDs on the
 //! host.
+//!
+//! ## Design notes
+//! - Shoal maps mounts, whereas dockerd unpacks every layer with the mapped IDs. Layers stay as the
+//!   images have them, and the overlay uses ID-mapped mounts of them (Linux 6.15). So all
+//!   containers share one copy, file capabilities keep working, and a container with `--userns
+//!   host` sees its files as owned by root.
+//! - Volumes, and the files that containers write, are stored with the mapped IDs.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -7,6 +7,9 @@
 //!
 //! Release 485eb5d connected the host directly. Such a link stays until it is lost, at the latest with the
 //! next boot, because replacing it would end all connections to published ports.
+//!
+//! Marks and routing rules on the host would make the router unnecessary. But they clash with those
+//! of other programs, and fail for a task that has the host's own address.
 
 mod ports;
 mod router;

@@ -10,6 +10,10 @@
 //! - Connections are distributed to the backends in turn. Different namespaces start with different
 //!   backends (`rotation`). Otherwise the first connection of every client would go to the same
 //!   backend.
+//! - Overlay networks have no endpoint for a load balancer, which saves a hop and one address for
+//!   each node. `network inspect` shows no `lb-NETWORK`, because nothing would have its address.
+//! - Unlike in dockerd 28, the kernel also translates the connections of containers to published
+//!   ports, so a closed `INPUT` chain does not cut them off.
 
 pub mod bridge_sets;
 pub(crate) mod firewalld;

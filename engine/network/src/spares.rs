@@ -2,6 +2,10 @@
 //!
 //! The kernel needs at least a millisecond for a new namespace, and longer while other namespaces
 //! are created or removed. With a spare namespace, a container starts without this delay.
+//!
+//! ## Design notes
+//! With `--userns-remap`, a network namespace has to belong to the container's user namespace. Both
+//! namespaces are therefore created together, and live equally long.
 
 use std::io;
 use std::path::Path;

@@ -10,6 +10,12 @@
 //!   containers.
 //! - A specification that asks for something unsupported is refused: see
 //!   [`child::refuse_unsupported`].
+//! - The library libcontainer is not used. It reads the host's mount table about thirty times for
+//!   each container, which dominates a start once a few hundred containers run, and its seccomp
+//!   support drops rules.
+//! - One conformance suite, `engine/runtime/tests/runtime`, runs on this runtime and on runc. Its
+//!   module `attack` begins with a table of CVEs and their tests. The attacks on a whole engine are
+//!   in `engine/tests/container/attack.rs`.
 
 mod cgroups;
 mod child;

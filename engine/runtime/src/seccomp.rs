@@ -7,6 +7,9 @@
 //!   one program of the default profile.
 //! - System calls that are too new to be known to Shoal return `ENOSYS`, as with runc. C libraries
 //!   then fall back to an older system call instead of failing.
+//! - The default profile refuses to create sockets through `socketcall`. It has to refuse `AF_ALG`
+//!   sockets, but a 32-bit program passes the address family in memory, which a filter cannot read.
+//!   Docker allows `socketcall` and leaves `AF_ALG` to the Linux security module.
 
 mod bpf;
 mod resolve;

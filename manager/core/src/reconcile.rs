@@ -7,6 +7,9 @@
 //! lost nodes as orphaned, so that the later planners can replace them. After a plan was applied,
 //! another pass over all objects finds nothing to do unless time has passed; a property test checks
 //! this.
+//!
+//! With one loop for each planner, a new service would take three raft entries instead of one.
+//! Removals are planned before placements, so that new tasks can use the freed resources.
 
 mod dirty;
 #[cfg(test)]

@@ -2,6 +2,11 @@
 //! on simulated networks, disks, clocks and containers. One seed decides everything that happens.
 //!
 //! `tests/run simulate` builds and starts this program; `deploy/docs/simulation.md` describes it.
+//!
+//! ## Design notes
+//! The simulation has a network and a scheduler of its own. It needs suspended daemons, changing
+//! addresses and TCP's retransmissions below the real TLS and gRPC, with the same tokio as the
+//! daemon.
 
 mod batch;
 mod checks;

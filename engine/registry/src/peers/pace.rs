@@ -1,4 +1,7 @@
 //! The limit for the bytes that this node sends to other nodes, so that containers keep a part of the link.
+//!
+//! ## Design notes
+//! The limit applies to the sum of a node's transfers, because all of them share that node's link.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! ## Design notes
 //! This is a second look at what `webpki` has refused, and never applies to the cluster's own certificates. It
 //! refuses what it cannot check, such as a required policy.
+//!
+//! The check is our own because `webpki` has no option for such certificates, and the project links
+//! no OpenSSL. Libraries still parse the certificates and verify their signatures.
 
 mod constraints;
 
