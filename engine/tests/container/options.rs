@@ -484,3 +484,30 @@ pub(crate) async fn addresses_outside_of_the_subnet_are_refused(host: Host) -> H
     }
     host
 }
+
+pub(crate) async fn only_old_kernels_refuse_to_map_users(mut host: Host) -> Host {
+    host.options.remap = Some(super::remap::map());
+    if kernel() >= (6, 15) {
+        return host.reopen().await;
+    }
+
+    host.engine.shutdown().await;
+    let refusal = shoal_engine::Engine::open(host.options.clone())
+        .await
+        .err()
+        .unwrap();
+    assert!(refusal.message.contains("use Linux 6.15"), "{refusal:?}");
+    host.options.remap = None;
+    host.engine = shoal_engine::Engine::open(host.options.clone())
+        .await
+        .unwrap();
+    host
+}
+
+/// Returns the first two numbers of the kernel's version.
+fn kernel() -> (u32, u32) {
+    let name = rustix::system::uname();
+    let release = name.release().to_str().unwrap();
+    let mut numbers = release.split('.').map(|number| number.parse().unwrap());
+    (numbers.next().unwrap(), numbers.next().unwrap())
+}

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use shoal_engine::Engine;
 use shoal_engine::container::{CommitRequest, ExtractOptions, StopOptions};
 use shoal_engine::image::ByteStream;
 use shoal_engine::model::{HostConfig, VolumeCreate};
@@ -19,7 +18,7 @@ const UID: u32 = 300_000;
 const GID: u32 = 400_000;
 const RUNC: &str = "/usr/sbin/runc";
 
-fn map() -> IdMap {
+pub(crate) fn map() -> IdMap {
     let range = |outside| {
         vec![IdRange {
             inside: 0,
@@ -38,28 +37,6 @@ pub(crate) async fn remapped(mut host: Host) -> Host {
     host.options.remap = Some(map());
     host.options.runtimes.insert("runc".to_owned(), RUNC.into());
     host.reopen().await
-}
-
-pub(crate) async fn only_old_kernels_refuse_the_option(mut host: Host) -> Host {
-    host.options.remap = Some(map());
-    if kernel() >= (6, 15) {
-        return host.reopen().await;
-    }
-
-    host.engine.shutdown().await;
-    let refusal = Engine::open(host.options.clone()).await.err().unwrap();
-    assert!(refusal.message.contains("use Linux 6.15"), "{refusal:?}");
-    host.options.remap = None;
-    host.engine = Engine::open(host.options.clone()).await.unwrap();
-    host
-}
-
-/// Returns the first two numbers of the kernel's version.
-fn kernel() -> (u32, u32) {
-    let name = rustix::system::uname();
-    let release = name.release().to_str().unwrap();
-    let mut numbers = release.split('.').map(|number| number.parse().unwrap());
-    (numbers.next().unwrap(), numbers.next().unwrap())
 }
 
 fn owner(path: &Path) -> (u32, u32) {
