@@ -168,6 +168,18 @@ fn failed(what: &str, error: &(dyn std::error::Error + 'static)) -> Failure {
     Failure::new(ErrorKind::Internal, format!("{what}: {}", chain(error)))
 }
 
+fn network_options(options: &EngineOptions, entropy: &Entropy) -> NetworkOptions {
+    NetworkOptions {
+        bip: options.bip,
+        local: options.local_networks.clone(),
+        id_map: options.remap.clone(),
+        clock: Arc::clone(&options.clock),
+        entropy: entropy.clone(),
+        program: options.shim_program.clone(),
+        ..NetworkOptions::new(&options.data_root, &options.exec_root)
+    }
+}
+
 async fn open_builder(
     options: &EngineOptions,
     images: &ImageStore,
@@ -226,17 +238,7 @@ impl Engine {
         let (options, lock, id, images, entropy, volumes, shim_program) =
             made.await.map_err(|error| Failure::internal(&error))??;
 
-        let networks = NetworkController::open(NetworkOptions {
-            bip: options.bip,
-            local: options.local_networks.clone(),
-            id_map: options.remap.clone(),
-            clock: Arc::clone(&options.clock),
-            entropy: entropy.clone(),
-            program: options.shim_program.clone(),
-            ..NetworkOptions::new(&options.data_root, &options.exec_root)
-        })
-        .await?;
-
+        let networks = NetworkController::open(network_options(&options, &entropy)).await?;
         let (builder, worker) = open_builder(&options, &images).await?;
 
         let inner = Arc::new(Inner {
