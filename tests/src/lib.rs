@@ -9,6 +9,8 @@ pub mod registry;
 pub mod wait;
 
 #[cfg(test)]
+mod links;
+#[cfg(test)]
 mod manifests;
 #[cfg(test)]
 mod modules;

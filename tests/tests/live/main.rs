@@ -29,6 +29,7 @@ mod hostile;
 mod inspect;
 mod killed;
 mod logs;
+mod manual;
 mod mesh;
 mod moved;
 mod package;
