@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_engine::events::{Delivery, EventStream};
 use shoal_engine::model::Filters;
 use shoal_proto::time::Timestamp;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -67,23 +68,28 @@ impl Outputs {
         output.chain(end).boxed()
     }
 
+    /// Returns the ends of the open streams of a container.
+    fn open(&self, container: &str) -> Vec<CancellationToken> {
+        let all = self.all();
+        let streams = all.range(keys_of(container));
+        streams.map(|(_, ended)| ended.clone()).collect()
+    }
+
     /// Waits until clients have had the time to read the output of a container that has exited `age` ago.
     async fn until_read(&self, container: &str, age: Duration) {
-        let open = Vec::from_iter(
-            self.all()
-                .range(keys_of(container))
-                .map(|(_, ended)| ended.clone()),
-        );
-        let ends = futures::future::join_all(open.iter().map(CancellationToken::cancelled));
-        let _too_slow = tokio::time::timeout(SLOW_CLIENT_TIMEOUT.saturating_sub(age), ends).await;
         // The waits for containers that exit together must not add up.
-        let is_past = open.is_empty() || age >= SLOW_CLIENT_TIMEOUT;
-        tokio::time::sleep(if is_past {
-            GRACE.saturating_sub(age)
-        } else {
-            GRACE
-        })
-        .await;
+        let deadline = Instant::now() + SLOW_CLIENT_TIMEOUT.saturating_sub(age);
+        if self.open(container).is_empty() {
+            sleep(GRACE.saturating_sub(age)).await;
+        }
+
+        // After a restart, Compose opens a new stream. A short run has ended before that.
+        let open = self.open(container);
+        if !open.is_empty() && age < SLOW_CLIENT_TIMEOUT {
+            let ends = futures::future::join_all(open.iter().map(CancellationToken::cancelled));
+            let _too_slow = timeout_at(deadline, ends).await;
+            sleep(GRACE).await;
+        }
     }
 }
 
@@ -101,13 +107,7 @@ pub(crate) fn is_compose(filters: &Filters) -> bool {
 /// Delays the start of a container to which `compose up` is attached until it has subscribed to events. It does both
 /// at once, and would wait for ever for an exit that it has missed.
 pub(crate) async fn await_subscription(context: &Context, container: &str) {
-    if context
-        .outputs
-        .all()
-        .range(keys_of(container))
-        .next()
-        .is_none()
-    {
+    if context.outputs.open(container).is_empty() {
         return;
     }
     let Ok(found) = context.engine.containers().inspect(container, false).await else {
@@ -137,7 +137,7 @@ pub(crate) fn paced(context: Arc<Context>, filters: Filters, events: EventStream
                     context.outputs.until_read(&exit.actor.id, age).await;
                     let exit = exit.clone();
                     tokio::spawn(async move {
-                        tokio::time::sleep(INSPECTION).await;
+                        sleep(INSPECTION).await;
                         observer.has_seen(&exit);
                     });
                 }
@@ -155,6 +155,18 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_exit_waits_for_a_stream_that_is_opened_just_after_it() {
+        let outputs = Outputs::default();
+        let mut waiting = Box::pin(outputs.until_read("a", Duration::ZERO));
+        assert!((&mut waiting).now_or_never().is_none());
+
+        let late = outputs.track("a", stream::pending::<u8>());
+        assert!(tokio::time::timeout(GRACE * 4, &mut waiting).await.is_err());
+        drop(late);
+        assert!(tokio::time::timeout(GRACE * 2, waiting).await.is_ok());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_exit_waits_for_the_streams_of_its_container_but_not_for_ever() {
