@@ -57,7 +57,7 @@ skip_the_impossible() {
   [ -n "${SHOAL_BUILD_CLIENTS:-}" ] ||
     skip "needs buildx and compose, which only micromamba installs" 'test(::with_plugins_)'
   criu check >/dev/null 2>&1 ||
-    skip "'criu check' fails on this kernel" 'binary(live) & test(daemon::checkpoint::)'
+    skip "'criu check' fails on this kernel" 'test(daemon::checkpoint::) - test(need_experimental_mode)'
   [ -e $cgroup_v2 ] ||
     skip "needs cgroup v2; tests/run vm runs it" 'test(execs_enter_containers_with_cgroups_of_their_own)'
   [[ -e $cgroup_v2 && -e /run/systemd/system ]] ||

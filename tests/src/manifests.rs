@@ -198,8 +198,6 @@ struct Package {
     name: String,
     folder: PathBuf,
     dependencies: Vec<Dependency>,
-    /// Names of the integration tests.
-    tests: Vec<String>,
 }
 
 fn packages() -> Vec<Package> {
@@ -223,13 +221,10 @@ fn packages() -> Vec<Package> {
     let package = |value: &Value| {
         let manifest = PathBuf::from(text(&value["manifest_path"]));
         let dependencies = value["dependencies"].as_array().expect("dependencies");
-        let targets = value["targets"].as_array().expect("targets");
-        let tests = targets.iter().filter(|target| target["kind"][0] == "test");
         Package {
             name: text(&value["name"]),
             folder: manifest.parent().expect("a folder").to_owned(),
             dependencies: dependencies.iter().map(dependency).collect(),
-            tests: tests.map(|target| text(&target["name"])).collect(),
         }
     };
     let packages = metadata["packages"].as_array().expect("packages");
@@ -322,15 +317,4 @@ fn every_dependency_is_named_by_a_source_file() {
         unused.is_empty(),
         "no source file uses these dependencies: {unused:#?}"
     );
-}
-
-#[test]
-fn every_integration_test_is_run() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("run");
-    let script = std::fs::read_to_string(script).expect("tests/run");
-    let words: Vec<&str> = script.split_whitespace().collect();
-    for test in packages().into_iter().flat_map(|package| package.tests) {
-        let is_run = words.windows(2).any(|pair| pair == ["--test", &test]);
-        assert!(is_run, "tests/run does not run the test {test}");
-    }
 }

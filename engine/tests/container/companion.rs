@@ -116,7 +116,6 @@ async fn start(host: &Host, name: &str, options: HostConfig) -> (String, Namespa
 /// Containers resolve each other's names and names of an outside server while the daemon is stopped.
 pub(crate) async fn names_resolve_without_the_daemon(host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     output("ip", "addr add 10.99.7.1/32 dev lo");
     let outside = UdpSocket::bind("10.99.7.1:53").unwrap();
     let server = std::thread::spawn(move || serve_names(&outside));
@@ -165,7 +164,6 @@ pub(crate) async fn names_resolve_without_the_daemon(host: Host) -> Host {
 /// stopped. The port is free again after the container was removed.
 pub(crate) async fn published_ports_have_sockets(host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     let (id, _) = start(
         &host,
         "web",
@@ -222,7 +220,6 @@ pub(crate) async fn published_ports_have_sockets(host: Host) -> Host {
 /// As in dockerd, the network of the default route publishes a container's ports, also if the container
 /// is on an internal network, or changes its networks while it runs.
 pub(crate) async fn published_ports_follow_the_default_route(host: Host) -> Host {
-    output("ip", "link set lo up");
     network(&host).await;
     let networks = host.engine.networks();
     for (name, internal) in [("back", true), ("first", false)] {
@@ -280,7 +277,6 @@ pub(crate) async fn published_ports_follow_the_default_route(host: Host) -> Host
 
 /// `host_binding_ipv4` keeps a port private, wherever its network stands among those of the container.
 pub(crate) async fn several_networks_keep_the_default_address_of_ports(host: Host) -> Host {
-    output("ip", "link set lo up");
     network(&host).await;
     let networks = host.engine.networks();
     let option = "com.docker.network.bridge.host_binding_ipv4".to_owned();
@@ -334,7 +330,6 @@ pub(crate) async fn several_networks_keep_the_default_address_of_ports(host: Hos
 
 /// A container can change between the network `none` and other networks while it runs.
 pub(crate) async fn ports_are_published_after_leaving_none(host: Host) -> Host {
-    output("ip", "link set lo up");
     network(&host).await;
     let options = HostConfig {
         network_mode: "none".to_owned(),
@@ -381,7 +376,6 @@ pub(crate) async fn separated_neighbours_reach_published_ports(host: Host) -> Ho
 /// A companion that was killed is replaced by one that serves the same names and ports.
 pub(crate) async fn a_killed_companion_comes_back(host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     let (_, inside) = start(&host, "web", publish(&[("80/tcp", "8087")])).await;
     let (_, _) = start(&host, "other", publish(&[("80/tcp", "8088")])).await;
     let before = companions(&host);
@@ -405,7 +399,6 @@ pub(crate) async fn a_killed_companion_comes_back(host: Host) -> Host {
 /// refused.
 pub(crate) async fn a_newer_companion_takes_over(mut host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     let (_, inside) = start(&host, "web", publish(&[("80/tcp", "8089")])).await;
     host.until("the page", async || {
         page("[::1]:8089").contains("from the image")
@@ -433,7 +426,6 @@ pub(crate) async fn a_newer_companion_takes_over(mut host: Host) -> Host {
 /// Thousands of ports are published by one process.
 pub(crate) async fn a_range_of_ports_is_published(host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     let ports: Vec<_> = (20_000..22_000)
         .map(|port: u16| (format!("{port}/tcp"), port.to_string()))
         .collect();
@@ -457,7 +449,6 @@ pub(crate) async fn a_range_of_ports_is_published(host: Host) -> Host {
 }
 
 pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Host {
-    output("ip", "link set lo up");
     output("ip", "address add fe80::53/64 dev lo nodad");
     let server = tokio::net::UdpSocket::bind("[fe80::53%1]:53")
         .await
@@ -486,7 +477,6 @@ pub(crate) async fn a_new_name_server_on_ipv6_is_asked_at_once(host: Host) -> Ho
 /// A companion whose socket was deleted does not keep the ports from the next daemon.
 pub(crate) async fn an_unreachable_companion_is_replaced(host: Host) -> Host {
     network(&host).await;
-    output("ip", "link set lo up");
     start(&host, "web", publish(&[("80/tcp", "8079")])).await;
     let before = companions(&host);
     host.engine.shutdown().await;

@@ -574,6 +574,7 @@ fn end_what_is_left() {
 }
 
 fn one(test: Test) {
+    neighbour::ip("link set lo up");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -22,7 +22,7 @@ use super::harness::Host;
     clippy::disallowed_methods,
     reason = "the test configures the neighbour's network with the ip command"
 )]
-fn ip(words: &str) {
+pub(crate) fn ip(words: &str) {
     let status = Command::new("ip").args(words.split(' ')).status().unwrap();
     assert!(status.success(), "ip {words}");
 }
@@ -43,7 +43,6 @@ pub(crate) async fn what_is_published_on_loopback_is_for_this_host_alone(host: H
     ip(&format!("link set test1 netns {handle}"));
     ip("addr add 10.99.0.1/24 dev test0");
     ip("link set test0 up");
-    ip("link set lo up");
     neighbour
         .enter(|| {
             ip("addr add 10.99.0.2/24 dev test1");
@@ -118,7 +117,6 @@ fn echo(socket: &UdpSocket, address: &str) -> String {
 /// Ports are published on IPv4 and IPv6 addresses of the host, although containers have only IPv4
 /// addresses.
 pub(crate) async fn ports_lead_in_over_version_6(host: Host) -> Host {
-    ip("link set lo up");
     let binding = |address: &str, port: &str| PortBinding {
         host_ip: address.to_owned(),
         host_port: port.to_owned(),

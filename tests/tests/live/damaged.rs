@@ -50,7 +50,7 @@ fn containers_leave_networks_whose_files_are_lost() -> anyhow::Result<()> {
 
 #[test]
 fn a_container_whose_start_was_not_recorded_keeps_its_overlay_network() -> anyhow::Result<()> {
-    let lab = Lab::up("unsaved", 1, 0)?;
+    let lab = Lab::up("unrecorded", 1, 0)?;
     lab.load_image(&["m1"])?;
     let network = lab.ok("m1", "network create -d overlay --attachable wide")?;
     let base = image::NAME;

@@ -218,7 +218,7 @@ fn a_restored_container_continues_from_its_checkpoint() -> anyhow::Result<()> {
 
 #[test]
 fn checkpoints_that_cannot_be_restored_are_refused() -> anyhow::Result<()> {
-    let host = Host::new("checkpoint-refused")?;
+    let host = Host::new("unrestorable")?;
     let daemon = host.start("a", &["--experimental"])?;
     daemon.load_image()?;
     for (flags, why) in [
