@@ -6,12 +6,12 @@ passed=0 failed=0 skips=()
 # Builds every program and test with clippy as the compiler, because a separate run of clippy would
 # analyse each crate again. It always selects all crates: another selection has other features of the
 # dependencies, and cargo would compile everything again.
-whole() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --all-targets --locked; }
+whole() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --locked; }
 
 build() {
   need_compilers
   say "build"
-  whole build
+  whole build --all-targets
   # The debug build shares its parts with the tests, and it stops when a number overflows.
   SHOAL_BINARY=$(realpath "${SHOAL_BINARY:-$(target_folder)/debug/shoal}")
   export SHOAL_BINARY
@@ -84,7 +84,7 @@ run_tests() {
 # Cargo repeats the warnings of a build that is up to date.
 has_no_warnings() {
   local messages
-  messages=$(whole build --color never 2>&1) && ! grep -A 20 '^warning' <<<"$messages"
+  messages=$(whole build --all-targets --color never 2>&1) && ! grep -A 20 '^warning' <<<"$messages"
 }
 
 lints() {
