@@ -79,12 +79,13 @@ impl Outputs {
     async fn until_read(&self, container: &str, age: Duration) {
         // The waits for containers that exit together must not add up.
         let deadline = Instant::now() + SLOW_CLIENT_TIMEOUT.saturating_sub(age);
-        if self.open(container).is_empty() {
+        let mut open = self.open(container);
+        if open.is_empty() {
+            // After a restart, Compose opens a new stream. A short run has ended before that.
             sleep(GRACE.saturating_sub(age)).await;
+            open = self.open(container);
         }
 
-        // After a restart, Compose opens a new stream. A short run has ended before that.
-        let open = self.open(container);
         if !open.is_empty() && age < SLOW_CLIENT_TIMEOUT {
             let ends = futures::future::join_all(open.iter().map(CancellationToken::cancelled));
             let _too_slow = timeout_at(deadline, ends).await;
