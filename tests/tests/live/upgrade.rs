@@ -27,6 +27,8 @@ const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 /// Time limit for the answer of a published port. It allows for a busy machine.
 const ANSWER: Duration = Duration::from_secs(10);
+/// Without a pause between writes, their tasks take all processor time, and the upgrade takes many minutes.
+const WRITE_PAUSE: Duration = Duration::from_millis(200);
 /// One request of each kind. `NAME` is the name of all objects.
 const REQUESTS: [&str; 14] = [
     "secret create NAME -",
@@ -158,7 +160,7 @@ fn ask_port(cluster: &Cluster, host: &str) -> anyhow::Result<()> {
     let address = format!("{}:8080", cluster.lab.address(host)?).parse()?;
     while !cluster.is_over() {
         ask(address).with_context(|| format!("port 8080 of {host}"))?;
-        pause(Duration::from_millis(20));
+        pause(Duration::from_millis(50));
     }
     Ok(())
 }
@@ -180,6 +182,7 @@ fn use_service(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
             format!("service update -d --env-add STEP={step} s"),
             "service ls".to_owned(),
         ] {
+            pause(WRITE_PAUSE);
             let was_away = cluster.is_away(host);
             let answer = cluster.request(host, &line)?;
             if answer.code == 0 {
@@ -216,7 +219,7 @@ fn watch_slots(cluster: &Cluster) -> anyhow::Result<()> {
                 found.len() > 1 && found.iter().all(|(host, id)| cluster.is_running(host, id));
             ensure!(!both, "two tasks of {slot} run: {found:?}");
         }
-        pause(Duration::from_millis(50));
+        pause(Duration::from_millis(150));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use shoal_tests::command::command;
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary};
-use shoal_tests::wait::{now, pause, until};
+use shoal_tests::wait::{now, pause, time_until};
 
 use crate::figures::seconds;
 use crate::idle::processor_time;
@@ -41,7 +41,7 @@ fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result
 }
 
 fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
-    until(300, "all replicas are running", || {
+    time_until(300, "all replicas are running", || {
         let services = lab.get("m1", "/services?status=true")?;
         let services = services.as_array().context("no list of services")?.iter();
         let running: u64 = services
@@ -56,7 +56,7 @@ fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
 /// Waits until the manager sends little more than heartbeats. Returns all bytes that it has sent.
 fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
     let mut sent = lab.sent_bytes("m1")?;
-    until(300, "the agents have all changes", || {
+    time_until(300, "the agents have all changes", || {
         pause(Duration::from_secs(1));
         let before = std::mem::replace(&mut sent, lab.sent_bytes("m1")?);
         ensure!(sent - before < 1 << 20, "{} bytes a second", sent - before);
@@ -66,7 +66,7 @@ fn until_quiet(lab: &Lab) -> anyhow::Result<u64> {
 }
 
 fn until_ready(lab: &Lab, seconds: u64) -> anyhow::Result<()> {
-    until(seconds, "all agents are ready", || {
+    time_until(seconds, "all agents are ready", || {
         let nodes = lab.get("m1", "/nodes")?;
         let nodes = nodes.as_array().context("no list of nodes")?.iter();
         let ready = nodes.filter(|node| node["Status"]["State"] == "ready");

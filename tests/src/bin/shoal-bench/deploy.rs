@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use shoal_tests::image;
 use shoal_tests::lab::Lab;
-use shoal_tests::wait::{now, pause, until};
+use shoal_tests::wait::{now, pause, time_until};
 
 use crate::figures::{Docker, row, seconds};
 
@@ -97,7 +97,7 @@ fn deploy_on(docker: Docker<'_>) -> anyhow::Result<[f64; 2]> {
         .ok()
     };
     let running = |name: &str, expected: &str| {
-        until(300, expected, || {
+        time_until(300, expected, || {
             let shown = docker(&[
                 "service",
                 "ls",
@@ -121,7 +121,7 @@ fn deploy_on(docker: Docker<'_>) -> anyhow::Result<[f64; 2]> {
     pause(Duration::from_secs(5));
     let begin = now();
     docker(&["service", "update", "-d", "--env-add", "A=b", "sixty"])?.ok()?;
-    until(300, "the update completes", || {
+    time_until(300, "the update completes", || {
         let state = docker(&[
             "service",
             "inspect",

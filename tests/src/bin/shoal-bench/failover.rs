@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use shoal_tests::lab::Lab;
-use shoal_tests::wait::{now, pause, until};
+use shoal_tests::wait::{now, pause, time_until};
 
 use crate::deploy::{PEER, refuse_names};
 use crate::figures::{median, row, seconds};
@@ -34,10 +34,10 @@ fn replace_leaders(lab: &Lab, rounds: usize, fail: &[&str], mend: &str) -> anyho
         lab.shoal(&[fail, &[leader]].concat())?.ok()?;
         let begin = now();
         let write = format!("service update -d --label-add {mend}{round} s");
-        until(120, "a write is accepted", || lab.ok(ask, &write).map(drop))?;
+        time_until(120, "a write is accepted", || lab.ok(ask, &write).map(drop))?;
         taken.push(seconds(begin.elapsed()));
         lab.shoal(&[mend, leader])?.ok()?;
-        until(120, "all three managers are reachable", || {
+        time_until(120, "all three managers are reachable", || {
             let status = lab.ok(leader, "node ls --format {{.ManagerStatus}}")?;
             ensure!(
                 status.matches("Reachable").count() == 2 && status.contains("Leader"),
@@ -64,7 +64,7 @@ fn deploy(lab: &Lab, flags: &str) -> anyhow::Result<()> {
 }
 
 fn until_tasks(lab: &Lab, host: &str, wanted: usize) -> anyhow::Result<Duration> {
-    until(120, &format!("{wanted} tasks run on {host}"), || {
+    time_until(120, &format!("{wanted} tasks run on {host}"), || {
         let count = lab.ok(host, "ps -q")?.lines().count();
         ensure!(count == wanted, "{count}");
         Ok(())
@@ -84,7 +84,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     pause(Duration::from_secs(10));
     ensure!(lab.backends("w2", "s")? == 4, "DNS lacks tasks");
     lab.shoal(&["cut", "w1"])?.ok()?;
-    let avoided = until(60, "DNS names only the tasks on w2", || {
+    let avoided = time_until(60, "DNS names only the tasks on w2", || {
         let count = lab.backends("w2", "s")?;
         ensure!(count == 2, "{count}");
         Ok(())

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use shoal_tests::command::run_with_input;
 use shoal_tests::image::{self, NAME};
 use shoal_tests::lab::Lab;
-use shoal_tests::wait::{now, until};
+use shoal_tests::wait::{now, time_until};
 
 use crate::figures::seconds;
 
@@ -24,7 +24,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
     let begin = now();
     let create = "service create -d --mode global --name all";
     lab.ok("m1", &format!("{create} {NAME} sleep 100000"))?;
-    until(300, "all nodes run the image", || {
+    time_until(300, "all nodes run the image", || {
         let shown = lab.ok("m1", "service ls --format {{.Replicas}}")?;
         ensure!(shown == format!("{NODES}/{NODES}"), "{shown}");
         Ok(())
