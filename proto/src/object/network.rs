@@ -1,0 +1,59 @@
+//! Networks, and the connections of plain containers to them.
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::Meta;
+use crate::id::{AttachmentId, NetworkId, NodeId};
+use crate::spec::NetworkSpec;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Network {
+    pub id: NetworkId,
+    pub meta: Meta,
+    pub spec: NetworkSpec,
+    /// Subnet and VXLAN identifier. `None` until they are allocated; always `None` for the
+    /// predefined networks `host` and `bridge`.
+    pub allocation: Option<NetworkAllocation>,
+    /// Whether this is a predefined network (`host` or `bridge`), which cannot be removed.
+    pub predefined: bool,
+    /// Whether the removal was requested. The name can be used again at once; the network is
+    /// deleted after its last task has stopped.
+    pub pending_delete: bool,
+}
+
+/// The values that the allocator assigned to a network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkAllocation {
+    pub subnet: Ipv4Net,
+    pub gateway: Ipv4Addr,
+    /// VXLAN network identifier, 4096 or larger.
+    pub vni: u32,
+    /// MTU in bytes that the paths between the nodes carried when the network was created. `None` if the
+    /// cluster had older releases then: each node follows its own link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_mtu: Option<u32>,
+}
+
+/// The connection of a plain container, which is not a task, to an attachable network. The node of
+/// the container requests and releases the connection.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attachment {
+    pub id: AttachmentId,
+    pub meta: Meta,
+    /// Node of the container.
+    pub node_id: NodeId,
+    pub network: NetworkId,
+    /// Id of the container. A container has at most one attachment to a network.
+    pub container_id: String,
+    /// Name of the container, which other containers on the network can resolve.
+    pub name: String,
+    /// Additional DNS names on this network.
+    pub aliases: Vec<String>,
+    /// Address with the prefix length of the subnet.
+    pub addr: Ipv4Net,
+}

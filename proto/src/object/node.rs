@@ -1,0 +1,140 @@
+//! Nodes, with their status and their description.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Meta, is_zero};
+use crate::host_network::HostNetwork;
+use crate::id::NodeId;
+use crate::level::Feature;
+use crate::spec::{NodeRole, NodeSpec, Platform, ResourceAmount};
+use crate::time::Timestamp;
+
+/// Reachability of a node, as its managers see it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    /// The node has had no session yet.
+    #[default]
+    Unknown,
+    /// The heartbeats of the node stopped.
+    Down,
+    /// The node has a session with a manager.
+    Ready,
+    /// The node left the cluster on purpose.
+    Disconnected,
+}
+
+impl NodeState {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Down => "down",
+            Self::Ready => "ready",
+            Self::Disconnected => "disconnected",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeStatus {
+    pub state: NodeState,
+    /// Reason for the state, as text for users.
+    pub message: String,
+    /// Remote address of the node's last session; `None` before the first one.
+    pub addr: Option<IpAddr>,
+    /// Raft id of the manager that holds the node's session; `None` without a session.
+    pub session_manager: Option<u64>,
+    /// Time when the node entered this state.
+    pub since: Timestamp,
+    /// Whether the daemon announced a restart. The containers keep running, and the node has more
+    /// time to connect again.
+    pub restarting: bool,
+    /// Whether the heartbeats have stopped. Such a node is suspect while it is ready. The flag stays while the node
+    /// is down, unlike after an announced shutdown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
+}
+
+impl NodeStatus {
+    /// Returns whether the node is silent, but not down yet. It keeps its tasks, and gets no traffic and no new tasks.
+    pub fn is_suspect(&self) -> bool {
+        self.state == NodeState::Ready && self.silent
+    }
+
+    /// Returns whether the node is ready and not suspect.
+    pub fn is_responsive(&self) -> bool {
+        self.state == NodeState::Ready && !self.silent
+    }
+}
+
+/// The description that a node sends of itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeDescription {
+    pub hostname: String,
+    pub platform: Platform,
+    /// CPU, memory and generic resources of the node.
+    pub resources: ResourceAmount,
+    pub engine_version: String,
+    /// Labels of the daemon, which `engine.labels.*` constraints match.
+    pub engine_labels: BTreeMap<String, String>,
+    /// Names of drivers by kind, such as `("Network", "overlay")`.
+    pub plugins: Vec<(String, String)>,
+    /// Address to which other nodes send overlay traffic.
+    pub data_path_addr: Option<IpAddr>,
+    /// `None` for nodes and clusters without [`Feature::HostNetworks`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_network: Option<Arc<HostNetwork>>,
+    /// Root certificates that the node trusts, in PEM format.
+    pub trust_root_pem: String,
+    /// Subject of the issuer of the node's certificate, in DER format.
+    pub issuer_subject: Vec<u8>,
+    /// Public key of the issuer of the node's certificate, in DER format.
+    pub issuer_public_key: Vec<u8>,
+    /// Whether the node can load images from other nodes. Nodes of the first release cannot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub exchanges_images: bool,
+    /// Highest level that the node supports; 0 for release 485eb5d. The agent sets it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub level: u32,
+}
+
+/// A member of the raft group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManagerMember {
+    /// Raft id, new for each join and never reused.
+    pub raft_id: u64,
+    /// Address for other managers.
+    pub addr: SocketAddr,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Node {
+    /// Id of the node, which is the common name in its certificate.
+    pub id: NodeId,
+    pub meta: Meta,
+    pub spec: NodeSpec,
+    /// The description that the node sent; `None` before its first session.
+    pub description: Option<NodeDescription>,
+    pub status: NodeStatus,
+    /// Role in the newest certificate of the node.
+    pub certificate_role: NodeRole,
+    /// Raft membership of the node; `None` for workers.
+    pub manager: Option<ManagerMember>,
+    /// Address of the node on the routing mesh; `None` until it is allocated.
+    pub ingress_address: Option<Ipv4Addr>,
+}
+
+impl Node {
+    /// Returns whether the release on the node is known to have a feature.
+    pub fn supports(&self, feature: Feature) -> bool {
+        let description = self.description.as_ref();
+        description.is_some_and(|known| feature.is_in(known.level))
+    }
+}

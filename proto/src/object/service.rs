@@ -1,0 +1,128 @@
+//! Services, with their endpoints and the progress of their updates.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Meta;
+use crate::id::{NetworkId, ServiceId};
+use crate::spec::{PortConfig, ServiceSpec};
+use crate::time::Timestamp;
+
+/// The virtual IP address of a service on one network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VirtualIp {
+    pub network: NetworkId,
+    pub addr: Ipv4Addr,
+}
+
+/// The allocated endpoint of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Endpoint {
+    /// Published ports, with the numbers that the allocator selected.
+    pub ports: Vec<PortConfig>,
+    /// One address for each network; empty in DNS round-robin mode.
+    pub virtual_ips: Vec<VirtualIp>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpdateState {
+    #[default]
+    Updating,
+    /// A failure stopped the update. The next update clears this state.
+    Paused,
+    Completed,
+    RollbackStarted,
+    /// A failure stopped the rollback.
+    RollbackPaused,
+    RollbackCompleted,
+}
+
+impl UpdateState {
+    /// Returns whether an update or a rollback is replacing tasks.
+    pub const fn is_running(self) -> bool {
+        matches!(self, Self::Updating | Self::RollbackStarted)
+    }
+
+    /// Returns the name of the state in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Updating => "updating",
+            Self::Paused => "paused",
+            Self::Completed => "completed",
+            Self::RollbackStarted => "rollback_started",
+            Self::RollbackPaused => "rollback_paused",
+            Self::RollbackCompleted => "rollback_completed",
+        }
+    }
+}
+
+/// Progress of an update, with everything that a new leader needs to continue it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpdateStatus {
+    pub state: UpdateState,
+    pub started_at: Timestamp,
+    /// Time when the update was completed; zero while it is running.
+    pub completed_at: Timestamp,
+    /// Description of the state, as text for users.
+    pub message: String,
+    /// Number of slots whose new task failed within the monitoring time.
+    pub failed_slots: u64,
+    /// Number of slots that had to change when the update started.
+    pub total_slots: u64,
+    /// Earliest start of the next batch, after the delay in the update config.
+    pub next_batch_at: Timestamp,
+    /// Reason why the manager rolls back a failed update; empty if a user has requested the rollback, and
+    /// for updates.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub rollback_reason: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    pub id: ServiceId,
+    pub meta: Meta,
+    pub spec: ServiceSpec,
+    /// Version of the current spec. Every change that affects the tasks increases this number. Each
+    /// task stores the version from which it was created.
+    pub spec_version: u64,
+    /// The spec before the last update; `None` if a rollback is not possible.
+    pub previous_spec: Option<Arc<ServiceSpec>>,
+    /// The `spec_version` of `previous_spec`.
+    pub previous_spec_version: u64,
+    pub endpoint: Endpoint,
+    /// Status of the last update; `None` if there was none.
+    pub update_status: Option<UpdateStatus>,
+    /// Whether the removal was requested. The service is deleted after its last task has stopped.
+    pub pending_delete: bool,
+    /// When the spec got its image; zero if the cluster had the first level then.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub image_since: Timestamp,
+    /// The same for the previous spec.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub previous_image_since: Timestamp,
+}
+
+impl Service {
+    /// Replaces the spec, and notes the time if that changes the image.
+    pub fn set_spec(&mut self, spec: ServiceSpec, now: Timestamp) {
+        self.previous_image_since = self.image_since;
+        if spec.task.container.image != self.spec.task.container.image {
+            self.image_since = now;
+        }
+        self.spec = spec;
+    }
+
+    /// Goes back to the previous spec. Its image keeps its time, so that it does not count as newer than later builds.
+    pub fn restore_spec(&mut self, previous: ServiceSpec) {
+        if previous.task.container.image != self.spec.task.container.image {
+            std::mem::swap(&mut self.image_since, &mut self.previous_image_since);
+        }
+        self.spec = previous;
+    }
+}

@@ -1,0 +1,172 @@
+//! Tasks and their slots.
+
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::Meta;
+use crate::cause::Cause;
+use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
+use crate::task_state::TaskState;
+use crate::time::Timestamp;
+
+/// The connection of a task to one network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkAttachment {
+    pub network: NetworkId,
+    /// Address with the prefix length of the subnet; `None` on predefined networks, which have no
+    /// addresses managed by the cluster.
+    pub addr: Option<Ipv4Net>,
+    /// Additional DNS names on this network.
+    pub aliases: Vec<String>,
+}
+
+/// State of a task's container, as the agent reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerStatus {
+    /// Id of the container; empty until it is created.
+    pub container_id: String,
+    /// Process id on the node; 0 if the container is not running.
+    pub pid: u32,
+    /// Exit code; `None` while the container is running.
+    pub exit_code: Option<i32>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskStatus {
+    pub state: TaskState,
+    /// Time when the agent or a manager set the status.
+    pub timestamp: Timestamp,
+    /// Description of the current step, as text for users.
+    pub message: String,
+    /// Reason why the task waits or has failed; empty if there is no problem.
+    pub error: String,
+    /// State of the container; `None` before it is created.
+    pub container: Option<ContainerStatus>,
+    /// Ports published in host mode, with the numbers that the node selected.
+    pub ports: Vec<PortConfig>,
+    /// Read this field by [`TaskStatus::cause`], which also understands older agents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
+    /// Time on the managers' clock when they learned of the cause; zero if it is not stored.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub cause_since: Timestamp,
+    /// Whether the node has found that none of the task's volumes is on its own disk. The spec does not show this
+    /// for volumes that were created beforehand.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_shared_volumes: bool,
+}
+
+/// Restart counters of a slot. Each task passes them to its replacement, so no leader has to
+/// remember them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestartTrack {
+    /// Number of restarts in the current window.
+    pub attempts: u64,
+    /// Start of the current window.
+    pub window_start: Timestamp,
+    /// Number of consecutive tasks in this slot that failed soon after their start.
+    pub crash_streak: u32,
+}
+
+/// One instance of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Task {
+    pub id: TaskId,
+    pub meta: Meta,
+    pub service_id: ServiceId,
+    /// Name of the service when the task was created.
+    pub service_name: Arc<str>,
+    /// Number of the slot, from 1; 0 for global services.
+    pub slot: u64,
+    /// Node of the task; `None` until it is scheduled. Tasks of global services have a node from
+    /// the start.
+    pub node_id: Option<NodeId>,
+    /// Spec of the task, shared with the service.
+    pub spec: Arc<TaskSpec>,
+    /// Version of the service's spec from which the task was created.
+    pub spec_version: u64,
+    pub desired_state: TaskState,
+    pub status: TaskStatus,
+    /// Connections in the order of the spec's networks. The routing mesh comes first if it is used.
+    pub networks: Vec<NetworkAttachment>,
+    /// Published ports of the service. The task's node publishes the ports in host mode; the
+    /// routing mesh publishes the others.
+    pub ports: Vec<PortConfig>,
+    /// Earliest start time (restart delay); zero allows a start at once.
+    pub not_before: Timestamp,
+    /// Restart counters of the slot.
+    pub restart: RestartTrack,
+    /// Endpoint mode of the service when the task was created.
+    pub endpoint_mode: EndpointMode,
+    /// Whether an update or a rollback created the task or a predecessor that it replaces. A
+    /// failure of such a task counts as a failure of the update.
+    pub by_update: bool,
+    /// Time on the managers' clock when they learned that the task is running; zero if it has never
+    /// run.
+    pub running_since: Timestamp,
+    /// Time on the managers' clock when they learned that the task terminated; zero before that.
+    pub ended_at: Timestamp,
+    /// Default log driver of the cluster when the task was created. Used only if the spec names no
+    /// log driver; `None` selects the node's default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_log_driver: Option<Arc<LogDriver>>,
+    /// Labels of the service when the task was created; `None` if there are none or no template of
+    /// the task uses them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_labels: Option<Arc<Labels>>,
+    /// Name of the node that has the slot's volumes, if the task was placed on another node. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_left_on: Option<Arc<str>>,
+}
+
+/// A place in a service for one task at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Slot {
+    /// A slot of a global service.
+    OnNode(NodeId),
+    /// A slot of a replicated service, from 1.
+    Numbered(u64),
+}
+
+impl Slot {
+    /// Returns the number that tasks store, which is 0 in global services.
+    pub const fn number(self) -> u64 {
+        match self {
+            Self::OnNode(_) => 0,
+            Self::Numbered(number) => number,
+        }
+    }
+
+    /// Returns the node to which the slot is bound; `None` in replicated services.
+    pub const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::OnNode(node) => Some(node),
+            Self::Numbered(_) => None,
+        }
+    }
+}
+
+impl Task {
+    pub const fn slot(&self) -> Slot {
+        match (self.slot, self.node_id) {
+            (0, Some(node)) => Slot::OnNode(node),
+            (number, _) => Slot::Numbered(number),
+        }
+    }
+
+    /// Returns the name of the task as in Swarm: `<service>.<slot>.<task id>`, or `<service>.<node
+    /// id>.<task id>` for global services.
+    pub fn name(&self) -> String {
+        match self.slot() {
+            Slot::OnNode(node) => format!("{}.{}.{}", self.service_name, node, self.id),
+            Slot::Numbered(slot) => format!("{}.{}.{}", self.service_name, slot, self.id),
+        }
+    }
+}
