@@ -34,6 +34,8 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// Managers encrypt their keys with the unlock key of the cluster.
+    Autolock,
 }
 
 impl Feature {
@@ -51,6 +53,7 @@ impl Feature {
             | Self::SuspectNodes
             | Self::VolumeAffinity
             | Self::ClusterImages
+            | Self::Autolock
             | Self::HostNetworks => 3,
         }
     }

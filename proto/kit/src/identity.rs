@@ -9,11 +9,12 @@
 
 use std::fmt;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::RootCertStore;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
@@ -28,14 +29,18 @@ use crate::clock::Clock;
 use crate::entropy::Entropy;
 use crate::tls;
 use crate::transport::Transport;
+use crate::unlock_key::{UnlockError, UnlockKey};
 
 mod issuer;
 mod last;
+mod storage;
 
 pub use issuer::Issuer;
 pub use last::{LastCertificate, request_for_key};
+pub use storage::Storage;
 
-const NODE_FILE: &str = "node.pem";
+/// Name of the file with the private key.
+pub const NODE_FILE: &str = "node.pem";
 const ROOT_FILE: &str = "root-ca.pem";
 
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +74,8 @@ pub enum IdentityError {
     Tls(#[source] rustls::Error),
     #[error("cannot create a key and certificate request")]
     Key(#[source] rcgen::Error),
+    #[error(transparent)]
+    Locked(#[from] UnlockError),
 }
 
 /// A certificate from the CA, together with its private key.
@@ -270,6 +277,8 @@ pub fn generate_request() -> Result<(Zeroizing<String>, String), IdentityError> 
 /// The identity of this node, shared by all connections. A renewal replaces its contents.
 pub struct NodeIdentity {
     directory: Option<PathBuf>,
+    /// `None` without autolock. The lock is held while the files change.
+    sealing: Mutex<Option<storage::Sealing>>,
     clock: Arc<dyn Clock>,
     transport: OnceLock<Transport>,
     current: ArcSwap<Credentials>,
@@ -290,36 +299,29 @@ impl NodeIdentity {
         data_root.join("cluster/certificates")
     }
 
-    /// Reads the identity from `directory`; returns `None` if there is none.
+    /// Reads the identity from `directory`; returns `None` if there is none. Fails with
+    /// [`UnlockError::WrongKey`] if it needs an unlock key.
     pub fn load(directory: &Path, clock: Arc<dyn Clock>) -> Result<Option<Self>, IdentityError> {
-        let path = directory.join(NODE_FILE);
-        let node_pem = match std::fs::read_to_string(&path) {
-            Ok(text) => Zeroizing::new(text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => {
-                return Err(IdentityError::Io {
-                    operation: "read",
-                    path,
-                    source,
-                });
-            }
+        storage::read(directory, None)?
+            .map(|(material, _)| Self::assemble(Some(directory.to_owned()), material, clock))
+            .transpose()
+    }
+
+    /// Works like [`Self::load`] for an identity that may need `key`. If it does, later writes use the key, too.
+    pub fn unlock(
+        directory: &Path,
+        clock: Arc<dyn Clock>,
+        key: Option<&UnlockKey>,
+        entropy: &Entropy,
+    ) -> Result<Option<Self>, IdentityError> {
+        let Some((material, needs_key)) = storage::read(directory, key)? else {
+            return Ok(None);
         };
-        let path = directory.join(ROOT_FILE);
-        let trust_pem = std::fs::read_to_string(&path).map_err(|source| IdentityError::Io {
-            operation: "read",
-            path,
-            source,
-        })?;
-        let split = node_pem
-            .find("-----BEGIN CERTIFICATE-----")
-            .ok_or(IdentityError::Empty { what: NODE_FILE })?;
-        let (key, chain) = node_pem.split_at(split);
-        let material = Material {
-            key_pem: Zeroizing::new(key.to_owned()),
-            chain_pem: chain.to_owned(),
-            trust_pem,
-        };
-        Self::assemble(Some(directory.to_owned()), material, clock).map(Some)
+        let identity = Self::assemble(Some(directory.to_owned()), material, clock)?;
+        if needs_key {
+            *identity.sealing.lock() = key.map(|key| (key.clone(), entropy.clone()));
+        }
+        Ok(Some(identity))
     }
 
     /// Stores a new identity in `directory`. The directory has mode 0700, the files have mode 0600.
@@ -329,7 +331,7 @@ impl NodeIdentity {
         material: Material,
     ) -> Result<Self, IdentityError> {
         let identity = Self::assemble(Some(directory.to_owned()), material, clock)?;
-        store(directory, &identity.current().material)?;
+        identity.storage().write(&identity.current())?;
         Ok(identity)
     }
 
@@ -346,6 +348,7 @@ impl NodeIdentity {
         let credentials = Credentials::build(material, &clock)?;
         Ok(Self {
             directory,
+            sealing: Mutex::default(),
             clock,
             transport: OnceLock::new(),
             current: ArcSwap::from_pointee(credentials),
@@ -409,10 +412,9 @@ impl NodeIdentity {
                 ),
             });
         }
-        if let Some(directory) = &self.directory {
-            store(directory, &credentials.material)?;
-        }
 
+        let storage = self.storage();
+        storage.write(&credentials)?;
         self.current.store(Arc::new(credentials));
         self.generation.send_modify(|generation| *generation += 1);
         Ok(())
@@ -466,28 +468,6 @@ impl NodeIdentity {
 
         Ok(())
     }
-}
-
-fn store(directory: &Path, material: &Material) -> Result<(), IdentityError> {
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)
-        .map_err(|source| IdentityError::Io {
-            operation: "create",
-            path: directory.to_owned(),
-            source,
-        })?;
-    // The roots are written first: the new roots still accept the old certificate, but the old
-    // roots may not accept the new one.
-    write_private(&directory.join(ROOT_FILE), material.trust_pem.as_bytes())?;
-    let mut node = Zeroizing::new(String::with_capacity(
-        material.key_pem.len() + material.chain_pem.len() + 1,
-    ));
-    node.push_str(material.key_pem.trim_end());
-    node.push('\n');
-    node.push_str(&material.chain_pem);
-    write_private(&directory.join(NODE_FILE), node.as_bytes())
 }
 
 /// Writes a file with mode 0600. After a crash, the file has either the old or the new contents.

@@ -15,6 +15,7 @@ pub mod reason;
 pub mod silence;
 pub mod tls;
 pub mod transport;
+pub mod unlock_key;
 
 #[cfg(test)]
 mod test_ca;

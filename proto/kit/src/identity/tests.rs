@@ -105,3 +105,27 @@ fn erased_is_gone() {
             .is_none()
     );
 }
+
+#[test]
+fn a_renewal_keeps_the_lock_and_a_demotion_removes_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path();
+    let ca = TestCa::new(NOW);
+    let entropy = Entropy::from_seed(1);
+    let key = UnlockKey::new("SWMKEY-1-a");
+    let made = NodeIdentity::create(directory, clock(), ca.issue(5, NodeRole::Manager)).unwrap();
+    made.storage()
+        .set_unlock_key(key.as_ref(), &entropy)
+        .unwrap();
+
+    let identity = NodeIdentity::unlock(directory, clock(), key.as_ref(), &entropy);
+    let identity = identity.unwrap().unwrap();
+    identity.replace(ca.issue(5, NodeRole::Manager)).unwrap();
+    assert!(matches!(
+        NodeIdentity::load(directory, clock()),
+        Err(IdentityError::Locked(UnlockError::WrongKey))
+    ));
+
+    identity.replace(ca.issue(5, NodeRole::Worker)).unwrap();
+    assert!(NodeIdentity::load(directory, clock()).unwrap().is_some());
+}
