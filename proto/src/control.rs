@@ -31,6 +31,12 @@ pub enum ControlRequest {
         id: ServiceId,
         version: u64,
     },
+    /// Starts a run of a job.
+    RunJob {
+        id: ServiceId,
+        /// Whether a run that has not ended is stopped. Otherwise the request fails.
+        replace: bool,
+    },
     /// Removes a service and its tasks.
     RemoveService(ServiceId),
     CreateNetwork(Box<NetworkSpec>),

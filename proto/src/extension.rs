@@ -9,9 +9,14 @@ use std::time::Duration;
 
 use crate::duration;
 use crate::error::Failure;
+use crate::job::{Missed, Overlap};
 use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
 
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
+pub const SCHEDULE: &str = "shoal.schedule";
+pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
+pub const SCHEDULE_OVERLAP: &str = "shoal.schedule-overlap";
+pub const SCHEDULE_TIME_ZONE: &str = "shoal.schedule-time-zone";
 pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
 
 /// A setting of a spec of the type `S`.
@@ -56,11 +61,33 @@ pub trait Extended: Sized + 'static {
 }
 
 impl Extended for ServiceSpec {
-    const EXTENSIONS: &'static [Extension<Self>] = &[Extension {
-        label: VOLUME_AFFINITY,
-        values: "preferred, required or none",
-        set: set_volume_affinity,
-    }];
+    const EXTENSIONS: &'static [Extension<Self>] = &[
+        Extension {
+            label: VOLUME_AFFINITY,
+            values: "preferred, required or none",
+            set: set_volume_affinity,
+        },
+        Extension {
+            label: SCHEDULE,
+            values: "a cron expression",
+            set: set_schedule,
+        },
+        Extension {
+            label: SCHEDULE_TIME_ZONE,
+            values: "a time zone such as Europe/Berlin",
+            set: set_schedule_time_zone,
+        },
+        Extension {
+            label: SCHEDULE_OVERLAP,
+            values: "skip, queue or replace",
+            set: set_schedule_overlap,
+        },
+        Extension {
+            label: SCHEDULE_MISSED,
+            values: "run or skip",
+            set: set_schedule_missed,
+        },
+    ];
 
     fn labels(&self) -> &Labels {
         &self.labels
@@ -86,6 +113,34 @@ fn set_volume_affinity(spec: &mut ServiceSpec, text: &str) -> Option<()> {
         "none" => VolumeAffinity::None,
         _ => return None,
     });
+    Some(())
+}
+
+/// The leader checks the expression and the time zone, because it has to evaluate them.
+fn set_schedule(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    (!text.is_empty()).then(|| spec.schedule.cron = Some(text.to_owned()))
+}
+
+fn set_schedule_time_zone(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    (!text.is_empty()).then(|| spec.schedule.time_zone = Some(text.to_owned()))
+}
+
+fn set_schedule_overlap(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.schedule.overlap = match text.to_ascii_lowercase().as_str() {
+        "skip" => Overlap::Skip,
+        "queue" => Overlap::Queue,
+        "replace" => Overlap::Replace,
+        _ => return None,
+    };
+    Some(())
+}
+
+fn set_schedule_missed(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.schedule.missed = match text.to_ascii_lowercase().as_str() {
+        "run" => Missed::Run,
+        "skip" => Missed::Skip,
+        _ => return None,
+    };
     Some(())
 }
 

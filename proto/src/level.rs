@@ -34,6 +34,8 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// Services can be jobs, and jobs can have schedules. Agents need not know this.
+    Jobs,
     /// Managers encrypt their keys with the unlock key of the cluster.
     Autolock,
 }
@@ -53,6 +55,7 @@ impl Feature {
             | Self::SuspectNodes
             | Self::VolumeAffinity
             | Self::ClusterImages
+            | Self::Jobs
             | Self::Autolock
             | Self::HostNetworks => 3,
         }

@@ -18,6 +18,7 @@ pub mod go_template;
 pub mod host_network;
 pub mod id;
 pub mod image;
+pub mod job;
 pub mod level;
 pub mod object;
 pub mod packed;

@@ -135,6 +135,9 @@ pub fn plan_request(
         ControlRequest::RollbackService { id, version } => {
             service::roll_back(store, *id, *version, context.now)
         }
+        ControlRequest::RunJob { id, replace } => {
+            service::run_job(store, *id, *replace, context.now)
+        }
         ControlRequest::RemoveService(id) => service::remove(store, *id),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),

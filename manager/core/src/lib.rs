@@ -27,6 +27,7 @@ mod draft;
 mod enforcer;
 pub mod hosts;
 pub mod images;
+pub mod job;
 mod orchestrator;
 pub mod plan;
 mod reaper;

@@ -53,6 +53,8 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
             replicated::scale(draft, &service, &slots, replicas)
         }
         ServiceMode::Global => global::fill_nodes(draft, &service, None),
+        // Jobs have their own planner.
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {}
     }
 
     slots.refresh(draft, id);
@@ -110,7 +112,7 @@ pub(crate) fn rescale(draft: &mut Draft<'_>, id: ServiceId) {
             let slots = Slots::of(draft, id);
             replicated::scale(draft, &service, &slots, replicas);
         }
-        ServiceMode::Global => {}
+        ServiceMode::Global | ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {}
     }
 }
 

@@ -27,7 +27,7 @@ use crate::draft::Draft;
 use crate::plan::{Due, Plan, SlotKey};
 use crate::slot::Freshness;
 use crate::store::Store;
-use crate::{allocator, enforcer, orchestrator, reaper, scheduler};
+use crate::{allocator, enforcer, job, orchestrator, reaper, scheduler};
 
 /// The objects that a pass of the planners has to check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -144,8 +144,17 @@ fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
         }));
     }
 
+    // The end of one task lets a job fill another slot, so a job is always checked as a whole.
+    let owners = dirty.slots.iter().map(|key| key.service);
+    dirty
+        .services
+        .extend(owners.filter(|id| job::find(&draft.store, *id).is_some()));
+
     for service in &dirty.services {
-        orchestrator::reconcile_service(draft, *service);
+        match job::find(&draft.store, *service).cloned() {
+            Some(found) => job::reconcile(draft, &found),
+            None => orchestrator::reconcile_service(draft, *service),
+        }
         dirty.groups.insert(*service);
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
-use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, ServiceMode, UpdateOrder};
+use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -132,7 +132,7 @@ pub(crate) fn delay_of(replacement: &Task) -> Duration {
 }
 
 /// Returns the restart counters, the delay and the status message of a replacement.
-fn follow(task: &Task, lost: bool, now: Timestamp) -> (RestartTrack, Duration, String) {
+pub(crate) fn follow(task: &Task, lost: bool, now: Timestamp) -> (RestartTrack, Duration, String) {
     let policy = policy(task);
     if lost {
         // A task that was waiting for its restart delay leaves the rest of it to its replacement.
@@ -216,10 +216,7 @@ pub(crate) fn restart(
         }
         Replacement::Restart { .. } | Replacement::None => return,
     };
-    let node_id = match service.spec.mode {
-        ServiceMode::Replicated { .. } => None,
-        ServiceMode::Global => task.node_id,
-    };
+    let node_id = task.slot().node();
     let not_before = if delay.is_zero() {
         Timestamp::ZERO
     } else {

@@ -11,6 +11,7 @@ use super::container::ContainerSpec;
 use super::network::{EndpointSpec, NetworkAttachmentSpec};
 use super::volume::VolumeAffinity;
 use crate::image::DigestSource;
+use crate::job::Schedule;
 use crate::platform::go_architecture;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,6 +27,8 @@ pub struct ServiceSpec {
     #[serde(skip_serializing_if = "DigestSource::is_unknown")]
     pub digest_source: DigestSource,
     pub mode: ServiceMode,
+    #[serde(skip_serializing_if = "Schedule::is_default")]
+    pub schedule: Schedule,
     /// Settings for updates; `None` selects the defaults of [`UpdateConfig`].
     pub update: Option<UpdateConfig>,
     /// Settings for rollbacks; `None` selects the defaults of [`UpdateConfig`].
@@ -52,15 +55,26 @@ pub enum ServiceMode {
     Replicated { replicas: u64 },
     /// One task on every suitable node.
     Global,
+    /// A job that completes one task in each of a number of slots, which are numbered from 1.
+    ReplicatedJob {
+        completions: u64,
+        max_concurrent: u64,
+    },
+    /// A job that completes one task on every suitable node.
+    GlobalJob,
 }
 
 impl ServiceMode {
     /// Returns whether each slot is bound to a node.
     pub const fn is_global(self) -> bool {
         match self {
-            Self::Replicated { .. } => false,
-            Self::Global => true,
+            Self::Replicated { .. } | Self::ReplicatedJob { .. } => false,
+            Self::Global | Self::GlobalJob => true,
         }
+    }
+
+    pub const fn is_job(self) -> bool {
+        matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::allocator::uses_ingress;
 use crate::change::Change;
 use crate::constraint::{platform_fits, platform_names};
 use crate::store::{Store, host_ports};
-use crate::validate;
+use crate::{job, validate};
 
 /// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
 /// first level would drop registry credentials, and the stores would differ.
@@ -124,13 +124,14 @@ pub(super) fn create(
     let (spec, mut warnings) = storable(store, spec);
     warnings.extend(volume_advice(store, &spec));
     let id = ServiceId::generate(ids);
-    let service = Service {
+    let mut service = Service {
         id,
         spec,
         spec_version: 1,
         image_since: now,
         ..Service::default()
     };
+    job::accept_spec(None, &mut service, now);
     Ok(one(Change::create(service), Reply::Service(id, warnings)))
 }
 
@@ -182,6 +183,7 @@ pub(super) fn update(
     updated
         .update_status
         .take_if(|status| !is_repeated || status.state != UpdateState::Updating);
+    job::accept_spec(Some(service), &mut updated, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }
 
@@ -216,7 +218,18 @@ pub(super) fn roll_back(
         message: "manually requested rollback".to_owned(),
         ..UpdateStatus::default()
     });
+    job::accept_spec(Some(service), &mut updated, now);
     Ok(one(Change::update(updated), Reply::Service(id, Vec::new())))
+}
+
+pub(super) fn run_job(
+    store: &Store,
+    id: ServiceId,
+    replace: bool,
+    now: Timestamp,
+) -> Result<Planned, Failure> {
+    let started = job::run_now(find(store, id)?, replace, now)?;
+    Ok(one(Change::update(started), Reply::Service(id, Vec::new())))
 }
 
 pub(super) fn remove(store: &Store, id: ServiceId) -> Result<Planned, Failure> {

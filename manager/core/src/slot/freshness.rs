@@ -75,6 +75,9 @@ impl Freshness {
 /// Returns whether a task satisfies the current spec of its service, so that no update replaces it. Clients
 /// wait for an update until enough such tasks run.
 pub fn is_up_to_date(store: &Store, task: &Task, service: &Arc<Service>) -> bool {
+    if service.spec.mode.is_job() {
+        return service.job.is_current(task.spec_version);
+    }
     !Freshness::new(service).is_dirty(store, task)
 }
 

@@ -15,6 +15,7 @@ use super::{container, dns_name, size};
 use crate::allocator;
 use crate::constraint::Constraint;
 use crate::hosts::cluster_ports;
+use crate::job;
 use crate::scheduler::is_spread_descriptor;
 use crate::store::{AUTOMATIC_PORTS, Store, host_ports, ingress_ports};
 
@@ -51,6 +52,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
         )));
     }
 
+    job::validate(spec, store)?;
     task(spec, store)?;
     if own.is_none_or(|own| own.spec.task != spec.task) {
         level(&spec.task, store)?;

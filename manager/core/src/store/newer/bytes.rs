@@ -8,6 +8,7 @@ use std::time::Duration;
 use shoal_proto::cause::Cause;
 use shoal_proto::codec;
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
+use shoal_proto::job::Run;
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::{
     Attachment, Cluster, Config, Network, NetworkAllocation, Node, NodeDescription, Recovery,
@@ -43,6 +44,8 @@ fn service() -> Object {
     service.spec.volume_affinity = Some(VolumeAffinity::Required);
     service.spec.digest_source = DigestSource::ClusterTag;
     service.spec.lone_amount = true;
+    service.spec.schedule.cron = Some("@daily".into());
+    service.job.runs.push(Run::default());
     service.previous_spec = Some(Arc::new(service.spec.clone()));
     service.image_since = Timestamp(2);
     service.previous_image_since = Timestamp(1);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::image::DigestSource;
+use shoal_proto::job::{JobStatus, Schedule};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{
     Cluster, Network, Node, NodeDescription, NodeStatus, Service, Task, TaskStatus, UpdateStatus,
@@ -99,6 +100,9 @@ impl Restrict for Service {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         self.update_status.restrict(level);
+        if !Feature::Jobs.is_in(level) {
+            self.job = JobStatus::default();
+        }
         if !Feature::ServiceDetails.is_in(level) {
             self.image_since = Timestamp::ZERO;
             self.previous_image_since = Timestamp::ZERO;
@@ -110,6 +114,9 @@ impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
         if !Feature::VolumeAffinity.is_in(level) {
             self.volume_affinity = None;
+        }
+        if !Feature::Jobs.is_in(level) {
+            self.schedule = Schedule::default();
         }
         if !Feature::ClusterImages.is_in(level) {
             self.digest_source = DigestSource::Unknown;
