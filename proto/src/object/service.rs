@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::id::{NetworkId, ServiceId};
+use crate::job::JobStatus;
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -89,7 +90,7 @@ pub struct Service {
     pub meta: Meta,
     pub spec: ServiceSpec,
     /// Version of the current spec. Every change that affects the tasks increases this number. Each
-    /// task stores the version from which it was created.
+    /// task stores the version from which it was created. Each run of a job increases the number, too.
     pub spec_version: u64,
     /// The spec before the last update; `None` if a rollback is not possible.
     pub previous_spec: Option<Arc<ServiceSpec>>,
@@ -106,6 +107,9 @@ pub struct Service {
     /// The same for the previous spec.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub previous_image_since: Timestamp,
+    /// Empty unless the service is a job.
+    #[serde(skip_serializing_if = "JobStatus::is_empty")]
+    pub job: JobStatus,
 }
 
 impl Service {
