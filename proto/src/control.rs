@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,7 @@ use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Secret, Service,
     TaskStatus,
 };
+use crate::rollout::Steering;
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
@@ -36,6 +38,11 @@ pub enum ControlRequest {
         id: ServiceId,
         /// Whether a run that has not ended is stopped. Otherwise the request fails.
         replace: bool,
+    },
+    /// Needs `Feature::Rollouts`.
+    SteerService {
+        id: ServiceId,
+        steering: Steering,
     },
     /// Removes a service and its tasks.
     RemoveService(ServiceId),
@@ -65,6 +72,12 @@ pub enum ControlRequest {
         id: NodeId,
         version: u64,
         spec: NodeSpec,
+    },
+    /// Drains a node. Needs `Feature::Rollouts`.
+    DrainNode {
+        id: NodeId,
+        /// `None` keeps the deadline of a running drain, and otherwise selects that of the cluster.
+        deadline: Option<Duration>,
     },
     /// Removes a node.
     RemoveNode {

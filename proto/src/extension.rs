@@ -10,13 +10,17 @@ use std::time::Duration;
 use crate::duration;
 use crate::error::Failure;
 use crate::job::{Missed, Overlap};
+use crate::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
 
+pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const SCHEDULE: &str = "shoal.schedule";
 pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
 pub const SCHEDULE_OVERLAP: &str = "shoal.schedule-overlap";
 pub const SCHEDULE_TIME_ZONE: &str = "shoal.schedule-time-zone";
+pub const REBALANCE: &str = "shoal.rebalance";
+pub const UPDATE_CANARY: &str = "shoal.update-canary";
 pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
 
 /// A setting of a spec of the type `S`.
@@ -68,6 +72,16 @@ impl Extended for ServiceSpec {
             set: set_volume_affinity,
         },
         Extension {
+            label: UPDATE_CANARY,
+            values: "a number of tasks, or 0 for none",
+            set: set_canaries,
+        },
+        Extension {
+            label: REBALANCE,
+            values: "auto or manual",
+            set: set_rebalances,
+        },
+        Extension {
             label: SCHEDULE,
             values: "a cron expression",
             set: set_schedule,
@@ -95,11 +109,18 @@ impl Extended for ServiceSpec {
 }
 
 impl Extended for ClusterSpec {
-    const EXTENSIONS: &'static [Extension<Self>] = &[Extension {
-        label: NODE_DOWN_AFTER,
-        values: "a duration from 100ms to 24h",
-        set: set_node_down_after,
-    }];
+    const EXTENSIONS: &'static [Extension<Self>] = &[
+        Extension {
+            label: NODE_DOWN_AFTER,
+            values: "a duration from 100ms to 24h",
+            set: set_node_down_after,
+        },
+        Extension {
+            label: DRAIN_DEADLINE,
+            values: "a duration from 0s to 24h",
+            set: set_drain_deadline,
+        },
+    ];
 
     fn labels(&self) -> &Labels {
         &self.labels
@@ -142,6 +163,26 @@ fn set_schedule_missed(spec: &mut ServiceSpec, text: &str) -> Option<()> {
         _ => return None,
     };
     Some(())
+}
+
+fn set_canaries(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let count: u64 = text.parse().ok()?;
+    spec.canaries = (count > 0).then_some(count);
+    Some(())
+}
+
+fn set_rebalances(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.rebalances = match text.to_ascii_lowercase().as_str() {
+        "auto" => true,
+        "manual" => false,
+        _ => return None,
+    };
+    Some(())
+}
+
+fn set_drain_deadline(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let time = Duration::from_nanos(duration::nanoseconds(text).ok()?.try_into().ok()?);
+    (time <= Drain::LONGEST_DEADLINE).then(|| spec.drain_deadline = Some(time))
 }
 
 fn set_node_down_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {

@@ -72,6 +72,8 @@ flaws! {
     HastyDown,
     /// The scheduler ignores where the volumes of a slot are (moby#25446).
     ForgottenVolumes,
+    /// A drain stops all tasks of its node at once (moby#34139).
+    HastyDrain,
 }
 
 impl Flaw {

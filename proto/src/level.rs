@@ -34,6 +34,8 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// Drains move tasks in order, and services have canaries, pauses, rebalancing and a history.
+    Rollouts,
     /// Services can be jobs, and jobs can have schedules. Agents need not know this.
     Jobs,
     /// Managers encrypt their keys with the unlock key of the cluster.
@@ -57,7 +59,8 @@ impl Feature {
             | Self::ClusterImages
             | Self::Jobs
             | Self::Autolock
-            | Self::HostNetworks => 3,
+            | Self::HostNetworks
+            | Self::Rollouts => 3,
         }
     }
 

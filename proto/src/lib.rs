@@ -24,6 +24,7 @@ pub mod object;
 pub mod packed;
 pub mod parts;
 pub mod platform;
+pub mod rollout;
 pub mod size;
 pub mod spec;
 pub mod task_state;

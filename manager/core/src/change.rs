@@ -22,6 +22,7 @@ use shoal_proto::object::{
     Attachment, Cluster, Config, Endpoint, ManagerMember, Meta, Network, NetworkAttachment, Node,
     NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
 };
+use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NodeRole, NodeSpec, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -247,6 +248,11 @@ pub struct NewTask {
     pub restart: RestartTrack,
     /// Whether an update created the task.
     pub by_update: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_move: Option<Box<Move>>,
+    /// A task whose older spec the new one gets; `None` selects the current spec.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec_of: Option<TaskId>,
 }
 
 /// Changes of one task. `None` leaves a field unchanged. States never move backwards: an older
@@ -273,6 +279,8 @@ pub struct ServicePatch {
     pub endpoint: Option<Endpoint>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_status: Option<UpdateStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<Rebalance>,
 }
 
 /// Changes of one node. `None` leaves a field unchanged.

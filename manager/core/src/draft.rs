@@ -238,6 +238,7 @@ impl<'a> Draft<'a> {
         let earlier = self.service_at.get(&id).copied();
         match earlier.and_then(|at| self.changes.get_mut(at)) {
             Some(Change::Service { patch: known, .. }) => {
+                known.rebalance = patch.rebalance.or(known.rebalance.take());
                 known.endpoint = patch.endpoint.or(known.endpoint.take());
                 known.update_status = patch.update_status.or(known.update_status.take());
             }

@@ -14,6 +14,7 @@
 
 mod address;
 mod apply;
+mod availability;
 mod homes;
 mod images;
 mod index;

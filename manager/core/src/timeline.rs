@@ -87,6 +87,16 @@ fn correct_service(service: &Arc<Service>, now: Timestamp) -> Option<Change> {
 
 fn correct_node(node: &Arc<Node>, now: Timestamp) -> Option<Change> {
     let since = within(node.status.since, now, Duration::ZERO);
+    if let Some(mut drain) = node.drain
+        && within(drain.since, now, Duration::ZERO) != drain.since
+    {
+        drain.since = now;
+        let mut correct = Node::clone(node);
+        correct.drain = Some(drain);
+        correct.status.since = since;
+        return Some(Change::update(correct));
+    }
+
     let waits = node.status.state != NodeState::Ready && since != node.status.since;
     waits.then(|| {
         let mut status = node.status.clone();

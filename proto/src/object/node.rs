@@ -10,6 +10,7 @@ use super::{Meta, is_zero};
 use crate::host_network::HostNetwork;
 use crate::id::NodeId;
 use crate::level::Feature;
+use crate::rollout::Drain;
 use crate::spec::{NodeRole, NodeSpec, Platform, ResourceAmount};
 use crate::time::Timestamp;
 
@@ -129,6 +130,13 @@ pub struct Node {
     pub manager: Option<ManagerMember>,
     /// Address of the node on the routing mesh; `None` until it is allocated.
     pub ingress_address: Option<Ipv4Addr>,
+    /// `None` if the node is not drained, or if its tasks have to stop at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+    /// Version of the store at which the node last joined, returned, became active or got other labels; `None`
+    /// while it takes no tasks. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_in: Option<u64>,
 }
 
 impl Node {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Meta;
 use crate::id::{NetworkId, ServiceId};
 use crate::job::JobStatus;
+use crate::rollout::{FormerSpec, Hold, Rebalance, Revision};
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -33,11 +34,11 @@ pub struct Endpoint {
 pub enum UpdateState {
     #[default]
     Updating,
-    /// A failure stopped the update. The next update clears this state.
+    /// A failure or a [`Hold`] stopped the update.
     Paused,
     Completed,
     RollbackStarted,
-    /// A failure stopped the rollback.
+    /// A failure or a [`Hold`] stopped the rollback.
     RollbackPaused,
     RollbackCompleted,
 }
@@ -81,6 +82,12 @@ pub struct UpdateStatus {
     /// for updates.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub rollback_reason: String,
+    /// `None` unless the update is paused without a failure. The new tasks of such an update are still monitored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
+    /// Whether the update may go beyond its canaries.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_promoted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -110,6 +117,15 @@ pub struct Service {
     /// Empty unless the service is a job.
     #[serde(skip_serializing_if = "JobStatus::is_empty")]
     pub job: JobStatus,
+    /// The record of the current spec; `None` until the first update that the history has seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
+    /// The specs before the current one, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<Arc<FormerSpec>>,
+    /// `None` if the service was never rebalanced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rebalance: Option<Rebalance>,
 }
 
 impl Service {

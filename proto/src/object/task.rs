@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Meta;
 use crate::cause::Cause;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::rollout::Move;
 use crate::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
 use crate::task_state::TaskState;
 use crate::time::Timestamp;
@@ -124,6 +125,9 @@ pub struct Task {
     /// Name of the node that has the slot's volumes, if the task was placed on another node. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_left_on: Option<Arc<str>>,
+    /// `None` unless a drain or a rebalancing has created the task, or a predecessor that never ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_move: Option<Box<Move>>,
 }
 
 /// A place in a service for one task at a time.

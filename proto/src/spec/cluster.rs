@@ -33,6 +33,9 @@ pub struct ClusterSpec {
     /// Time from the first missed heartbeat until a node is down; `None` selects 12 seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_down_after: Option<Duration>,
+    /// Deadline of drains that name none; `None` selects ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_deadline: Option<Duration>,
 }
 
 impl Default for ClusterSpec {
@@ -48,6 +51,7 @@ impl Default for ClusterSpec {
             auto_lock_managers: false,
             default_log_driver: None,
             node_down_after: None,
+            drain_deadline: None,
         }
     }
 }

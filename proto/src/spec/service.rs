@@ -45,6 +45,12 @@ pub struct ServiceSpec {
     /// keep the field only so that the stores of all managers are equal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lone_amount: bool,
+    /// Number of slots that an update replaces before it waits for its promotion; `None` if it does not wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canaries: Option<u64>,
+    /// Whether tasks move to nodes that join or return.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rebalances: bool,
 }
 
 /// The rule that determines the number of tasks in a service.

@@ -14,7 +14,11 @@ const MAX_BYTES: usize = 3 << 19;
 fn size(change: &Change) -> usize {
     match change {
         Change::NewTask(task) => {
-            450 + task.status.message.len() + task.status.error.len() + 80 * task.networks.len()
+            let origin = 150 * usize::from(task.by_move.is_some() || task.spec_of.is_some());
+            450 + origin
+                + task.status.message.len()
+                + task.status.error.len()
+                + 80 * task.networks.len()
         }
         Change::Task { patch, .. } => {
             let status = patch

@@ -273,6 +273,7 @@ impl Store {
     fn set_node(&mut self, now: Timestamp, mut after: Node) -> Result<bool, ApplyError> {
         let before = self.nodes.get(&after.id).cloned();
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
+        self.track_availability(now, before.as_deref(), &mut after);
         self.index.node_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.nodes.insert(after.id, Arc::clone(&after));
@@ -371,7 +372,7 @@ impl Store {
             Some(name) => Arc::clone(name),
             None => Arc::from(service.spec.name.as_str()),
         };
-        let task = Task {
+        let mut task = Task {
             id: new.id,
             meta: Meta::default(),
             service_id: new.service_id,
@@ -393,7 +394,19 @@ impl Store {
             default_log_driver: self.default_log_driver(service),
             service_labels: self.service_labels(service),
             data_left_on: None,
+            by_move: new.by_move.clone(),
         };
+        if let Some(id) = new.spec_of {
+            let key = ObjectKey::Task(id);
+            let model = self.tasks.get(&id).ok_or(ApplyError::Missing { key })?;
+            task.spec = Arc::clone(&model.spec);
+            task.spec_version = model.spec_version;
+            task.ports.clone_from(&model.ports);
+            task.endpoint_mode = model.endpoint_mode;
+            task.default_log_driver
+                .clone_from(&model.default_log_driver);
+            task.service_labels.clone_from(&model.service_labels);
+        }
         self.set_task(now, task)
     }
 
@@ -464,6 +477,9 @@ impl Store {
         let mut after = Service::clone(before);
         if let Some(endpoint) = &patch.endpoint {
             after.endpoint.clone_from(endpoint);
+        }
+        if let Some(rebalance) = &patch.rebalance {
+            after.rebalance = Some(rebalance.clone());
         }
         if let Some(status) = &patch.update_status {
             after.update_status = Some(status.clone());
@@ -653,6 +669,12 @@ fn intern(spec: &mut Arc<TaskSpec>, known: &Arc<TaskSpec>) {
 /// Lets a changed service share its task specs with the previous version of the service.
 fn share_specs(after: &mut Service, old: &Service) {
     intern(&mut after.spec.task, &old.spec.task);
+    for former in &mut after.history {
+        match old.history.iter().find(|known| **known == *former) {
+            Some(known) => *former = Arc::clone(known),
+            None => intern(&mut Arc::make_mut(former).spec.task, &old.spec.task),
+        }
+    }
     if let Some(previous) = &mut after.previous_spec {
         if let Some(known) = &old.previous_spec {
             if *previous == *known {

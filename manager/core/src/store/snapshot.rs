@@ -14,6 +14,7 @@ use shoal_proto::codec::{self, DecodeError};
 use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
+use shoal_proto::rollout::Move;
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -85,6 +86,8 @@ struct TaskRecord {
     service_labels: Option<Arc<Labels>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     data_left_on: Option<Arc<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by_move: Option<Box<Move>>,
 }
 
 impl TaskRecord {
@@ -111,6 +114,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            by_move,
         } = task.clone();
         let service_name = service_name.to_string();
         Self {
@@ -135,6 +139,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            by_move,
         }
     }
 
@@ -161,6 +166,7 @@ impl TaskRecord {
             default_log_driver: self.default_log_driver,
             service_labels: self.service_labels,
             data_left_on: self.data_left_on,
+            by_move: self.by_move,
         }
     }
 }

@@ -14,6 +14,7 @@ use shoal_proto::object::{
     Attachment, Cluster, Config, Network, NetworkAllocation, Node, NodeDescription, Recovery,
     Secret, Service, Task, UpdateStatus,
 };
+use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::time::Timestamp;
 
@@ -23,6 +24,7 @@ use crate::change::Object;
 fn cluster() -> Object {
     let mut cluster = Cluster::default();
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
+    cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.recovery = Some(Recovery::default());
     cluster.into()
 }
@@ -36,6 +38,8 @@ fn node() -> Object {
         host_network: Some(Arc::default()),
         ..NodeDescription::default()
     });
+    node.drain = Some(Drain::default());
+    node.offered_in = Some(1);
     node.into()
 }
 
@@ -46,11 +50,18 @@ fn service() -> Object {
     service.spec.lone_amount = true;
     service.spec.schedule.cron = Some("@daily".into());
     service.job.runs.push(Run::default());
+    service.spec.canaries = Some(1);
+    service.spec.rebalances = true;
+    service.revision = Some(Revision::default());
+    service.history = vec![Arc::default()];
+    service.rebalance = Some(Rebalance::default());
     service.previous_spec = Some(Arc::new(service.spec.clone()));
     service.image_since = Timestamp(2);
     service.previous_image_since = Timestamp(1);
     service.update_status = Some(UpdateStatus {
         rollback_reason: "a crash".into(),
+        hold: Some(Hold::Canary),
+        is_promoted: true,
         ..UpdateStatus::default()
     });
     service.into()
@@ -62,6 +73,10 @@ fn task() -> Object {
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;
     task.data_left_on = Some("n1".into());
+    task.by_move = Some(Box::new(Move {
+        from: task.id,
+        reason: MoveReason::Drain,
+    }));
     task.into()
 }
 

@@ -72,6 +72,9 @@ impl Restrict for Cluster {
         if !Feature::Recoveries.is_in(level) {
             self.recovery = None;
         }
+        if !Feature::Rollouts.is_in(level) {
+            self.spec.drain_deadline = None;
+        }
     }
 }
 
@@ -79,6 +82,10 @@ impl Restrict for Node {
     fn restrict(&mut self, level: u32) {
         self.description.restrict(level);
         self.status.restrict(level);
+        if !Feature::Rollouts.is_in(level) {
+            self.drain = None;
+            self.offered_in = None;
+        }
     }
 }
 
@@ -107,6 +114,11 @@ impl Restrict for Service {
             self.image_since = Timestamp::ZERO;
             self.previous_image_since = Timestamp::ZERO;
         }
+        if !Feature::Rollouts.is_in(level) {
+            self.revision = None;
+            self.history.clear();
+            self.rebalance = None;
+        }
     }
 }
 
@@ -124,6 +136,10 @@ impl Restrict for ServiceSpec {
         if !Feature::ServiceDetails.is_in(level) {
             self.lone_amount = false;
         }
+        if !Feature::Rollouts.is_in(level) {
+            self.canaries = None;
+            self.rebalances = false;
+        }
     }
 }
 
@@ -140,6 +156,9 @@ impl Restrict for Task {
         self.status.restrict(level);
         if !Feature::VolumeAffinity.is_in(level) {
             self.data_left_on = None;
+        }
+        if !Feature::Rollouts.is_in(level) {
+            self.by_move = None;
         }
     }
 }
@@ -160,6 +179,10 @@ impl Restrict for UpdateStatus {
     fn restrict(&mut self, level: u32) {
         if !Feature::ServiceDetails.is_in(level) {
             self.rollback_reason.clear();
+        }
+        if !Feature::Rollouts.is_in(level) {
+            self.hold = None;
+            self.is_promoted = false;
         }
     }
 }

@@ -1,0 +1,48 @@
+//! Records when a node begins to take tasks, and when its drain begins.
+
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Node, NodeState};
+use shoal_proto::rollout::Drain;
+use shoal_proto::spec::Availability;
+use shoal_proto::time::Timestamp;
+
+use super::Store;
+
+fn takes_tasks(node: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
+}
+
+impl Store {
+    pub(super) fn track_availability(
+        &self,
+        now: Timestamp,
+        before: Option<&Node>,
+        after: &mut Node,
+    ) {
+        if !self.allows(Feature::Rollouts) {
+            return;
+        }
+
+        if !takes_tasks(after) {
+            after.offered_in = None;
+        } else if before.is_none_or(|old| !takes_tasks(old) || old.spec.labels != after.spec.labels)
+        {
+            after.offered_in = Some(self.version);
+        }
+
+        // An operator drains a silent node because it is lost, so its tasks get no time.
+        let gets_time = after.status.is_responsive()
+            && before.is_some_and(|old| old.spec.availability != Availability::Drain);
+        if after.spec.availability != Availability::Drain {
+            after.drain = None;
+        } else if gets_time && after.drain.is_none() {
+            let deadline = self
+                .cluster()
+                .and_then(|cluster| cluster.spec.drain_deadline);
+            after.drain = Some(Drain {
+                since: now,
+                deadline: deadline.unwrap_or(Drain::DEFAULT_DEADLINE),
+            });
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The stored state of drains, rebalancing and held updates, and the history of a service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, TaskId};
+use crate::object::Service;
+use crate::spec::ServiceSpec;
+use crate::time::Timestamp;
+
+/// The time that a drained node has for moving its tasks in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drain {
+    pub since: Timestamp,
+    pub deadline: Duration,
+}
+
+impl Drain {
+    pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(600);
+    pub const LONGEST_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+
+    /// Returns the time at which the remaining tasks stop.
+    pub fn end(self) -> Timestamp {
+        self.since.after(self.deadline)
+    }
+}
+
+/// The purpose of a task that takes its slot to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// The task that runs until this one takes over.
+    pub from: TaskId,
+    pub reason: MoveReason,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MoveReason {
+    Drain,
+    Rebalance { to: NodeId },
+}
+
+/// The reason why an update is paused although it has not failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Hold {
+    /// The canaries wait for their promotion.
+    Canary,
+    /// A user has paused the update.
+    User,
+}
+
+/// The last rebalancing of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rebalance {
+    pub is_running: bool,
+    /// Number of tasks that have left their nodes.
+    pub moved: u64,
+    /// Reason for an early end, as text for users; empty if there was none.
+    pub error: String,
+    /// Nodes with a later `offered_in` start another automatic rebalancing.
+    pub covers_version: u64,
+}
+
+impl Rebalance {
+    pub fn started(covers_version: u64) -> Self {
+        Self {
+            is_running: true,
+            covers_version,
+            ..Self::default()
+        }
+    }
+}
+
+/// An operator's command for a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Steering {
+    Pause,
+    Resume,
+    Promote,
+    Rebalance,
+    /// Returns to the revision with this number.
+    RollBackTo(u64),
+    RollBackToLastGood,
+}
+
+/// The result of deploying a spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outcome {
+    /// No task has shown that the spec works.
+    #[default]
+    Unproven,
+    /// The update has not reached all slots.
+    Unfinished,
+    Good,
+    Failed,
+    /// A user has rolled the spec back, although it had not failed.
+    RolledBack,
+}
+
+impl Outcome {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Unproven => "unproven",
+            Self::Unfinished => "unfinished",
+            Self::Good => "good",
+            Self::Failed => "failed",
+            Self::RolledBack => "rolled back",
+        }
+    }
+}
+
+/// The record of one spec of a service. Scaling makes no new revision.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Revision {
+    /// Counts from 1.
+    pub number: u64,
+    pub created_at: Timestamp,
+    /// For the current revision, this is the state at the last request. The update status may be newer.
+    pub outcome: Outcome,
+    /// Reason of a failure, as text for users.
+    pub message: String,
+}
+
+/// A spec that a service has had before.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FormerSpec {
+    pub revision: Revision,
+    pub spec: ServiceSpec,
+    /// See [`Service::image_since`].
+    pub image_since: Timestamp,
+}
+
+impl Service {
+    /// Returns the newest former spec that has worked.
+    pub fn last_good(&self) -> Option<&Arc<FormerSpec>> {
+        self.history
+            .iter()
+            .rfind(|former| former.revision.outcome == Outcome::Good)
+    }
+
+    pub fn is_rebalancing(&self) -> bool {
+        self.rebalance.as_ref().is_some_and(|last| last.is_running)
+    }
+}
