@@ -98,9 +98,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-buildkit",
         ],
     ),
+    ("shoal-api-types", &["shoal-proto", "shoal-model"]),
     (
         "shoal-api",
         &[
+            "shoal-api-types",
             "shoal-proto",
             "shoal-kit",
             "shoal-manager",
@@ -117,6 +119,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "shoal-cli",
         &[
+            "shoal-api-types",
             "shoal-proto",
             "shoal-kit",
             "shoal-buildkit",

@@ -7,7 +7,7 @@
 //!   error.
 //! - `error` alone maps kinds of errors to HTTP statuses.
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
-//!   types of cluster objects, and their conversions, are in `swarm`.
+//!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -8,7 +8,6 @@ mod find;
 mod gate;
 pub(crate) mod info;
 pub(crate) mod logs;
-pub(crate) mod model;
 pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod payloads;
@@ -19,3 +18,5 @@ pub(crate) mod tasks;
 mod convert_tests;
 #[cfg(test)]
 mod test_store;
+
+pub(crate) use shoal_api_types as model;

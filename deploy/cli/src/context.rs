@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde_json::Value;
+use shoal_api_types::{Document, Node, Service, Task};
 
 use super::client::{Client, escape};
 use super::credentials::Logins;
@@ -36,5 +37,20 @@ impl Context {
     /// Sends `GET /{kind}/{name}` and returns the response.
     pub(crate) async fn object(&self, kind: &str, name: &str) -> anyhow::Result<Value> {
         self.client.fetch(format!("/{kind}/{}", escape(name))).await
+    }
+
+    pub(crate) async fn service(&self, name: &str) -> anyhow::Result<Document<Service>> {
+        Ok(Document::new(self.object("services", name).await?)?)
+    }
+
+    pub(crate) async fn task(&self, id: &str) -> anyhow::Result<Task> {
+        self.client
+            .get(format!("/tasks/{}", escape(id)))
+            .decode()
+            .await
+    }
+
+    pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
+        self.client.get("/nodes").decode().await
     }
 }

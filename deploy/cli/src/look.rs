@@ -125,6 +125,12 @@ pub(crate) fn set_list<T: Into<Value>>(root: &mut Value, path: &str, values: Vec
     }
 }
 
+/// Converts the JSON of a test into a type of the API.
+#[cfg(test)]
+pub(crate) fn typed<T: serde::de::DeserializeOwned>(json: Value) -> T {
+    serde_json::from_value(json).expect("JSON of the type")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

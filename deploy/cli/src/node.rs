@@ -279,24 +279,6 @@ fn problems(node: &Value) -> Vec<&str> {
     all.map(|problem| problem.text("Message")).collect()
 }
 
-/// Prints the problems that nodes have with the published ports of a service.
-pub(crate) async fn warn_of_ports(context: &Context, service: &Value) -> anyhow::Result<()> {
-    if service.items("Endpoint.Ports").is_empty() {
-        return Ok(());
-    }
-
-    let nodes = context.client.fetch("/nodes").await?;
-    for node in nodes.items("") {
-        let name = node.text("Description.Hostname");
-        for problem in node.items("Problems") {
-            if problem.text("ServiceID") == service.text("ID") {
-                output::note(format!("WARNING: node {name}: {}", problem.text("Message")));
-            }
-        }
-    }
-    Ok(())
-}
-
 fn node_row(node: &Value, info: &Value) -> Row {
     let manager = node.at("ManagerStatus");
     let manager = if manager.truth("Leader") {

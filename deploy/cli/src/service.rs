@@ -7,6 +7,9 @@ mod logs;
 mod pretty;
 pub(crate) mod progress;
 mod references;
+mod rollback;
+mod scale;
+mod settings;
 pub(crate) mod spec;
 #[cfg(test)]
 mod tests;
@@ -14,12 +17,13 @@ mod update;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use shoal_api_types::{Document, Platform, Service, ServiceSpec};
 
 use super::client::{Filters, escape};
 use super::context::Context;
 use super::credentials::AUTH_HEADER;
 use super::exit::Failures;
-use super::look::{Look as _, set};
+use super::look::Look as _;
 use super::output;
 use super::tasks::{self, TaskListFlags};
 use flags::SpecFlags;
@@ -44,8 +48,8 @@ enum ServiceCommand {
     Ps(PsArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
-    Rollback(update::RollbackArgs),
-    Scale(update::ScaleArgs),
+    Rollback(rollback::RollbackArgs),
+    Scale(scale::ScaleArgs),
     Update(Box<update::UpdateArgs>),
 }
 
@@ -106,12 +110,12 @@ impl ServiceArgs {
 
 /// Returns the header with the credentials for the registry of a service's image if the flags ask
 /// for it.
-async fn registry_auth(context: &Context, flags: &SpecFlags, body: &Value) -> Option<String> {
+async fn registry_auth(context: &Context, flags: &SpecFlags, body: &ServiceSpec) -> Option<String> {
     if !flags.with_registry_auth {
         return None;
     }
 
-    let image = body.text("TaskTemplate.ContainerSpec.Image");
+    let image = body.task_template.image();
     let login = context.logins.for_image(image).await;
     login.warn();
     // Without the header, the service keeps the credentials that it has.
@@ -120,9 +124,8 @@ async fn registry_auth(context: &Context, flags: &SpecFlags, body: &Value) -> Op
 
 /// Adds the digest and the platforms that the registry has for a service's image, so that all tasks run the same
 /// image. Warns if the registry does not tell it.
-async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut Value) {
-    const IMAGE: &str = "TaskTemplate.ContainerSpec.Image";
-    let image = body.text(IMAGE).to_owned();
+async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec) {
+    let image = body.task_template.image().to_owned();
     // The platforms of an earlier image must not stay if the lookup fails.
     set_platforms(body, &Value::Null);
     if flags.no_resolve_image || image.contains('@') {
@@ -141,7 +144,7 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut Value) {
             // An image that is in no registry has no digest.
             let digest = found.text("Descriptor.digest");
             if !digest.is_empty() {
-                set(body, IMAGE, format!("{image}@{digest}"));
+                body.container_mut().image = format!("{image}@{digest}");
             }
             set_platforms(body, &found);
         }
@@ -154,17 +157,18 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut Value) {
 }
 
 /// Limits a service to the platforms that its image has, instead of those of an earlier image.
-fn set_platforms(body: &mut Value, found: &Value) {
-    const PLATFORMS: &str = "TaskTemplate.Placement.Platforms";
+fn set_platforms(body: &mut ServiceSpec, found: &Value) {
     let platform = |platform: &Value| {
         // As with docker, `arm` fits all nodes, because they report names such as `armv7l`.
         let architecture = Some(platform.text("architecture")).filter(|name| *name != "arm");
-        serde_json::json!({ "Architecture": architecture.unwrap_or_default(), "OS": platform.text("os") })
+        Platform {
+            architecture: architecture.unwrap_or_default().to_owned(),
+            os: platform.text("os").to_owned(),
+        }
     };
-    let platforms: Vec<_> = found.items("Platforms").iter().map(platform).collect();
-    if !platforms.is_empty() || !body.items(PLATFORMS).is_empty() {
-        set(body, PLATFORMS, platforms);
-    }
+    spec::edit(&mut body.task_template.placement, |placement| {
+        placement.platforms = found.items("Platforms").iter().map(platform).collect();
+    });
 }
 
 /// Prints the warnings of a response to standard error.
@@ -192,9 +196,10 @@ impl InspectArgs {
             services.extend(failures.keep(request.json().await));
         }
         if self.pretty || self.format.as_deref() == Some("pretty") {
-            for service in &services {
+            for service in services {
+                let service = Document::<Service>::new(service)?;
                 let mut networks = Vec::new();
-                for id in pretty::networks(service) {
+                for id in pretty::networks(&service) {
                     // Show the id instead of the name if the network was removed or this node
                     // cannot read it.
                     let network = context.object("networks", id).await.unwrap_or_default();
@@ -204,7 +209,7 @@ impl InspectArgs {
                         network.text("Name").to_owned()
                     });
                 }
-                output::text(pretty::show(service, &networks))?;
+                output::text(pretty::show(&service, &networks))?;
             }
         } else {
             output::inspected(self.format.as_deref(), &services)?;
@@ -219,8 +224,8 @@ impl PsArgs {
         let mut failures = Failures::default();
         let mut found = false;
         for name in &self.services {
-            if let Some(service) = failures.keep(context.object("services", name).await) {
-                filters.add("service", service.text("ID"));
+            if let Some(service) = failures.keep(context.service(name).await) {
+                filters.add("service", &service.id);
                 found = true;
             }
         }

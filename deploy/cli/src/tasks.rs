@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use jiff::Timestamp;
-use serde_json::Value;
+use shoal_api_types::{PortConfig, Service, Task};
 
 use super::client::Filters;
 use super::context::Context;
 use super::human;
 use super::listing::{Listing, Row, row};
-use super::look::Look as _;
 use super::order::natural;
 
 pub(crate) const LISTING: Listing = Listing {
@@ -65,19 +64,13 @@ impl Names {
             return Ok(Self::default());
         }
 
-        let collect = |list: &Value, name: &str| {
-            list.items("")
-                .iter()
-                .map(|object| (object.text("ID").to_owned(), object.text(name).to_owned()))
-                .filter(|(_, name)| !name.is_empty())
-                .collect()
-        };
-
-        let services = context.client.fetch("/services").await?;
-        let nodes = context.client.fetch("/nodes").await?;
+        let services: Vec<Service> = context.client.get("/services").decode().await?;
+        let services = services.into_iter().map(|one| (one.id, one.spec.name));
+        let nodes = context.nodes().await?.into_iter();
+        let nodes = nodes.map(|node| (node.id, node.description.hostname));
         Ok(Self {
-            services: collect(&services, "Spec.Name"),
-            nodes: collect(&nodes, "Description.Hostname"),
+            services: services.collect(),
+            nodes: nodes.filter(|(_, name)| !name.is_empty()).collect(),
         })
     }
 
@@ -88,18 +81,18 @@ impl Names {
 
     /// Returns the name of a task: `<service>.<slot>`, or `<service>.<node id>` for a global
     /// service.
-    pub(crate) fn task(&self, task: &Value) -> String {
-        let service = task.text("ServiceID");
+    pub(crate) fn task(&self, task: &Task) -> String {
+        let service = task.service_id.as_str();
         let service = self.services.get(service).map_or(service, String::as_str);
-        match task.number("Slot") {
-            0 => format!("{service}.{}", task.text("NodeID")),
+        match task.slot {
+            0 => format!("{service}.{}", task.node_id),
             slot => format!("{service}.{slot}"),
         }
     }
 }
 
-pub(crate) async fn fetch(context: &Context, filters: &Filters) -> anyhow::Result<Value> {
-    context.client.get("/tasks").filters(filters).json().await
+pub(crate) async fn fetch(context: &Context, filters: &Filters) -> anyhow::Result<Vec<Task>> {
+    context.client.get("/tasks").filters(filters).decode().await
 }
 
 /// Fetches the tasks that match the filters and prints them.
@@ -111,7 +104,7 @@ pub(crate) async fn print(
     let tasks = fetch(context, filters).await?;
     let names = Names::fetch(context, flags.no_resolve).await?;
     let format = flags.format.as_deref();
-    let mut rows = rows(tasks.items(""), &names, flags.no_trunc, context.now());
+    let mut rows = rows(&tasks, &names, flags.no_trunc, context.now());
     if format.is_none_or(|format| format.is_empty() || format.starts_with("table")) {
         indent(&mut rows);
     }
@@ -129,28 +122,28 @@ fn indent(rows: &mut [Row]) {
 }
 
 /// Returns the table rows of tasks, sorted by name. The newest task of a slot comes first.
-pub(crate) fn rows(tasks: &[Value], names: &Names, no_trunc: bool, now: Timestamp) -> Vec<Row> {
-    let mut named: Vec<(String, &Value)> =
+pub(crate) fn rows(tasks: &[Task], names: &Names, no_trunc: bool, now: Timestamp) -> Vec<Row> {
+    let mut named: Vec<(String, &Task)> =
         tasks.iter().map(|task| (names.task(task), task)).collect();
     named.sort_by(|(left_name, left), (right_name, right)| {
         natural(left_name)
             .cmp(&natural(right_name))
-            .then_with(|| right.text("CreatedAt").cmp(left.text("CreatedAt")))
+            .then_with(|| right.meta.created_at.cmp(&left.meta.created_at))
     });
     let row = |(name, task)| task_row(name, task, names, no_trunc, now);
     named.into_iter().map(row).collect()
 }
 
-fn task_row(name: String, task: &Value, names: &Names, no_trunc: bool, now: Timestamp) -> Row {
-    let id = task.text("ID");
-    let image = task.text("Spec.ContainerSpec.Image");
-    let error = match task.text("Status.Err") {
+fn task_row(name: String, task: &Task, names: &Names, no_trunc: bool, now: Timestamp) -> Row {
+    let id = task.id.as_str();
+    let image = task.spec.image();
+    let error = match task.status.err.as_str() {
         "" => String::new(),
         error if no_trunc => format!("\"{error}\""),
         error => format!("\"{}\"", human::ellipsis(error, 30)),
     };
 
-    let since = human::since(task.text("Status.Timestamp"), now).to_lowercase();
+    let since = human::since(&task.status.timestamp, now).to_lowercase();
     row([
         (
             "ID",
@@ -166,16 +159,18 @@ fn task_row(name: String, task: &Value, names: &Names, no_trunc: bool, now: Time
             }
             .to_owned(),
         ),
-        ("Node", names.node(task.text("NodeID")).to_owned()),
-        ("DesiredState", capitalized(task.text("DesiredState"))),
+        ("Node", names.node(&task.node_id).to_owned()),
+        ("DesiredState", capitalized(&task.desired_state)),
         (
             "CurrentState",
-            format!("{} {since} ago", capitalized(task.text("Status.State"))),
+            format!("{} {since} ago", capitalized(&task.status.state)),
         ),
         ("Error", error),
         (
             "Ports",
-            task.items("Status.PortStatus.Ports")
+            task.status
+                .port_status
+                .ports
                 .iter()
                 .map(port)
                 .collect::<Vec<_>>()
@@ -184,12 +179,10 @@ fn task_row(name: String, task: &Value, names: &Names, no_trunc: bool, now: Time
     ])
 }
 
-fn port(port: &Value) -> String {
+fn port(port: &PortConfig) -> String {
     format!(
         "*:{}->{}/{}",
-        port.number("PublishedPort"),
-        port.number("TargetPort"),
-        port.text("Protocol")
+        port.published_port, port.target_port, port.protocol
     )
 }
 
@@ -207,6 +200,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::look::typed;
 
     #[test]
     fn the_table_reads_as_dockers() {
@@ -214,9 +208,11 @@ mod tests {
             services: BTreeMap::from([("s1".to_owned(), "web".to_owned())]),
             nodes: BTreeMap::from([("n1".to_owned(), "m1".to_owned())]),
         };
-        let task = |id: &str, slot: u64, state: &str, created: &str, error: &str| {
-            json!({"ID": id, "ServiceID": "s1", "NodeID": "n1", "Slot": slot, "CreatedAt": created, "DesiredState": "running",
-                "Spec": {"ContainerSpec": {"Image": "web:1@sha256:00"}}, "Status": {"State": state, "Err": error, "Timestamp": "1970-01-01T00:16:40Z"}})
+        let task = |id: &str, slot: u64, state: &str, created: &str, error: &str| -> Task {
+            typed(
+                json!({"ID": id, "ServiceID": "s1", "NodeID": "n1", "Slot": slot, "CreatedAt": created, "DesiredState": "running",
+                "Spec": {"ContainerSpec": {"Image": "web:1@sha256:00"}}, "Status": {"State": state, "Err": error, "Timestamp": "1970-01-01T00:16:40Z"}}),
+            )
         };
         let tasks = [
             task("abcdefghijklmnop", 10, "running", "2", ""),

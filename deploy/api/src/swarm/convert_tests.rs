@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 use serde_json::Value;
+use shoal_proto::codec;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
 use shoal_proto::spec::{
     ClusterSpec, EndpointMode, FailureAction, MountKind, PublishMode, RestartCondition,
@@ -129,6 +130,39 @@ fn a_shown_spec_converts_back_to_the_same_spec() {
         // task.
         assert_eq!(again, spec);
     }
+}
+
+/// A test of the command line checks that its flags produce the golden file.
+#[test]
+fn every_field_survives_from_flags_to_the_store_and_back() {
+    let mut sent = parse(include_str!(
+        "../../../cli/src/service/golden/every_part.json"
+    ));
+
+    // No flag of `service create` sets these fields.
+    let task = &mut sent.task_template;
+    task.force_update = 2;
+    task.runtime = "container".to_owned();
+    task.placement.as_mut().unwrap().platforms = vec![model::Platform {
+        architecture: "arm64".to_owned(),
+        os: "linux".to_owned(),
+    }];
+    sent.endpoint_spec.as_mut().unwrap().ports[0].name = "http".to_owned();
+    let privileges = serde_json::json!({
+        "SELinuxContext": {"Disable": true},
+        "Seccomp": {"Mode": "custom", "Profile": "e30="},
+        "AppArmor": {"Mode": "disabled"},
+        "NoNewPrivileges": true,
+    });
+    let container = sent.container_mut();
+    container.privileges = serde_json::from_value(privileges).unwrap();
+    container.open_stdin = true;
+    container.isolation = "default".to_owned();
+
+    let spec = convert::service_spec(sent.clone(), &Known).expect("spec");
+    let stored: ServiceSpec = codec::decode(&codec::encode(&spec)).expect("stored spec");
+    assert_eq!(stored, spec);
+    assert_eq!(convert::service_spec_json(&stored), sent);
 }
 
 #[test]

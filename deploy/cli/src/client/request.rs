@@ -9,6 +9,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::connection::{Body, full};
@@ -210,6 +211,12 @@ impl<'a> Request<'a> {
             return Ok(Value::Null);
         }
         serde_json::from_slice(&bytes).context("the daemon's response is not JSON")
+    }
+
+    /// Sends the request and decodes the response into a type of the API.
+    pub(crate) async fn decode<T: DeserializeOwned>(self) -> anyhow::Result<T> {
+        let bytes = self.bytes().await?;
+        shoal_api_types::from_slice(&bytes).context("cannot decode the daemon's response")
     }
 
     /// Sends the request and discards the response's body.

@@ -88,7 +88,7 @@ impl ContainerOptions {
         set_some(
             &mut body,
             "Healthcheck",
-            healthcheck(&Value::Null, &self.health)?,
+            healthcheck(None, &self.health)?.map(|check| json!(check)),
         );
         self.ports(&mut body)?;
         self.storage(&mut body)?;
@@ -160,7 +160,8 @@ impl ContainerOptions {
         }
 
         set_list(body, "HostConfig.Binds", binds);
-        set_list(body, "HostConfig.Mounts", self.mount.clone());
+        let mounts = Vec::from_iter(self.mount.iter().map(|mount| json!(mount)));
+        set_list(body, "HostConfig.Mounts", mounts);
         set_list(body, "HostConfig.VolumesFrom", self.volumes_from.clone());
         set_some(body, "HostConfig.VolumeDriver", self.volume_driver.clone());
         if !self.tmpfs.is_empty() {
@@ -320,11 +321,9 @@ impl ContainerOptions {
             options.cgroup_parent.clone().map(Value::from),
         );
         put("CgroupnsMode", options.cgroupns.clone().map(Value::from));
-        set_list(
-            body,
-            "HostConfig.Ulimits",
-            limit::last_ulimits(&options.ulimit),
-        );
+        let ulimits = limit::last_ulimits(&options.ulimit);
+        let ulimits = Vec::from_iter(ulimits.iter().map(|limit| json!(limit)));
+        set_list(body, "HostConfig.Ulimits", ulimits);
     }
 
     /// Sets the weights and rate limits of block devices.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::Value;
+use shoal_api_types::{Mount, Ulimit};
 
 use crate::image::pull::PullFlags;
 use crate::parse::optional::OrEmpty;
@@ -54,7 +54,7 @@ pub(crate) struct ContainerOptions {
     pub(crate) volume: Vec<String>,
     /// Attach a filesystem mount to the container
     #[arg(long, value_name = "MOUNT", value_parser = mount::mount)]
-    pub(crate) mount: Vec<Value>,
+    pub(crate) mount: Vec<Mount>,
     /// Mount a tmpfs directory (e.g., /run:size=64m)
     #[arg(long, value_name = "PATH[:OPTIONS]")]
     pub(crate) tmpfs: Vec<String>,
@@ -242,7 +242,7 @@ pub(crate) struct LimitOptions {
     pub(crate) device_write_iops: Vec<String>,
     /// Ulimit options (e.g., nofile=1024:2048)
     #[arg(long, value_name = "ULIMIT", value_parser = limit::ulimit)]
-    pub(crate) ulimit: Vec<Value>,
+    pub(crate) ulimit: Vec<Ulimit>,
     /// Size of /dev/shm
     #[arg(long, value_name = "BYTES", value_parser = size::bytes)]
     pub(crate) shm_size: Option<i64>,

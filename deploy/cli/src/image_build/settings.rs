@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use shoal_proto::boolean;
 
 use crate::exit::fail;
-use crate::look::Look as _;
 use crate::parse::{csv, limit, pair};
 
 use super::flags::BuildArgs;
@@ -167,12 +166,7 @@ fn ulimits(flags: &BuildArgs) -> anyhow::Result<Option<String>> {
     let mut limits = Vec::new();
     for text in &flags.ulimit {
         let ulimit = limit::ulimit(text).map_err(|why| fail(1, why))?;
-        let (name, soft, hard) = (
-            ulimit.text("Name"),
-            ulimit.number("Soft"),
-            ulimit.number("Hard"),
-        );
-        limits.push(format!("{name}={soft}:{hard}"));
+        limits.push(format!("{}={}:{}", ulimit.name, ulimit.soft, ulimit.hard));
     }
     Ok((!limits.is_empty()).then(|| limits.join(",")))
 }

@@ -1,10 +1,9 @@
 //! Parsers for `--ulimit nofile=1024:2048`, `--add-host name:ip` and `--cap-add NET_ADMIN`.
 
-use serde_json::{Value, json};
-use shoal_proto::spec::Ulimit;
+use shoal_api_types::Ulimit;
 
 /// Parses `name=soft[:hard]` into the API's `Ulimit`.
-pub(crate) fn ulimit(text: &str) -> Result<Value, String> {
+pub(crate) fn ulimit(text: &str) -> Result<Ulimit, String> {
     let invalid = |why: &str| {
         format!(
             "invalid ulimit argument '{text}': {why} (expected name=soft[:hard], for example \
@@ -14,7 +13,7 @@ pub(crate) fn ulimit(text: &str) -> Result<Value, String> {
 
     let (name, limits) = text.split_once('=').ok_or_else(|| invalid("no value"))?;
     let name = name.to_ascii_lowercase();
-    if !Ulimit::NAMES.contains(&name.as_str()) {
+    if !shoal_proto::spec::Ulimit::NAMES.contains(&name.as_str()) {
         return Err(invalid("unknown name"));
     }
 
@@ -32,7 +31,7 @@ pub(crate) fn ulimit(text: &str) -> Result<Value, String> {
         return Err(invalid("the soft limit is above the hard limit"));
     }
 
-    Ok(json!({"Name": name, "Soft": soft, "Hard": hard}))
+    Ok(Ulimit { name, hard, soft })
 }
 
 /// Parses `name:ip` or `name=ip` into a host name and an address. The address may also be
@@ -61,10 +60,10 @@ pub(crate) fn capability(text: &str) -> String {
 }
 
 /// Returns the last of the ulimits with each name.
-pub(crate) fn last_ulimits(flags: &[Value]) -> Vec<Value> {
-    let mut limits: Vec<Value> = Vec::new();
+pub(crate) fn last_ulimits(flags: &[Ulimit]) -> Vec<Ulimit> {
+    let mut limits: Vec<Ulimit> = Vec::new();
     for flag in flags {
-        limits.retain(|earlier| earlier["Name"] != flag["Name"]);
+        limits.retain(|earlier| earlier.name != flag.name);
         limits.push(flag.clone());
     }
     limits
@@ -72,17 +71,20 @@ pub(crate) fn last_ulimits(flags: &[Value]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::look::typed;
 
     #[test]
     fn ulimits() {
         assert_eq!(
             ulimit("noFile=1024:2048"),
-            Ok(json!({"Name": "nofile", "Soft": 1024, "Hard": 2048}))
+            Ok(typed(json!({"Name": "nofile", "Soft": 1024, "Hard": 2048})))
         );
         assert_eq!(
             ulimit("core=-1"),
-            Ok(json!({"Name": "core", "Soft": -1, "Hard": -1}))
+            Ok(typed(json!({"Name": "core", "Soft": -1, "Hard": -1})))
         );
         for text in ["nofile", "weird=1", "nofile=2:1", "nofile=-2", "nofile=x"] {
             assert!(ulimit(text).is_err(), "{text}");

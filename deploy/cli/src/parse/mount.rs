@@ -1,58 +1,43 @@
 //! Parses `--mount type=volume,source=data,target=/data,readonly` into the API's `Mount` object.
 
-use serde_json::{Map, Value, json};
+use shoal_api_types::{BindOptions, Mount, VolumeOptions};
 use shoal_proto::boolean;
 
-use super::super::look::set;
-use super::{csv, size};
+use super::{csv, pair, size};
 
 /// Parses the value of one `--mount` flag.
-pub(crate) fn mount(text: &str) -> Result<Value, String> {
-    let mut mount = json!({"Type": "volume"});
-    let mut labels = Map::new();
-    let mut options = Map::new();
+pub(crate) fn mount(text: &str) -> Result<Mount, String> {
+    let mut mount = Mount {
+        kind: "volume".to_owned(),
+        ..Mount::default()
+    };
     for (key, value) in csv::pairs(text)? {
-        let flag = |value: &Option<String>| truth(&key, value.as_deref());
+        let is_on = || truth(&key, value.as_deref());
         match key.as_str() {
-            "readonly" | "ro" => set_true(&mut mount, "ReadOnly", flag(&value)?),
-            "volume-nocopy" => set_true(&mut mount, "VolumeOptions.NoCopy", flag(&value)?),
-            "bind-nonrecursive" => set_true(&mut mount, "BindOptions.NonRecursive", flag(&value)?),
-            "bind-create-src" => {
-                set_true(&mut mount, "BindOptions.CreateMountpoint", flag(&value)?)
-            }
+            "readonly" | "ro" => mount.read_only |= is_on()?,
+            // A switch that is off adds no options, so it fits every type of mount.
+            "volume-nocopy" | "bind-nonrecursive" | "bind-create-src" if !is_on()? => {}
+            "volume-nocopy" => volume(&mut mount).no_copy = true,
+            "bind-nonrecursive" => bind(&mut mount).non_recursive = true,
+            "bind-create-src" => bind(&mut mount).create_mountpoint = true,
             _ => {
                 let value = value
                     .ok_or_else(|| format!("invalid field '{key}' must be a key=value pair"))?;
-                match key.as_str() {
-                    "volume-label" => insert_pair(&mut labels, &value),
-                    "volume-opt" => insert_pair(&mut options, &value),
-                    _ => field(&mut mount, &key, &value)?,
-                }
+                field(&mut mount, &key, value)?;
             }
         }
-    }
-
-    if !labels.is_empty() {
-        set(&mut mount, "VolumeOptions.Labels", labels);
-    }
-
-    if !options.is_empty() {
-        set(&mut mount, "VolumeOptions.DriverConfig.Options", options);
     }
 
     check(&mount, text)?;
     Ok(mount)
 }
 
-fn insert_pair(map: &mut Map<String, Value>, pair: &str) {
-    let (key, value) = super::pair::split(pair);
-    map.insert(key, Value::String(value));
+fn bind(mount: &mut Mount) -> &mut BindOptions {
+    mount.bind_options.get_or_insert_default()
 }
 
-fn set_true(mount: &mut Value, path: &str, on: bool) {
-    if on {
-        set(mount, path, true);
-    }
+fn volume(mount: &mut Mount) -> &mut VolumeOptions {
+    mount.volume_options.get_or_insert_default()
 }
 
 fn truth(key: &str, value: Option<&str>) -> Result<bool, String> {
@@ -60,22 +45,33 @@ fn truth(key: &str, value: Option<&str>) -> Result<bool, String> {
     boolean::parse(value).ok_or_else(|| format!("invalid value for {key}: {value} (true or false)"))
 }
 
-fn field(mount: &mut Value, key: &str, value: &str) -> Result<(), String> {
+fn field(mount: &mut Mount, key: &str, value: String) -> Result<(), String> {
     match key {
-        "type" => set(mount, "Type", value.to_ascii_lowercase()),
-        "source" | "src" => set(mount, "Source", absolute(value)),
-        "target" | "dst" | "destination" => set(mount, "Target", value),
-        "consistency" => set(mount, "Consistency", value.to_ascii_lowercase()),
-        "bind-propagation" => set(mount, "BindOptions.Propagation", value.to_ascii_lowercase()),
-        "bind-recursive" => bind_recursive(mount, value)?,
-        "volume-subpath" => set(mount, "VolumeOptions.Subpath", value),
-        "volume-driver" => set(mount, "VolumeOptions.DriverConfig.Name", value),
-        "image-subpath" => set(mount, "ImageOptions.Subpath", value),
-        "tmpfs-size" => set(mount, "TmpfsOptions.SizeBytes", size::bytes(value)?),
+        "type" => mount.kind = value.to_ascii_lowercase(),
+        "source" | "src" => mount.source = absolute(&value),
+        "target" | "dst" | "destination" => mount.target = value,
+        "consistency" => mount.consistency = value.to_ascii_lowercase(),
+        "bind-propagation" => bind(mount).propagation = value.to_ascii_lowercase(),
+        "bind-recursive" => bind_recursive(mount, &value)?,
+        "volume-subpath" => volume(mount).subpath = value,
+        "volume-driver" => volume(mount).driver_config.get_or_insert_default().name = value,
+        "volume-label" => {
+            let labels = volume(mount).labels.get_or_insert_default();
+            labels.extend([pair::split(&value)]);
+        }
+        "volume-opt" => {
+            let driver = volume(mount).driver_config.get_or_insert_default();
+            let options = driver.options.get_or_insert_default();
+            options.extend([pair::split(&value)]);
+        }
+        "image-subpath" => mount.image_options.get_or_insert_default().subpath = value,
+        "tmpfs-size" => {
+            mount.tmpfs_options.get_or_insert_default().size_bytes = size::bytes(&value)?;
+        }
         "tmpfs-mode" => {
-            let mode = u32::from_str_radix(value, 8)
+            let mode = u32::from_str_radix(&value, 8)
                 .map_err(|_| format!("invalid value for tmpfs-mode: {value} (octal)"))?;
-            set(mount, "TmpfsOptions.Mode", mode);
+            mount.tmpfs_options.get_or_insert_default().mode = mode;
         }
         _ => {
             return Err(format!(
@@ -111,12 +107,12 @@ pub(crate) fn normal(path: &std::path::Path) -> std::path::PathBuf {
     result
 }
 
-fn bind_recursive(mount: &mut Value, value: &str) -> Result<(), String> {
+fn bind_recursive(mount: &mut Mount, value: &str) -> Result<(), String> {
     match value {
         "enabled" => {}
-        "disabled" => set(mount, "BindOptions.NonRecursive", true),
-        "writable" => set(mount, "BindOptions.ReadOnlyNonRecursive", true),
-        "readonly" => set(mount, "BindOptions.ReadOnlyForceRecursive", true),
+        "disabled" => bind(mount).non_recursive = true,
+        "writable" => bind(mount).read_only_non_recursive = true,
+        "readonly" => bind(mount).read_only_force_recursive = true,
         _ => {
             return Err(format!(
                 "invalid value for bind-recursive: {value} (enabled, disabled, writable, readonly)"
@@ -126,35 +122,33 @@ fn bind_recursive(mount: &mut Value, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn check(mount: &Value, text: &str) -> Result<(), String> {
-    let kind = mount
-        .get("Type")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+fn check(mount: &Mount, text: &str) -> Result<(), String> {
+    let kind = mount.kind.as_str();
     if !["bind", "volume", "tmpfs", "npipe", "cluster", "image"].contains(&kind) {
         return Err(format!("invalid mount type '{kind}' (bind, volume, tmpfs)"));
     }
 
-    if mount.get("Target").is_none() {
+    if mount.target.is_empty() {
         return Err(format!("target is required in mount '{text}'"));
     }
 
-    let only = |options: &str, owner: &str| match mount.get(options) {
-        Some(_) if kind != owner => Err(format!(
-            "cannot mix '{}-*' options with mount type '{kind}'",
-            owner
-        )),
-        _ => Ok(()),
-    };
+    for (is_given, owner) in [
+        (mount.bind_options.is_some(), "bind"),
+        (mount.volume_options.is_some(), "volume"),
+        (mount.tmpfs_options.is_some(), "tmpfs"),
+    ] {
+        if is_given && kind != owner {
+            return Err(format!(
+                "cannot mix '{owner}-*' options with mount type '{kind}'"
+            ));
+        }
+    }
 
-    only("BindOptions", "bind")?;
-    only("VolumeOptions", "volume")?;
-    only("TmpfsOptions", "tmpfs")?;
-    if kind == "tmpfs" && mount.get("Source").is_some() {
+    if kind == "tmpfs" && !mount.source.is_empty() {
         return Err("source must not be given for a tmpfs mount".to_owned());
     }
 
-    if kind == "bind" && mount.get("Source").is_none() {
+    if kind == "bind" && mount.source.is_empty() {
         return Err(format!("source is required in bind mount '{text}'"));
     }
 
@@ -164,11 +158,13 @@ fn check(mount: &Value, text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn the_three_kinds() {
+        let mount = |text: &str| mount(text).map(|mount| json!(mount));
         assert_eq!(
             mount("source=data,target=/data").unwrap(),
             json!({"Type": "volume", "Source": "data", "Target": "/data"})

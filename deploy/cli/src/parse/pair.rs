@@ -21,6 +21,11 @@ pub(crate) fn map(pairs: &[String]) -> Map<String, Value> {
         .collect()
 }
 
+/// Converts `key=value` flags into labels or options.
+pub(crate) fn labels(pairs: &[String]) -> BTreeMap<String, String> {
+    pairs.iter().map(|pair| split(pair)).collect()
+}
+
 /// Checks that a flag has the form `key=value` with a nonempty key.
 pub(crate) fn check(text: &str) -> Result<String, String> {
     match text.split_once('=') {

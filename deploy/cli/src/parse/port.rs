@@ -2,7 +2,7 @@
 //! `[ip:][host[-host]:]container[-container][/protocol]`. Services also accept Swarm's long form
 //! `published=8080,target=80,protocol=tcp,mode=ingress`.
 
-use serde_json::{Value, json};
+use shoal_api_types::PortConfig;
 
 use super::csv;
 
@@ -139,7 +139,7 @@ pub(crate) fn exposed(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Parses one `--publish` flag of `service create` into the API's `PortConfig` objects.
-pub(crate) fn service_ports(text: &str) -> Result<Vec<Value>, String> {
+pub(crate) fn service_ports(text: &str) -> Result<Vec<PortConfig>, String> {
     if text.contains('=') {
         return long_form(text).map(|port| vec![port]);
     }
@@ -166,15 +166,17 @@ pub(crate) fn service_ports(text: &str) -> Result<Vec<Value>, String> {
     Ok(ports)
 }
 
-fn config(protocol: &str, target: u16, published: u16, mode: &str) -> Value {
-    let mut port = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
-    if published > 0 {
-        super::super::look::set(&mut port, "PublishedPort", published);
+fn config(protocol: &str, target: u16, published: u16, mode: &str) -> PortConfig {
+    PortConfig {
+        name: String::new(),
+        protocol: protocol.to_owned(),
+        target_port: target.into(),
+        published_port: published.into(),
+        publish_mode: mode.to_owned(),
     }
-    port
 }
 
-fn long_form(text: &str) -> Result<Value, String> {
+fn long_form(text: &str) -> Result<PortConfig, String> {
     let mut protocol = "tcp".to_owned();
     let mut mode = "ingress".to_owned();
     let mut target = 0;
@@ -220,8 +222,10 @@ fn long_form(text: &str) -> Result<Value, String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use serde_json::json;
 
     use super::*;
+    use crate::look::typed;
 
     fn show(text: &str) -> Vec<String> {
         let line = |m: Mapping| {
@@ -277,14 +281,16 @@ mod tests {
         let short = service_ports("8080:80").unwrap();
         assert_eq!(
             short,
-            [
+            [typed::<PortConfig>(
                 json!({"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"})
-            ]
+            )]
         );
         assert_eq!(service_ports("published=8080,target=80").unwrap(), short);
         assert_eq!(
             service_ports("target=80,mode=host,protocol=udp").unwrap(),
-            [json!({"Protocol": "udp", "TargetPort": 80, "PublishMode": "host"})]
+            [typed::<PortConfig>(
+                json!({"Protocol": "udp", "TargetPort": 80, "PublishMode": "host"})
+            )]
         );
         assert_eq!(service_ports("8000-8001:80-81").unwrap().len(), 2);
         for text in [

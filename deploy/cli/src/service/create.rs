@@ -2,16 +2,19 @@
 
 use anyhow::bail;
 use clap::Args;
-use serde_json::{Value, json};
+use shoal_api_types::{
+    ConfigReference, ContainerSpec, EndpointSpec, Global, Mount, NetworkAttachmentConfig,
+    Replicated, ReplicatedJob, SecretReference, ServiceMode, ServiceSpec, TaskSpec, Ulimit,
+};
 
 use super::flags::SpecFlags;
-use super::references::{self, Kind};
-use super::spec::{self, CONTAINER};
+use super::references;
+use super::spec::{self, edit, parse_all};
 use crate::context::Context;
 use crate::credentials::AUTH_HEADER;
-use crate::look::{Look as _, set, set_list};
+use crate::look::Look as _;
 use crate::output;
-use crate::parse::{limit, mount, pair, port};
+use crate::parse::{limit, mount, pair};
 
 /// Create a new service
 #[derive(Debug, Clone, Args)]
@@ -42,7 +45,7 @@ pub(crate) struct CreateArgs {
     network: Vec<String>,
     /// Attach a filesystem mount to the service (e.g., type=volume,source=data,target=/data)
     #[arg(long, value_name = "MOUNT", value_parser = mount::mount)]
-    mount: Vec<Value>,
+    mount: Vec<Mount>,
     /// Set environment variables
     #[arg(short, long, value_name = "KEY=VALUE")]
     env: Vec<String>,
@@ -93,7 +96,7 @@ pub(crate) struct CreateArgs {
     sysctl: Vec<String>,
     /// Ulimit options (e.g., nofile=1024:2048)
     #[arg(long, value_name = "ULIMIT", value_parser = limit::ulimit)]
-    ulimit: Vec<Value>,
+    ulimit: Vec<Ulimit>,
     /// User-defined resources (e.g., gpu=1)
     #[arg(long, value_name = "NAME=N")]
     generic_resource: Vec<String>,
@@ -108,9 +111,9 @@ pub(crate) struct CreateArgs {
 /// contains the id of its object.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Resolved {
-    pub(super) networks: Vec<Value>,
-    pub(super) secrets: Vec<Value>,
-    pub(super) configs: Vec<Value>,
+    pub(super) networks: Vec<NetworkAttachmentConfig>,
+    pub(super) secrets: Vec<SecretReference>,
+    pub(super) configs: Vec<ConfigReference>,
     /// Ids of the networks that `service update` detaches.
     pub(super) removed_networks: Vec<String>,
 }
@@ -119,8 +122,8 @@ impl CreateArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let resolved = Resolved {
             networks: references::networks(context, &self.network).await?,
-            secrets: references::files(context, Kind::Secret, &self.secret).await?,
-            configs: references::files(context, Kind::Config, &self.config).await?,
+            secrets: references::secrets(context, &self.secret).await?,
+            configs: references::configs(context, &self.config).await?,
             removed_networks: Vec::new(),
         };
 
@@ -131,7 +134,7 @@ impl CreateArgs {
             .client
             .post("/services/create")
             .header(AUTH_HEADER, login)
-            .body(body)
+            .body(serde_json::to_value(body)?)
             .json()
             .await?;
         super::warn(&created);
@@ -145,47 +148,23 @@ impl CreateArgs {
     }
 
     /// Returns the body of the create request.
-    pub(super) fn body(&self, resolved: &Resolved) -> anyhow::Result<Value> {
-        let (image, arguments) = self
-            .image
-            .split_first()
-            .map_or(("", &[][..]), |(image, rest)| (image.as_str(), rest));
-        let mode = match self.mode.as_str() {
-            "global" => json!({"Global": {}}),
-            "global-job" => json!({"GlobalJob": {}}),
-            "replicated-job" => {
-                let total = self.spec.replicas.unwrap_or(1);
-                json!({"ReplicatedJob": {"TotalCompletions": total, "MaxConcurrent": total}})
-            }
-            _ => json!({"Replicated": {}}),
+    pub(super) fn body(&self, resolved: &Resolved) -> anyhow::Result<ServiceSpec> {
+        let mut body = ServiceSpec {
+            name: self.name.clone().unwrap_or_default(),
+            labels: pair::labels(&self.label),
+            mode: self.mode(),
+            task_template: self.task(resolved)?,
+            endpoint_spec: Some(EndpointSpec {
+                mode: "vip".to_owned(),
+                ports: parse_all(&self.publish, spec::ports)?.concat(),
+            }),
+            ..ServiceSpec::default()
         };
-
-        let mut body = json!({
-            "Name": self.name.as_deref().unwrap_or_default(),
-            "Labels": pair::map(&self.label),
-            "Mode": mode,
-            "TaskTemplate": {"ContainerSpec": {"Image": with_tag(image)}},
-            "EndpointSpec": {"Mode": "vip"},
-        });
         spec::apply(&mut body, &self.spec)?;
-        self.container(&mut body, arguments, resolved)?;
-        self.placement(&mut body)?;
-        let mut ports = Vec::new();
-        for flag in &self.publish {
-            ports.extend(port::service_ports(flag).map_err(anyhow::Error::msg)?);
-        }
 
-        set_list(&mut body, "EndpointSpec.Ports", ports);
-        set_list(
-            &mut body,
-            "TaskTemplate.Networks",
-            resolved.networks.clone(),
-        );
-        if body.text("EndpointSpec.Mode") == "dnsrr"
-            && body
-                .items("EndpointSpec.Ports")
-                .iter()
-                .any(|port| port.text("PublishMode") == "ingress")
+        if let Some(EndpointSpec { mode, ports }) = &body.endpoint_spec
+            && mode == "dnsrr"
+            && ports.iter().any(|port| port.publish_mode == "ingress")
         {
             bail!("EndpointSpec: port published with ingress mode can't be used with dnsrr mode");
         }
@@ -193,77 +172,69 @@ impl CreateArgs {
         Ok(body)
     }
 
-    fn container(
-        &self,
-        body: &mut Value,
-        arguments: &[String],
-        resolved: &Resolved,
-    ) -> anyhow::Result<()> {
-        let mut list = |field: &str, values: Vec<Value>| {
-            set_list(body, &format!("{CONTAINER}.{field}"), values)
-        };
-
-        let texts = |values: &[String]| {
-            values
-                .iter()
-                .map(|value| Value::from(value.as_str()))
-                .collect::<Vec<_>>()
-        };
-
-        list("Args", texts(arguments));
-        list("Env", texts(&pair::environment(&self.env, &self.env_file)?));
-        list("Mounts", self.mount.clone());
-        list("Groups", texts(&self.group));
-        list(
-            "Hosts",
-            self.host
-                .iter()
-                .map(|(name, address)| Value::from(format!("{address} {name}")))
-                .collect(),
-        );
-        list("Secrets", resolved.secrets.clone());
-        list("Configs", resolved.configs.clone());
-        list("Ulimits", limit::last_ulimits(&self.ulimit));
-        list("DNSConfig.Nameservers", texts(&self.dns));
-        list("DNSConfig.Search", texts(&self.dns_search));
-        list("DNSConfig.Options", texts(&self.dns_option));
-        let (add, drop) = capabilities(&self.cap_add, &self.cap_drop);
-        list("CapabilityAdd", texts(&add));
-        list("CapabilityDrop", texts(&drop));
-        let mut map = |field: &str, pairs: &[String]| {
-            if !pairs.is_empty() {
-                set(body, &format!("{CONTAINER}.{field}"), pair::map(pairs));
+    fn mode(&self) -> ServiceMode {
+        let mut mode = ServiceMode::default();
+        match self.mode.as_str() {
+            "global" => mode.global = Some(Global {}),
+            "global-job" => mode.global_job = Some(Global {}),
+            "replicated-job" => {
+                let total = self.spec.replicas.or(Some(1));
+                mode.replicated_job = Some(ReplicatedJob {
+                    max_concurrent: total,
+                    total_completions: total,
+                });
             }
-        };
-
-        map("Labels", &self.container_label);
-        map("Sysctls", &self.sysctl);
-        Ok(())
+            _ => mode.replicated = Some(Replicated::default()),
+        }
+        mode
     }
 
-    fn placement(&self, body: &mut Value) -> anyhow::Result<()> {
-        set_list(
-            body,
-            "TaskTemplate.Placement.Constraints",
-            self.constraint.clone(),
-        );
-        let preferences = self
-            .placement_pref
-            .iter()
-            .map(|flag| spec::preference(flag))
-            .collect::<anyhow::Result<Vec<_>>>()?;
-        set_list(body, "TaskTemplate.Placement.Preferences", preferences);
-        let generic = self
-            .generic_resource
-            .iter()
-            .map(|flag| spec::generic_resource(flag))
-            .collect::<anyhow::Result<Vec<_>>>()?;
-        set_list(
-            body,
-            "TaskTemplate.Resources.Reservations.GenericResources",
-            generic,
-        );
-        Ok(())
+    fn task(&self, resolved: &Resolved) -> anyhow::Result<TaskSpec> {
+        let mut task = TaskSpec {
+            container_spec: Some(self.container(resolved)?),
+            networks: resolved.networks.clone(),
+            ..TaskSpec::default()
+        };
+
+        let preferences = parse_all(&self.placement_pref, spec::preference)?;
+        edit(&mut task.placement, |placement| {
+            placement.constraints.clone_from(&self.constraint);
+            placement.preferences = preferences;
+        });
+
+        let generic = parse_all(&self.generic_resource, spec::generic_resource)?;
+        if !generic.is_empty() {
+            let reservations = &mut task.resources.get_or_insert_default().reservations;
+            reservations.get_or_insert_default().generic_resources = generic;
+        }
+
+        Ok(task)
+    }
+
+    fn container(&self, resolved: &Resolved) -> anyhow::Result<ContainerSpec> {
+        let (capability_add, capability_drop) = capabilities(&self.cap_add, &self.cap_drop);
+        let mut container = ContainerSpec {
+            image: with_tag(self.image.first().map_or("", String::as_str)),
+            args: self.image.iter().skip(1).cloned().collect(),
+            labels: pair::labels(&self.container_label),
+            env: pair::environment(&self.env, &self.env_file)?,
+            mounts: self.mount.clone(),
+            groups: self.group.clone(),
+            hosts: spec::hosts(&self.host),
+            secrets: resolved.secrets.clone(),
+            configs: resolved.configs.clone(),
+            ulimits: limit::last_ulimits(&self.ulimit),
+            sysctls: pair::labels(&self.sysctl),
+            capability_add,
+            capability_drop,
+            ..ContainerSpec::default()
+        };
+        edit(&mut container.dns_config, |dns| {
+            dns.nameservers.clone_from(&self.dns);
+            dns.search.clone_from(&self.dns_search);
+            dns.options.clone_from(&self.dns_option);
+        });
+        Ok(container)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use clap::Args;
 
+use super::settings::SettingFlags;
 use crate::parse::{duration, size};
 
 /// Flags that change a service's spec. `None` leaves the field of the spec unchanged.
@@ -29,9 +30,8 @@ pub(crate) struct SpecFlags {
     /// Maximum number of tasks per node (0 = unlimited)
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// Keep tasks on the nodes that have their volumes (default preferred)
-    #[arg(long, value_parser = ["preferred", "required", "none"], value_name = "AFFINITY")]
-    pub(crate) volume_affinity: Option<String>,
+    #[command(flatten)]
+    pub(crate) settings: SettingFlags,
     /// Limit CPUs (e.g., 0.5)
     #[arg(long, value_name = "DECIMAL", value_parser = size::nano_cpus)]
     pub(crate) limit_cpu: Option<i64>,
@@ -138,7 +138,7 @@ pub(crate) struct SpecFlags {
 }
 
 /// Flags for the speed and safety of updates.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct UpdateFlags {
     /// Maximum number of tasks updated simultaneously (0 to update all at once) (default 1)
     #[arg(long, value_name = "N")]
@@ -154,14 +154,14 @@ pub(crate) struct UpdateFlags {
     pub(crate) update_failure_action: Option<String>,
     /// Failure rate to tolerate during an update (default 0)
     #[arg(long, value_name = "RATIO")]
-    pub(crate) update_max_failure_ratio: Option<f64>,
+    pub(crate) update_max_failure_ratio: Option<f32>,
     /// Update order ("start-first", "stop-first") (default "stop-first")
     #[arg(long, value_name = "ORDER", value_parser = ["start-first", "stop-first"])]
     pub(crate) update_order: Option<String>,
 }
 
 /// Flags for the speed and safety of rollbacks.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct RollbackFlags {
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)
     #[arg(long, value_name = "N")]
@@ -177,7 +177,7 @@ pub(crate) struct RollbackFlags {
     pub(crate) rollback_failure_action: Option<String>,
     /// Failure rate to tolerate during a rollback (default 0)
     #[arg(long, value_name = "RATIO")]
-    pub(crate) rollback_max_failure_ratio: Option<f64>,
+    pub(crate) rollback_max_failure_ratio: Option<f32>,
     /// Rollback order ("start-first", "stop-first") (default "stop-first")
     #[arg(long, value_name = "ORDER", value_parser = ["start-first", "stop-first"])]
     pub(crate) rollback_order: Option<String>,

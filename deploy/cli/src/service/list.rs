@@ -1,13 +1,13 @@
 //! The `service ls` command.
 
 use clap::Args;
-use serde_json::Value;
+use serde_json::json;
+use shoal_api_types::{Service, ServiceSpec, ServiceStatus};
 
 use crate::client::Filters;
 use crate::context::Context;
 use crate::human::short_id;
 use crate::listing::{Listing, Row, row, with_labels};
-use crate::look::Look as _;
 use crate::order::natural;
 
 const LISTING: Listing = Listing {
@@ -42,22 +42,21 @@ pub(super) struct ListArgs {
 
 impl ListArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let services = context
+        let mut services: Vec<Service> = context
             .client
             .get("/services")
             .query("status", "true")
             .filters(&Filters::parse(&self.filter)?)
-            .json()
+            .decode()
             .await?;
-        let mut services = services.items("").to_vec();
         if services
             .iter()
-            .any(|service| service.at("ServiceStatus").is_null())
+            .any(|service| service.service_status.is_none())
         {
             count_tasks(context, &mut services).await?;
         }
 
-        services.sort_by_cached_key(|service| natural(service.text("Spec.Name")));
+        services.sort_by_cached_key(|service| natural(&service.spec.name));
         LISTING.print(
             self.format.as_deref(),
             self.quiet,
@@ -68,118 +67,94 @@ impl ListArgs {
 
 /// Counts the tasks of each service and adds the missing field `ServiceStatus`. API versions before
 /// 1.41 do not have this field.
-async fn count_tasks(context: &Context, services: &mut [Value]) -> anyhow::Result<()> {
-    let tasks = context.client.fetch("/tasks").await?;
-    let nodes = context.client.fetch("/nodes").await?;
-    let down: Vec<&str> = nodes
-        .items("")
-        .iter()
-        .filter(|node| node.text("Status.State") == "down")
-        .map(|node| node.text("ID"))
-        .collect();
+async fn count_tasks(context: &Context, services: &mut [Service]) -> anyhow::Result<()> {
+    let tasks = crate::tasks::fetch(context, &Filters::default()).await?;
+    let mut down = context.nodes().await?;
+    down.retain(|node| node.status.state == "down");
     for service in services {
-        let id = service.text("ID").to_owned();
-        let of_service =
-            |task: &&Value| task.text("ServiceID") == id && task.text("DesiredState") != "shutdown";
-        let wanted = tasks.items("").iter().filter(of_service).count();
-        let running = |task: &&Value| {
-            task.text("Status.State") == "running" && !down.contains(&task.text("NodeID"))
-        };
-        let running = tasks
-            .items("")
-            .iter()
-            .filter(of_service)
-            .filter(running)
-            .count();
-        let desired = service
-            .at("Spec.Mode.Replicated.Replicas")
-            .as_u64()
-            .map_or_else(|| Value::from(wanted), Value::from);
-        crate::look::set(
-            service,
-            "ServiceStatus",
-            serde_json::json!({"RunningTasks": running, "DesiredTasks": desired}),
-        );
+        let mut status = ServiceStatus::default();
+        for task in &tasks {
+            if task.service_id == service.id && task.desired_state != "shutdown" {
+                let is_lost = down.iter().any(|node| node.id == task.node_id);
+                status.desired_tasks += 1;
+                status.running_tasks += u64::from(task.status.state == "running" && !is_lost);
+            }
+        }
+        status.desired_tasks = service.spec.mode.replicas().unwrap_or(status.desired_tasks);
+        service.service_status = Some(status);
     }
 
     Ok(())
 }
 
-fn service_row(service: &Value) -> Row {
-    let spec = service.at("Spec");
-    let image = spec.text("TaskTemplate.ContainerSpec.Image");
+fn service_row(service: &Service) -> Row {
+    let spec = &service.spec;
+    let image = spec.task_template.image();
     let row = row([
-        ("ID", short_id(service.text("ID")).to_owned()),
-        ("Name", spec.text("Name").to_owned()),
+        ("ID", short_id(&service.id).to_owned()),
+        ("Name", spec.name.clone()),
         ("Mode", mode(spec).to_owned()),
         ("Replicas", replicas(service)),
         ("Image", image.split('@').next().unwrap_or(image).to_owned()),
         ("Ports", ports(service)),
     ]);
-    with_labels(row, spec.at("Labels"))
+    with_labels(row, &json!(spec.labels))
 }
 
 /// Returns the name of the service mode, as docker prints it.
-pub(super) fn mode(spec: &Value) -> &'static str {
-    let is = |mode: &str| {
-        spec.at("Mode")
-            .get(mode)
-            .is_some_and(|value| !value.is_null())
-    };
-    match () {
-        () if is("Global") => "global",
-        () if is("ReplicatedJob") => "replicated job",
-        () if is("GlobalJob") => "global job",
-        () => "replicated",
+pub(super) fn mode(spec: &ServiceSpec) -> &'static str {
+    if spec.mode.global.is_some() {
+        "global"
+    } else if spec.mode.replicated_job.is_some() {
+        "replicated job"
+    } else if spec.mode.global_job.is_some() {
+        "global job"
+    } else {
+        "replicated"
     }
 }
 
-fn replicas(service: &Value) -> String {
-    let status = service.at("ServiceStatus");
-    let base = format!(
-        "{}/{}",
-        status.number("RunningTasks"),
-        status.number("DesiredTasks")
-    );
-    let mode = service.at("Spec.Mode");
-    if mode.at("ReplicatedJob").is_object() {
-        let all = mode.number("ReplicatedJob.TotalCompletions");
-        return format!(
-            "{base} ({}/{all} completed)",
-            status.number("CompletedTasks")
-        );
+fn replicas(service: &Service) -> String {
+    let status = service.service_status.unwrap_or_default();
+    let base = format!("{}/{}", status.running_tasks, status.desired_tasks);
+    let mode = &service.spec.mode;
+    if let Some(job) = &mode.replicated_job {
+        let all = job.total_completions.unwrap_or(0);
+        return format!("{base} ({}/{all} completed)", status.completed_tasks);
     }
 
-    if mode.at("GlobalJob").is_object() {
-        let completed = status.number("CompletedTasks");
+    if mode.global_job.is_some() {
+        let completed = status.completed_tasks;
         return format!(
             "{base} ({completed}/{} completed)",
-            status.number("DesiredTasks") + completed
+            status.desired_tasks + completed
         );
     }
 
-    match service.number("Spec.TaskTemplate.Placement.MaxReplicas") {
+    let placement = service.spec.task_template.placement.as_ref();
+    match placement.map_or(0, |placement| placement.max_replicas) {
         0 => base,
         most => format!("{base} (max {most} per node)"),
     }
 }
 
 /// Formats ingress ports as `*:8080->80/tcp`. Adjacent ports are joined into ranges.
-fn ports(service: &Value) -> String {
-    let mut ports: Vec<(i64, i64, &str)> = service
-        .items("Endpoint.Ports")
+fn ports(service: &Service) -> String {
+    let mut ports: Vec<(u32, u32, &str)> = service
+        .endpoint
+        .ports
         .iter()
-        .filter(|port| port.text("PublishMode") != "host")
+        .filter(|port| port.publish_mode != "host")
         .map(|port| {
             (
-                port.number("PublishedPort"),
-                port.number("TargetPort"),
-                port.text("Protocol"),
+                port.published_port,
+                port.target_port,
+                port.protocol.as_str(),
             )
         })
         .collect();
     ports.sort_by_key(|(published, target, protocol)| (*protocol, *published, *target));
-    let mut ranges: Vec<(i64, i64, i64, &str)> = Vec::new();
+    let mut ranges: Vec<(u32, u32, u32, &str)> = Vec::new();
     for (published, target, protocol) in ports {
         match ranges.last_mut() {
             Some((first, first_target, length, last))
@@ -193,7 +168,7 @@ fn ports(service: &Value) -> String {
         }
     }
 
-    let show = |(published, target, length, protocol): (i64, i64, i64, &str)| match length {
+    let show = |(published, target, length, protocol): (u32, u32, u32, &str)| match length {
         1 => format!("*:{published}->{target}/{protocol}"),
         _ => format!(
             "*:{published}-{}->{target}-{}/{protocol}",
@@ -207,18 +182,17 @@ fn ports(service: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::look::typed;
 
     #[test]
     fn a_service_as_docker_lists_it() {
         let port = |published: u64, target: u64| json!({"Protocol": "tcp", "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"});
-        let service = json!({
+        let service: Service = typed(json!({
             "ID": "abcdefghijklmnop", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 3}}, "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}},
             "Endpoint": {"Ports": [port(8081, 81), port(8080, 80), port(9000, 90)]},
             "ServiceStatus": {"RunningTasks": 2, "DesiredTasks": 3}
-        });
+        }));
         let table = LISTING
             .render(None, false, vec![service_row(&service)])
             .unwrap();
@@ -231,9 +205,13 @@ mod tests {
 
     #[test]
     fn jobs_and_limits_are_told() {
-        let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 5}}}, "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}});
+        let job: Service = typed(
+            json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 5}}}, "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}}),
+        );
         assert_eq!(replicas(&job), "1/2 (3/5 completed)");
-        let limited = json!({"Spec": {"Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"MaxReplicas": 2}}}, "ServiceStatus": {}});
+        let limited: Service = typed(
+            json!({"Spec": {"Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"MaxReplicas": 2}}}, "ServiceStatus": {}}),
+        );
         assert_eq!(replicas(&limited), "0/0 (max 2 per node)");
     }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use clap::Args;
-use serde_json::Value;
 
 use crate::attach::copy_output;
 use crate::client::stream::{Channel, Demultiplexer, Source};
@@ -13,7 +12,6 @@ use crate::client::{escape, is_not_found};
 use crate::context::Context;
 use crate::exit::fail;
 use crate::human::short_id;
-use crate::look::Look as _;
 use crate::parse::time;
 use crate::tasks::Names;
 
@@ -57,11 +55,14 @@ pub(super) struct LogsArgs {
 
 impl LogsArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (kind, object) = match context.object("services", &self.target).await {
-            Ok(service) => ("services", service),
-            Err(error) if is_not_found(&error) => match context.object("tasks", &self.target).await
-            {
-                Ok(task) => ("tasks", task),
+        let (kind, id, spec) = match context.service(&self.target).await {
+            Ok(service) => (
+                "services",
+                service.id.clone(),
+                service.spec.task_template.clone(),
+            ),
+            Err(error) if is_not_found(&error) => match context.task(&self.target).await {
+                Ok(task) => ("tasks", task.id, task.spec),
                 Err(error) if is_not_found(&error) => {
                     return Err(fail(1, format!("no such task or service: {}", self.target)));
                 }
@@ -70,8 +71,7 @@ impl LogsArgs {
             Err(error) => return Err(error),
         };
 
-        let tty = object.truth("Spec.TaskTemplate.ContainerSpec.TTY")
-            || object.truth("Spec.ContainerSpec.TTY");
+        let tty = spec.container_spec.is_some_and(|container| container.tty);
         if tty && !self.raw {
             return Err(fail(1, "tty service logs only supported with --raw"));
         }
@@ -83,9 +83,7 @@ impl LogsArgs {
             .map(|since| time::instant(since, context.now()))
             .transpose()
             .map_err(anyhow::Error::msg)?;
-        let request = context
-            .client
-            .get(format!("/{kind}/{}/logs", escape(object.text("ID"))));
+        let request = context.client.get(format!("/{kind}/{}/logs", escape(&id)));
         let request = request
             .query_if("stdout", true)
             .query_if("stderr", true)
@@ -191,11 +189,9 @@ struct Prefixes {
 impl Prefixes {
     async fn of(&mut self, context: &Context, args: &LogsArgs, task: &str, node: &str) -> String {
         if !self.known.contains_key(task) {
-            let object = context.object("tasks", task).await.unwrap_or(Value::Null);
-            let mut name = if object.is_null() {
-                task.to_owned()
-            } else {
-                self.names.task(&object)
+            let mut name = match context.task(task).await {
+                Ok(found) => self.names.task(&found),
+                Err(_) => task.to_owned(),
             };
             if !args.no_task_ids && name != task {
                 name = format!(

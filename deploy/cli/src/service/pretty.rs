@@ -1,41 +1,31 @@
 //! The output of `service inspect --pretty`.
 
-use serde_json::Value;
+use shoal_api_types::{
+    ContainerSpec, Driver, FileTarget, HealthConfig, Placement, ResourceRequirements, Service,
+    UpdateConfig, UpdateStatus,
+};
 
 use super::list::mode;
 use crate::human::binary_size;
-use crate::look::Look as _;
 use crate::parse::duration;
 use crate::tasks::capitalized;
 
 /// Returns the ids of the networks to which a service's tasks are attached.
-pub(super) fn networks(service: &Value) -> Vec<&str> {
-    let task = service.items("Spec.TaskTemplate.Networks");
-    // Services created through API versions before 1.25 list their networks outside of the task
-    // template.
-    let networks = if task.is_empty() {
-        service.items("Spec.Networks")
-    } else {
-        task
-    };
-    networks
-        .iter()
-        .map(|network| network.text("Target"))
-        .collect()
+pub(super) fn networks(service: &Service) -> Vec<&str> {
+    let networks = service.spec.attachments().iter();
+    networks.map(|network| network.target.as_str()).collect()
 }
 
 /// Formats a service as docker does. `networks` holds the names of the service's networks.
-pub(super) fn show(service: &Value, networks: &[String]) -> String {
-    let spec = service.at("Spec");
-    let mut text = format!(
-        "\nID:\t\t{}\nName:\t\t{}\n",
-        service.text("ID"),
-        spec.text("Name")
-    );
-    if !spec.entries("Labels").is_empty() {
+pub(super) fn show(service: &Service, networks: &[String]) -> String {
+    let spec = &service.spec;
+    let task = service.spec.task_template.clone();
+    let container_spec = task.container_spec.unwrap_or_default();
+    let mut text = format!("\nID:\t\t{}\nName:\t\t{}\n", service.id, spec.name);
+    if !spec.labels.is_empty() {
         text.push_str("Labels:\n");
-        for (key, value) in spec.entries("Labels") {
-            text.push_str(&format!(" {key}={}\n", value.as_str().unwrap_or_default()));
+        for (key, value) in &spec.labels {
+            text.push_str(&format!(" {key}={value}\n"));
         }
     }
 
@@ -45,161 +35,161 @@ pub(super) fn show(service: &Value, networks: &[String]) -> String {
         .collect::<Vec<_>>()
         .join(" ");
     text.push_str(&format!("Service Mode:\t{mode}\n"));
-    if let Some(replicas) = spec.at("Mode.Replicated.Replicas").as_u64() {
+    if let Some(replicas) = spec.mode.replicas() {
         text.push_str(&format!(" Replicas:\t{replicas}\n"));
     }
 
-    update_status(&mut text, service.at("UpdateStatus"));
-    placement(&mut text, spec.at("TaskTemplate.Placement"));
-    rolling(&mut text, "Update", spec.at("UpdateConfig"));
-    rolling(&mut text, "Rollback", spec.at("RollbackConfig"));
-    container(&mut text, spec.at("TaskTemplate.ContainerSpec"));
-    log_driver(&mut text, spec.at("TaskTemplate.LogDriver"));
-    resources(&mut text, spec.at("TaskTemplate.Resources"));
+    update_status(&mut text, service.update_status.as_ref());
+    placement(&mut text, &task.placement.unwrap_or_default());
+    rolling(&mut text, "Update", spec.update_config.as_ref());
+    rolling(&mut text, "Rollback", spec.rollback_config.as_ref());
+    container(&mut text, &container_spec);
+    log_driver(&mut text, &task.log_driver.unwrap_or_default());
+    resources(&mut text, &task.resources.unwrap_or_default());
     if !networks.is_empty() {
         text.push_str(&format!("Networks: {} \n", networks.join(" ")));
     }
 
     endpoint(&mut text, service);
-    health(&mut text, spec.at("TaskTemplate.ContainerSpec.Healthcheck"));
+    health(&mut text, container_spec.healthcheck.as_ref());
     text.push('\n');
     text
 }
 
-fn update_status(text: &mut String, status: &Value) {
-    if status.is_null() {
-        return;
-    }
+fn update_status(text: &mut String, status: Option<&UpdateStatus>) {
+    let Some(status) = status else { return };
 
-    text.push_str(&format!(
-        "UpdateStatus:\n State:\t\t{}\n",
-        status.text("State")
-    ));
-    for (label, field) in [
-        ("Started", "StartedAt"),
-        ("Completed", "CompletedAt"),
-        ("Message", "Message"),
+    text.push_str(&format!("UpdateStatus:\n State:\t\t{}\n", status.state));
+    for (label, value) in [
+        ("Started", status.started_at.as_ref()),
+        ("Completed", status.completed_at.as_ref()),
+        ("Message", Some(&status.message)),
     ] {
-        if !status.text(field).is_empty() {
-            text.push_str(&format!(" {label}:\t{}\n", status.text(field)));
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            text.push_str(&format!(" {label}:\t{value}\n"));
         }
     }
 }
 
-fn placement(text: &mut String, placement: &Value) {
+fn placement(text: &mut String, placement: &Placement) {
     text.push_str("Placement:\n");
-    if !placement.items("Constraints").is_empty() {
+    if !placement.constraints.is_empty() {
         text.push_str(&format!(
             " Constraints:\t[{}]\n",
-            placement.texts("Constraints").join(" ")
+            placement.constraints.join(" ")
         ));
     }
 
-    for preference in placement.items("Preferences") {
+    for preference in &placement.preferences {
+        let spread = preference.spread.as_ref();
         text.push_str(&format!(
             " Preference:\tspread={}\n",
-            preference.text("Spread.SpreadDescriptor")
+            spread.map_or("", |spread| &spread.spread_descriptor)
         ));
     }
 
-    if placement.number("MaxReplicas") > 0 {
+    if placement.max_replicas > 0 {
         text.push_str(&format!(
             " Max Replicas Per Node:\t{}\n",
-            placement.number("MaxReplicas")
+            placement.max_replicas
         ));
     }
 }
 
-fn rolling(text: &mut String, what: &str, config: &Value) {
-    if config.is_null() {
-        return;
-    }
+fn rolling(text: &mut String, what: &str, config: Option<&UpdateConfig>) {
+    let Some(config) = config else { return };
 
     text.push_str(&format!(
         "{what}Config:\n Parallelism:\t{}\n",
-        config.number("Parallelism")
+        config.parallelism
     ));
-    if config.number("Delay") > 0 {
-        text.push_str(&format!(
-            " Delay:\t\t{}\n",
-            duration::show(config.number("Delay"))
-        ));
+    if config.delay > 0 {
+        text.push_str(&format!(" Delay:\t\t{}\n", duration::show(config.delay)));
     }
 
-    text.push_str(&format!(" On failure:\t{}\n", config.text("FailureAction")));
-    if config.number("Monitor") > 0 {
+    text.push_str(&format!(" On failure:\t{}\n", config.failure_action));
+    if config.monitor > 0 {
         text.push_str(&format!(
             " Monitoring Period: {}\n",
-            duration::show(config.number("Monitor"))
+            duration::show(config.monitor)
         ));
     }
 
-    let ratio = config.at("MaxFailureRatio").as_f64().unwrap_or_default();
+    let ratio = config.max_failure_ratio;
     text.push_str(&format!(" Max failure ratio: {ratio}\n"));
     text.push_str(&format!(
         " {:<19}{}\n",
         format!("{what} order:"),
-        config.text("Order")
+        config.order
     ));
 }
 
-fn container(text: &mut String, container: &Value) {
-    text.push_str(&format!(
-        "ContainerSpec:\n Image:\t\t{}\n",
-        container.text("Image")
-    ));
-    for field in ["Command", "Args", "Env", "Hosts"] {
-        if !container.items(field).is_empty() {
-            text.push_str(&format!(
-                " {field}:\t\t{}\n",
-                container.texts(field).join(" ")
-            ));
+fn container(text: &mut String, container: &ContainerSpec) {
+    text.push_str(&format!("ContainerSpec:\n Image:\t\t{}\n", container.image));
+    for (field, words) in [
+        ("Command", &container.command),
+        ("Args", &container.args),
+        ("Env", &container.env),
+        ("Hosts", &container.hosts),
+    ] {
+        if !words.is_empty() {
+            text.push_str(&format!(" {field}:\t\t{}\n", words.join(" ")));
         }
     }
 
-    if let Some(init) = container.at("Init").as_bool() {
+    if let Some(init) = container.init {
         text.push_str(&format!(" Init:\t\t{init}\n"));
     }
 
-    for field in ["Dir", "User", "Hostname"] {
-        if !container.text(field).is_empty() {
-            text.push_str(&format!(" {field}:\t\t{}\n", container.text(field)));
+    for (field, value) in [
+        ("Dir", &container.dir),
+        ("User", &container.user),
+        ("Hostname", &container.hostname),
+    ] {
+        if !value.is_empty() {
+            text.push_str(&format!(" {field}:\t\t{value}\n"));
         }
     }
 
     privileges(text, container);
-    if !container.items("Mounts").is_empty() {
+    if !container.mounts.is_empty() {
         text.push_str("Mounts:\n");
     }
-    for mount in container.items("Mounts") {
-        let kind = mount.text("Type");
-        let source = mount.text("Source");
-        let target = mount.text("Target");
+    for mount in &container.mounts {
+        let kind = &mount.kind;
+        let source = &mount.source;
+        let target = &mount.target;
         text.push_str(&format!(
             " Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{}\n  Type:\t\t\
              {kind}\n",
-            mount.truth("ReadOnly")
+            mount.read_only
         ));
     }
 
-    for (title, name) in [("Secrets", "SecretName"), ("Configs", "ConfigName")] {
-        if !container.items(title).is_empty() {
-            text.push_str(&format!("{title}:\n"));
-        }
-        for reference in container.items(title) {
-            text.push_str(&format!(
-                " Target:\t{}\n  Source:\t{}\n",
-                reference.text("File.Name"),
-                reference.text(name)
-            ));
-        }
+    if !container.secrets.is_empty() {
+        text.push_str("Secrets:\n");
+    }
+    for secret in &container.secrets {
+        file(text, secret.file.as_ref(), &secret.secret_name);
+    }
+
+    if !container.configs.is_empty() {
+        text.push_str("Configs:\n");
+    }
+    for config in &container.configs {
+        file(text, config.file.as_ref(), &config.config_name);
     }
 }
 
+fn file(text: &mut String, target: Option<&FileTarget>, source: &str) {
+    let target = target.map_or("", |target| &target.name);
+    text.push_str(&format!(" Target:\t{target}\n  Source:\t{source}\n"));
+}
+
 /// Adds the capabilities, kernel parameters and ulimits of a container.
-fn privileges(text: &mut String, container: &Value) {
-    let add = container.texts("CapabilityAdd");
-    let drop = container.texts("CapabilityDrop");
+fn privileges(text: &mut String, container: &ContainerSpec) {
+    let add = &container.capability_add;
+    let drop = &container.capability_drop;
     if !add.is_empty() || !drop.is_empty() {
         text.push_str("Capabilities:\n");
     }
@@ -210,34 +200,26 @@ fn privileges(text: &mut String, container: &Value) {
         }
     }
 
-    if !container.entries("Sysctls").is_empty() {
+    if !container.sysctls.is_empty() {
         text.push_str("SysCtls:\n");
     }
 
-    for (name, value) in container.entries("Sysctls") {
-        text.push_str(&format!(
-            " {name}: {}\n",
-            value.as_str().unwrap_or_default()
-        ));
+    for (name, value) in &container.sysctls {
+        text.push_str(&format!(" {name}: {value}\n"));
     }
 
-    if !container.items("Ulimits").is_empty() {
+    if !container.ulimits.is_empty() {
         text.push_str("Ulimits:\n");
     }
 
-    for limit in container.items("Ulimits") {
-        text.push_str(&format!(
-            " {}: {}:{}\n",
-            limit.text("Name"),
-            limit.number("Soft"),
-            limit.number("Hard")
-        ));
+    for limit in &container.ulimits {
+        text.push_str(&format!(" {}: {}:{}\n", limit.name, limit.soft, limit.hard));
     }
 }
 
-fn log_driver(text: &mut String, driver: &Value) {
-    let name = driver.text("Name");
-    if name.is_empty() && driver.entries("Options").is_empty() {
+fn log_driver(text: &mut String, driver: &Driver) {
+    let name = &driver.name;
+    if name.is_empty() && driver.options.is_empty() {
         return;
     }
 
@@ -245,49 +227,48 @@ fn log_driver(text: &mut String, driver: &Value) {
     if !name.is_empty() {
         text.push_str(&format!(" Name:\t\t{name}\n"));
     }
-    if !driver.entries("Options").is_empty() {
+    if !driver.options.is_empty() {
         text.push_str(" LogOpts:\n");
     }
 
-    for (name, value) in driver.entries("Options") {
-        text.push_str(&format!(
-            "  {:<15} {}\n",
-            format!("{name}:"),
-            value.as_str().unwrap_or_default()
-        ));
+    for (name, value) in &driver.options {
+        text.push_str(&format!("  {:<15} {value}\n", format!("{name}:")));
     }
 
     text.push('\n');
 }
 
-fn health(text: &mut String, check: &Value) {
-    if check.is_null() {
-        return;
-    }
+fn health(text: &mut String, check: Option<&HealthConfig>) {
+    let Some(check) = check else { return };
 
     text.push_str(&format!(
         " Healthcheck:\n  Interval = {}\n  Retries = {}\n  StartPeriod =\t{}\n  Timeout =\t{}\n",
-        duration::show(check.number("Interval")),
-        check.number("Retries"),
-        duration::show(check.number("StartPeriod")),
-        duration::show(check.number("Timeout"))
+        duration::show(check.interval),
+        check.retries,
+        duration::show(check.start_period),
+        duration::show(check.timeout)
     ));
-    if !check.items("Test").is_empty() {
+    let test = check.test.as_deref().unwrap_or_default();
+    if !test.is_empty() {
         text.push_str("  Tests:\n");
     }
 
-    for word in check.texts("Test") {
+    for word in test {
         text.push_str(&format!("\t Test = {word}\n"));
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "CPUs are shown with few digits")]
-fn resources(text: &mut String, resources: &Value) {
+fn resources(text: &mut String, resources: &ResourceRequirements) {
     text.push_str("Resources:\n");
-    for title in ["Reservations", "Limits"] {
-        let cpus = resources.number(&format!("{title}.NanoCPUs"));
-        let memory = resources.number(&format!("{title}.MemoryBytes"));
-        let pids = resources.number(&format!("{title}.Pids"));
+    for (title, amount) in [
+        ("Reservations", &resources.reservations),
+        ("Limits", &resources.limits),
+    ] {
+        let Some(amount) = amount else { continue };
+        let cpus = amount.nano_cpus;
+        let memory = amount.memory_bytes;
+        let pids = amount.pids;
         if cpus == 0 && memory == 0 && pids == 0 {
             continue;
         }
@@ -304,20 +285,19 @@ fn resources(text: &mut String, resources: &Value) {
     }
 }
 
-fn endpoint(text: &mut String, service: &Value) {
-    text.push_str(&format!(
-        "Endpoint Mode:\t{}\n",
-        service.text("Spec.EndpointSpec.Mode")
-    ));
-    if !service.items("Endpoint.Ports").is_empty() {
+fn endpoint(text: &mut String, service: &Service) {
+    let spec = service.spec.endpoint_spec.as_ref();
+    let mode = spec.map_or("", |spec| &spec.mode);
+    text.push_str(&format!("Endpoint Mode:\t{mode}\n"));
+    if !service.endpoint.ports.is_empty() {
         text.push_str("Ports:\n");
     }
 
-    for port in service.items("Endpoint.Ports") {
-        let published = port.number("PublishedPort");
-        let target = port.number("TargetPort");
-        let protocol = port.text("Protocol");
-        let mode = port.text("PublishMode");
+    for port in &service.endpoint.ports {
+        let published = port.published_port;
+        let target = port.target_port;
+        let protocol = &port.protocol;
+        let mode = &port.publish_mode;
         text.push_str(&format!(
             " PublishedPort = {published}\n  Protocol = {protocol}\n  TargetPort = {target}\n  \
              PublishMode = {mode}\n"
@@ -330,13 +310,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::look::typed;
 
     #[test]
     fn mounts_share_a_heading_and_log_options_need_no_driver() {
-        let service = json!({"Spec": {"TaskTemplate": {
+        let service: Service = typed(json!({"Spec": {"TaskTemplate": {
             "ContainerSpec": {"Mounts": [{"Target": "/a"}, {"Target": "/b"}]},
             "LogDriver": {"Options": {"max-size": "1m"}},
-        }}});
+        }}}));
         let text = show(&service, &[]);
         assert_eq!(text.matches("Mounts:").count(), 1, "{text}");
         assert_eq!(text.matches(" Target:").count(), 2, "{text}");
@@ -349,7 +330,7 @@ mod tests {
     /// The expected text is the output of docker 28, including parts that few services have.
     #[test]
     fn every_part_is_shown() {
-        let service = json!({"ID": "je34ysp4", "Spec": {
+        let service: Service = typed(json!({"ID": "je34ysp4", "Spec": {
             "Name": "web",
             "Mode": {"Replicated": {"Replicas": 0}},
             "EndpointSpec": {"Mode": "vip"},
@@ -364,7 +345,7 @@ mod tests {
                 "Resources": {"Limits": {"Pids": 5}},
                 "Networks": [{"Target": "n1"}],
             },
-        }});
+        }}));
         assert_eq!(networks(&service), ["n1"]);
         let expected = [
             "",

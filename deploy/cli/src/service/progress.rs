@@ -10,20 +10,19 @@ mod judge;
 
 use std::time::Duration;
 
-use serde_json::Value;
+use shoal_api_types::Service;
 use tokio::time::Instant;
 
+use super::spec::DEFAULT_MONITOR_NS;
 use crate::client::Filters;
 use crate::context::Context;
 use crate::exit::fail;
-use crate::look::Look as _;
 use crate::output;
 use crate::tasks::data::left_behind;
 
 use judge::Verdict;
 
 const POLL: Duration = Duration::from_millis(200);
-const DEFAULT_MONITOR_NS: i64 = 5_000_000_000;
 
 /// Waits until a created or updated service has converged.
 pub(crate) async fn wait(context: &Context, service: &str, quiet: bool) -> anyhow::Result<()> {
@@ -50,7 +49,7 @@ async fn follow(
     let watch = async {
         let mut converged_at: Option<Instant> = None;
         loop {
-            let service = context.object("services", id).await?;
+            let service = context.service(id).await?;
             let verdict = judge::status(&service, rolling_back);
             if let Verdict::Failed(reason) = verdict {
                 return Err(fail(1, reason));
@@ -90,22 +89,43 @@ async fn follow(
 
     let interrupted = tokio::signal::ctrl_c();
     let result = tokio::select! {
-        result = watch => result,
+        result = watch => result.map(Some),
         _ = interrupted => {
             output::note(format!(
                 "\nOperation continuing in background. Use 'shoal service ps {id}' to check progress."
             ));
-            Ok(Value::Null)
+            Ok(None)
         }
     };
 
     screen.finish();
     warnings.iter().for_each(output::note);
-    crate::node::warn_of_ports(context, &result?).await
+    match result? {
+        Some(service) => warn_of_ports(context, &service).await,
+        None => Ok(()),
+    }
 }
 
-fn monitor_ns(service: &Value) -> i64 {
-    match service.number("Spec.UpdateConfig.Monitor") {
+/// Prints the problems that nodes have with the published ports of a service.
+async fn warn_of_ports(context: &Context, service: &Service) -> anyhow::Result<()> {
+    if service.endpoint.ports.is_empty() {
+        return Ok(());
+    }
+
+    for node in context.nodes().await? {
+        let name = node.description.hostname;
+        for problem in node.problems {
+            if problem.service_id.as_ref() == Some(&service.id) {
+                output::note(format!("WARNING: node {name}: {}", problem.message));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn monitor_ns(service: &Service) -> i64 {
+    let config = service.spec.update_config.as_ref();
+    match config.map_or(0, |config| config.monitor) {
         0 => DEFAULT_MONITOR_NS,
         monitor => monitor,
     }
@@ -114,13 +134,13 @@ fn monitor_ns(service: &Value) -> i64 {
 /// Returns the progress, and the warnings for its end.
 async fn observe(
     context: &Context,
-    service: &Value,
+    service: &Service,
 ) -> anyhow::Result<(judge::State, Vec<String>)> {
     let filters = Filters::default()
-        .with("service", service.text("ID"))
+        .with("service", &service.id)
         .with("_up-to-date", "true");
     let tasks = crate::tasks::fetch(context, &filters).await?;
-    let nodes = context.client.fetch("/nodes").await?;
-    let state = judge::State::new(service, tasks.items(""), nodes.items(""));
-    Ok((state, left_behind(service, tasks.items(""))))
+    let nodes = context.nodes().await?;
+    let state = judge::State::new(service, &tasks, &nodes);
+    Ok((state, left_behind(service, &tasks)))
 }

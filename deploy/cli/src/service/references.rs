@@ -2,11 +2,14 @@
 //! contains their ids.
 
 use anyhow::{Context as _, bail};
-use serde_json::{Value, json};
+use serde_json::Value;
+use shoal_api_types::{
+    ConfigReference, FileTarget, NetworkAttachmentConfig, Payload, SecretReference, ServiceSpec,
+};
 
 use crate::client::Filters;
 use crate::context::Context;
-use crate::look::{Look as _, set};
+use crate::look::Look as _;
 use crate::parse::csv;
 
 /// Reference of a service to a secret or config, before the id is known.
@@ -71,56 +74,57 @@ impl FileReference {
         Ok(reference)
     }
 
-    /// Returns the API's `SecretReference` or `ConfigReference`.
-    pub(super) fn to_json(&self, kind: Kind, id: &str) -> Value {
-        let mut value = json!({
-            "File": {"Name": self.target, "UID": self.uid, "GID": self.gid, "Mode": self.mode},
-        });
-        set(&mut value, kind.id_field(), id);
-        set(&mut value, kind.name_field(), self.source.as_str());
-        value
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Secret,
-    Config,
-}
-
-impl Kind {
-    fn noun(self) -> &'static str {
-        if self == Self::Secret {
-            "secret"
-        } else {
-            "config"
+    fn file(&self) -> FileTarget {
+        FileTarget {
+            name: self.target.clone(),
+            uid: self.uid.clone(),
+            gid: self.gid.clone(),
+            mode: self.mode,
         }
     }
 
-    fn id_field(self) -> &'static str {
-        if self == Self::Secret {
-            "SecretID"
-        } else {
-            "ConfigID"
+    pub(super) fn secret(&self, id: &str) -> SecretReference {
+        SecretReference {
+            file: Some(self.file()),
+            secret_id: id.to_owned(),
+            secret_name: self.source.clone(),
         }
     }
 
-    /// Returns the field of the API's reference that holds the name.
-    pub(super) fn name_field(self) -> &'static str {
-        if self == Self::Secret {
-            "SecretName"
-        } else {
-            "ConfigName"
+    pub(super) fn config(&self, id: &str) -> ConfigReference {
+        ConfigReference {
+            file: Some(self.file()),
+            runtime: None,
+            config_id: id.to_owned(),
+            config_name: self.source.clone(),
         }
     }
 }
 
-/// Resolves `--secret` or `--config` flags into the API's references.
-pub(super) async fn files(
+/// Resolves `--secret` flags into the API's references.
+pub(super) async fn secrets(
     context: &Context,
-    kind: Kind,
     flags: &[String],
-) -> anyhow::Result<Vec<Value>> {
+) -> anyhow::Result<Vec<SecretReference>> {
+    let files = files(context, "secret", flags).await?;
+    Ok(files.iter().map(|(file, id)| file.secret(id)).collect())
+}
+
+/// Resolves `--config` flags into the API's references.
+pub(super) async fn configs(
+    context: &Context,
+    flags: &[String],
+) -> anyhow::Result<Vec<ConfigReference>> {
+    let files = files(context, "config", flags).await?;
+    Ok(files.iter().map(|(file, id)| file.config(id)).collect())
+}
+
+/// Parses the flags, and returns each reference with the id of its secret or config.
+async fn files(
+    context: &Context,
+    kind: &str,
+    flags: &[String],
+) -> anyhow::Result<Vec<(FileReference, String)>> {
     let references: Vec<FileReference> = flags
         .iter()
         .map(|flag| FileReference::parse(flag))
@@ -136,8 +140,7 @@ pub(super) async fn files(
             .any(|other| other.target == reference.target)
         {
             bail!(
-                "duplicate {} target for {} not allowed",
-                kind.noun(),
+                "duplicate {kind} target for {} not allowed",
                 reference.source
             );
         }
@@ -148,20 +151,18 @@ pub(super) async fn files(
         .fold(Filters::default(), |filters, reference| {
             filters.with("names", &reference.source)
         });
-    let found = context
+    let found: Vec<Payload> = context
         .client
-        .get(format!("/{}s", kind.noun()))
+        .get(format!("/{kind}s"))
         .filters(&filters)
-        .json()
+        .decode()
         .await?;
     let resolve = |reference: &FileReference| {
-        let is_it = |object: &&Value| object.text("Spec.Name") == reference.source;
         let object = found
-            .items("")
             .iter()
-            .find(is_it)
-            .with_context(|| format!("{} not found: {}", kind.noun(), reference.source))?;
-        Ok(reference.to_json(kind, object.text("ID")))
+            .find(|object| object.spec.name == reference.source)
+            .with_context(|| format!("{kind} not found: {}", reference.source))?;
+        Ok((reference.clone(), object.id.clone()))
     };
 
     references.iter().map(resolve).collect()
@@ -169,16 +170,19 @@ pub(super) async fn files(
 
 /// Resolves `--network` flags, such as `name` or `name=web,alias=www,driver-opt=k=v`, into the
 /// API's network attachments.
-pub(super) async fn networks(context: &Context, flags: &[String]) -> anyhow::Result<Vec<Value>> {
-    let mut attachments: Vec<Value> = Vec::new();
+pub(super) async fn networks(
+    context: &Context,
+    flags: &[String],
+) -> anyhow::Result<Vec<NetworkAttachmentConfig>> {
+    let mut attachments: Vec<NetworkAttachmentConfig> = Vec::new();
     for flag in flags {
         let mut attachment = network(flag).map_err(anyhow::Error::msg)?;
-        let name = attachment.text("Target").to_owned();
+        let name = attachment.target.clone();
         let found = cluster_network(context, &name).await?;
-        set(&mut attachment, "Target", found.text("Id"));
+        found.text("Id").clone_into(&mut attachment.target);
         if attachments
             .iter()
-            .any(|other| other.text("Target") == attachment.text("Target"))
+            .any(|other| other.target == attachment.target)
         {
             bail!("service is already attached to network {name}");
         }
@@ -207,14 +211,14 @@ async fn cluster_network(context: &Context, name: &str) -> anyhow::Result<Value>
 pub(super) async fn ids_of_networks(
     context: &Context,
     names: &[String],
-    spec: &Value,
+    spec: &ServiceSpec,
 ) -> anyhow::Result<Vec<String>> {
-    let attached = [spec.items("TaskTemplate.Networks"), spec.items("Networks")].concat();
+    let attached = [spec.task_template.networks.as_slice(), &spec.networks].concat();
     let mut ids = names.to_vec();
     for name in names {
         match cluster_network(context, name).await {
             Ok(found) => ids.push(found.text("Id").to_owned()),
-            Err(_) if attached.iter().any(|one| one.text("Target") == name) => {}
+            Err(_) if attached.iter().any(|one| one.target == *name) => {}
             Err(error) => return Err(error),
         }
     }
@@ -223,36 +227,33 @@ pub(super) async fn ids_of_networks(
 
 /// Parses a `--network` flag into the API's `NetworkAttachmentConfig`. `Target` holds the network's
 /// name until the id is known.
-pub(super) fn network(text: &str) -> Result<Value, String> {
-    if !text.contains('=') {
-        return if text.is_empty() {
-            Err("network name is required".to_owned())
-        } else {
-            Ok(json!({"Target": text}))
-        };
-    }
+pub(super) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
+    let pairs = if text.contains('=') {
+        csv::pairs(text)?
+    } else {
+        vec![("name".to_owned(), Some(text.to_owned()))]
+    };
 
-    let mut attachment = json!({});
-    let mut aliases = Vec::new();
-    for (key, value) in csv::pairs(text)? {
+    let mut attachment = NetworkAttachmentConfig::default();
+    for (key, value) in pairs {
         let value = value
             .ok_or_else(|| format!("invalid key value pair format in driver options: {key}"))?;
         match key.as_str() {
-            "name" => set(&mut attachment, "Target", value),
-            "alias" => aliases.push(value.to_lowercase()),
+            "name" => attachment.target = value,
+            "alias" => attachment.aliases.push(value.to_lowercase()),
             "driver-opt" => {
                 let (key, value) = value
                     .split_once('=')
                     .ok_or_else(|| format!("driver-opt '{value}' must be key=value"))?;
-                crate::look::object_at(&mut attachment, "DriverOpts")
-                    .insert(key.to_lowercase(), Value::from(value));
+                attachment
+                    .driver_opts
+                    .insert(key.to_lowercase(), value.to_owned());
             }
             _ => return Err(format!("invalid field key {key} (name, alias, driver-opt)")),
         }
     }
 
-    crate::look::set_list(&mut attachment, "Aliases", aliases);
-    if attachment.text("Target").is_empty() {
+    if attachment.target.is_empty() {
         Err("network name is required".to_owned())
     } else {
         Ok(attachment)
@@ -261,7 +262,10 @@ pub(super) fn network(text: &str) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::look::typed;
 
     #[test]
     fn file_references() {
@@ -273,7 +277,7 @@ mod tests {
         let long =
             FileReference::parse("source=key,target=/etc/key,uid=1,gid=2,mode=0400").unwrap();
         assert_eq!(
-            long.to_json(Kind::Secret, "id1"),
+            json!(long.secret("id1")),
             json!({"File": {"Name": "/etc/key", "UID": "1", "GID": "2", "Mode": 0o400}, "SecretID": "id1", "SecretName": "key"})
         );
         for text in [
@@ -289,10 +293,12 @@ mod tests {
 
     #[test]
     fn network_attachments() {
-        assert_eq!(network("web"), Ok(json!({"Target": "web"})));
+        assert_eq!(network("web"), Ok(typed(json!({"Target": "web"}))));
         assert_eq!(
             network("name=web,alias=WWW,driver-opt=a=b"),
-            Ok(json!({"Target": "web", "Aliases": ["www"], "DriverOpts": {"a": "b"}}))
+            Ok(typed(
+                json!({"Target": "web", "Aliases": ["www"], "DriverOpts": {"a": "b"}})
+            ))
         );
         assert!(
             network("alias=x").is_err()

@@ -1,46 +1,65 @@
 //! Applies flags to the API's `ServiceSpec`. The functions are pure.
 
 use anyhow::bail;
-use serde_json::{Value, json};
-use shoal_proto::extension::VOLUME_AFFINITY;
+use shoal_api_types::{
+    ContainerSpec, DiscreteResource, Driver, GenericResource, HealthConfig, PortConfig, Preference,
+    ResourceRequirements, RestartPolicy, ServiceMode, ServiceSpec, Spread, UpdateConfig,
+};
 
-use super::flags::{HealthFlags, SpecFlags};
-use crate::look::{Look as _, set, set_label, set_some};
-use crate::parse::{pair, words};
+use super::flags::{HealthFlags, RollbackFlags, SpecFlags, UpdateFlags};
+use crate::parse::{pair, port, words};
 
-/// Path of the container's settings in a service's spec.
-pub(super) const CONTAINER: &str = "TaskTemplate.ContainerSpec";
+pub(super) const DEFAULT_MONITOR_NS: i64 = 5_000_000_000;
+const DEFAULT_RESTART_DELAY_NS: i64 = 5_000_000_000;
+
+/// Changes an optional part of a spec. An absent part stays absent if it would be empty, because a
+/// daemon may take the empty part for a change and replace all tasks.
+pub(super) fn edit<T: Default + PartialEq>(part: &mut Option<T>, change: impl FnOnce(&mut T)) {
+    let was_absent = part.is_none();
+    change(part.get_or_insert_default());
+    if was_absent && *part == Some(T::default()) {
+        *part = None;
+    }
+}
+
+/// Sets a field if its flag is given.
+fn set<T>(field: &mut T, flag: Option<T>) {
+    if let Some(value) = flag {
+        *field = value;
+    }
+}
 
 /// Sets the fields of the spec for which flags are given.
-pub(super) fn apply(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
-    apply_container(spec, flags)?;
-    apply_resources(spec, flags);
-    apply_mode(spec, flags)?;
-    apply_policies(spec, flags);
-    set_label(spec, VOLUME_AFFINITY, flags.volume_affinity.clone());
-    let mode = flags.endpoint_mode.as_deref().map(str::to_ascii_lowercase);
-    set_some(spec, "EndpointSpec.Mode", mode);
-    set_some(
-        spec,
-        "TaskTemplate.Placement.MaxReplicas",
-        flags.replicas_max_per_node,
-    );
-    if let Some(driver) = flags.log_driver.as_ref().filter(|name| !name.is_empty()) {
-        set(
-            spec,
-            "TaskTemplate.LogDriver",
-            json!({"Name": driver, "Options": pair::map(&flags.log_opt)}),
-        );
-    } else if !flags.log_opt.is_empty() {
-        for (key, value) in pair::map(&flags.log_opt) {
-            crate::look::object_at(spec, "TaskTemplate.LogDriver.Options").insert(key, value);
-        }
+pub(super) fn apply(spec: &mut ServiceSpec, flags: &SpecFlags) -> anyhow::Result<()> {
+    apply_container(spec.container_mut(), flags)?;
+    apply_mode(&mut spec.mode, flags)?;
+    apply_update(&mut spec.update_config, &flags.update);
+    apply_rollback(&mut spec.rollback_config, &flags.rollback);
+    flags.settings.apply(&mut spec.labels);
+    if let Some(mode) = &flags.endpoint_mode {
+        spec.endpoint_spec.get_or_insert_default().mode = mode.to_ascii_lowercase();
+    }
+
+    let task = &mut spec.task_template;
+    apply_restart(&mut task.restart_policy, flags);
+    edit(&mut task.resources, |part| apply_resources(part, flags));
+    edit(&mut task.log_driver, |part| apply_logging(part, flags));
+    if let Some(limit) = flags.replicas_max_per_node {
+        task.placement.get_or_insert_default().max_replicas = limit;
     }
 
     Ok(())
 }
 
-fn apply_container(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
+fn apply_logging(driver: &mut Driver, flags: &SpecFlags) {
+    if let Some(name) = flags.log_driver.as_ref().filter(|name| !name.is_empty()) {
+        driver.name.clone_from(name);
+        driver.options.clear();
+    }
+    driver.options.extend(pair::labels(&flags.log_opt));
+}
+
+fn apply_container(container: &mut ContainerSpec, flags: &SpecFlags) -> anyhow::Result<()> {
     let isolation = flags.isolation.as_deref();
     if isolation.is_some_and(|kind| !matches!(kind, "" | "default"))
         || flags.credential_spec.is_some()
@@ -52,207 +71,217 @@ fn apply_container(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
     }
 
     if let Some(entrypoint) = &flags.entrypoint {
-        set(
-            spec,
-            &format!("{CONTAINER}.Command"),
-            words::words(entrypoint).map_err(anyhow::Error::msg)?,
-        );
+        container.command = words::words(entrypoint).map_err(anyhow::Error::msg)?;
     }
 
-    let mut put =
-        |field: &str, value: Option<Value>| set_some(spec, &format!("{CONTAINER}.{field}"), value);
-    put("Dir", flags.workdir.clone().map(Value::from));
-    put("User", flags.user.clone().map(Value::from));
-    put("Hostname", flags.hostname.clone().map(Value::from));
-    put("StopGracePeriod", flags.stop_grace_period.map(Value::from));
-    put("StopSignal", flags.stop_signal.clone().map(Value::from));
-    put("OomScoreAdj", flags.oom_score_adj.map(Value::from));
-    put("Init", flags.init.map(Value::from));
-    put("ReadOnly", flags.read_only.map(Value::from));
-    put("TTY", flags.tty.map(Value::from));
-    let before = spec.at(&format!("{CONTAINER}.Healthcheck")).clone();
-    if let Some(health) = healthcheck(&before, &flags.health)? {
-        set(spec, &format!("{CONTAINER}.Healthcheck"), health);
-    }
-
+    set(&mut container.dir, flags.workdir.clone());
+    set(&mut container.user, flags.user.clone());
+    set(&mut container.hostname, flags.hostname.clone());
+    set(&mut container.stop_signal, flags.stop_signal.clone());
+    set(&mut container.oom_score_adj, flags.oom_score_adj);
+    set(&mut container.read_only, flags.read_only);
+    set(&mut container.tty, flags.tty);
+    container.stop_grace_period = flags.stop_grace_period.or(container.stop_grace_period);
+    container.init = flags.init.or(container.init);
+    container.healthcheck = healthcheck(container.healthcheck.take(), &flags.health)?;
     Ok(())
 }
 
-/// Applies the flags to the API's `HealthConfig`. Returns `None` if no flag is given.
-pub(crate) fn healthcheck(before: &Value, flags: &HealthFlags) -> anyhow::Result<Option<Value>> {
+/// Returns the health check that the flags make of `before`.
+pub(crate) fn healthcheck(
+    before: Option<HealthConfig>,
+    flags: &HealthFlags,
+) -> anyhow::Result<Option<HealthConfig>> {
+    let disabled = Some(vec!["NONE".to_owned()]);
+    let mut health = before.clone().unwrap_or_default();
     let numbers = [
-        ("Interval", flags.health_interval),
-        ("Timeout", flags.health_timeout),
-        ("StartPeriod", flags.health_start_period),
-        ("StartInterval", flags.health_start_interval),
-        ("Retries", flags.health_retries),
+        ("interval", &mut health.interval, flags.health_interval),
+        ("timeout", &mut health.timeout, flags.health_timeout),
+        (
+            "start-period",
+            &mut health.start_period,
+            flags.health_start_period,
+        ),
+        (
+            "start-interval",
+            &mut health.start_interval,
+            flags.health_start_interval,
+        ),
+        ("retries", &mut health.retries, flags.health_retries),
     ];
-    let any = flags.health_cmd.is_some() || numbers.iter().any(|(_, value)| value.is_some());
+    let any = flags.health_cmd.is_some() || numbers.iter().any(|(.., value)| value.is_some());
     if flags.no_healthcheck {
         if any {
             bail!("--no-healthcheck conflicts with --health-* options");
         }
-        return Ok(Some(json!({"Test": ["NONE"]})));
+        return Ok(Some(HealthConfig {
+            test: disabled,
+            ..HealthConfig::default()
+        }));
     }
 
     if !any {
-        return Ok(None);
+        return Ok(before);
     }
 
-    let mut health = before.clone();
-    if let Some(command) = &flags.health_cmd {
-        set(
-            &mut health,
-            "Test",
-            if command.is_empty() {
-                json!([])
-            } else {
-                json!(["CMD-SHELL", command])
-            },
-        );
-    } else if health.texts("Test") == ["NONE"] {
-        set(&mut health, "Test", json!([]));
-    }
-
-    for (field, value) in numbers {
+    for (name, field, value) in numbers {
         if value.is_some_and(|value| value < 0) {
-            bail!("--health-{} cannot be negative", field.to_lowercase());
+            bail!("--health-{name} cannot be negative");
         }
-        set_some(&mut health, field, value);
+        set(field, value);
+    }
+
+    if let Some(command) = &flags.health_cmd {
+        health.test = (!command.is_empty()).then(|| vec!["CMD-SHELL".to_owned(), command.clone()]);
+    } else if health.test == disabled {
+        health.test = None;
     }
 
     Ok(Some(health))
 }
 
-fn apply_resources(spec: &mut Value, flags: &SpecFlags) {
-    let mut put = |path: &str, value: Option<i64>| {
-        set_some(spec, &format!("TaskTemplate.Resources.{path}"), value)
-    };
-    put("Limits.NanoCPUs", flags.limit_cpu);
-    put("Limits.MemoryBytes", flags.limit_memory);
-    put("Limits.Pids", flags.limit_pids);
-    put("Reservations.NanoCPUs", flags.reserve_cpu);
-    put("Reservations.MemoryBytes", flags.reserve_memory);
-    put("SwapBytes", flags.memory_swap);
-    put("MemorySwappiness", flags.memory_swappiness);
+fn apply_resources(resources: &mut ResourceRequirements, flags: &SpecFlags) {
+    edit(&mut resources.limits, |limits| {
+        set(&mut limits.nano_cpus, flags.limit_cpu);
+        set(&mut limits.memory_bytes, flags.limit_memory);
+        set(&mut limits.pids, flags.limit_pids);
+    });
+    edit(&mut resources.reservations, |reservations| {
+        set(&mut reservations.nano_cpus, flags.reserve_cpu);
+        set(&mut reservations.memory_bytes, flags.reserve_memory);
+    });
+    resources.swap_bytes = flags.memory_swap.or(resources.swap_bytes);
+    resources.memory_swappiness = flags.memory_swappiness.or(resources.memory_swappiness);
 }
 
-fn apply_mode(spec: &mut Value, flags: &SpecFlags) -> anyhow::Result<()> {
-    let mode = |name: &str| {
-        spec.at("Mode")
-            .get(name)
-            .is_some_and(|value| !value.is_null())
-    };
+/// Returns the field that `--replicas` and `service scale` set, if the mode has one.
+pub(super) fn replicas(mode: &mut ServiceMode) -> Option<&mut Option<u64>> {
+    match (&mut mode.replicated, &mut mode.replicated_job) {
+        (Some(replicated), _) => Some(&mut replicated.replicas),
+        (None, Some(job)) => Some(&mut job.total_completions),
+        (None, None) => None,
+    }
+}
 
-    let replicated = mode("Replicated");
-    let job = mode("ReplicatedJob");
-
-    match flags.replicas {
-        Some(replicas) if replicated => set(spec, "Mode.Replicated.Replicas", replicas),
-        Some(replicas) if job => set(spec, "Mode.ReplicatedJob.TotalCompletions", replicas),
-        Some(_) => bail!("replicas can only be used with replicated or replicated-job mode"),
-        None => {}
+fn apply_mode(mode: &mut ServiceMode, flags: &SpecFlags) -> anyhow::Result<()> {
+    if flags.replicas.is_some() {
+        let Some(count) = replicas(mode) else {
+            bail!("replicas can only be used with replicated or replicated-job mode");
+        };
+        *count = flags.replicas;
     }
 
-    match flags.max_concurrent {
-        Some(_) if !job => bail!("max-concurrent can only be used with replicated-job mode"),
-        Some(concurrent) => set(spec, "Mode.ReplicatedJob.MaxConcurrent", concurrent),
-        None => {}
+    if flags.max_concurrent.is_some() {
+        let Some(job) = &mut mode.replicated_job else {
+            bail!("max-concurrent can only be used with replicated-job mode");
+        };
+        job.max_concurrent = flags.max_concurrent;
     }
 
-    if flags.replicas_max_per_node.is_some_and(|most| most > 0) && !replicated && !job {
+    if flags.replicas_max_per_node.is_some_and(|most| most > 0) && replicas(mode).is_none() {
         bail!("replicas-max-per-node can only be used with replicated or replicated-job mode");
     }
 
     Ok(())
 }
 
-/// Applies the flags of the restart, update and rollback policies. As in docker, the request
-/// contains a complete policy if at least one of the policy's flags is given. The other fields of
-/// this policy get the API's defaults.
-fn apply_policies(spec: &mut Value, flags: &SpecFlags) {
-    let restart = [
-        (
-            "Condition",
-            flags.restart_condition.clone().map(Value::from),
-        ),
-        ("Delay", flags.restart_delay.map(Value::from)),
-        ("MaxAttempts", flags.restart_max_attempts.map(Value::from)),
-        ("Window", flags.restart_window.map(Value::from)),
-    ];
-    let restart_defaults =
-        json!({"Condition": "any", "Delay": 5_000_000_000_i64, "MaxAttempts": 0, "Window": 0});
-    policy(
-        spec,
-        "TaskTemplate.RestartPolicy",
-        &restart_defaults,
-        restart,
-    );
-    let update = &flags.update;
-    let update = [
-        ("Parallelism", update.update_parallelism.map(Value::from)),
-        ("Delay", update.update_delay.map(Value::from)),
-        ("Monitor", update.update_monitor.map(Value::from)),
-        (
-            "FailureAction",
-            update.update_failure_action.clone().map(Value::from),
-        ),
-        (
-            "MaxFailureRatio",
-            update.update_max_failure_ratio.map(Value::from),
-        ),
-        ("Order", update.update_order.clone().map(Value::from)),
-    ];
-    let rolling = json!({
-        "Parallelism": 1,
-        "Delay": 0,
-        "Monitor": 5_000_000_000_i64,
-        "FailureAction": "pause",
-        "MaxFailureRatio": 0,
-        "Order": "stop-first",
-    });
-    policy(spec, "UpdateConfig", &rolling, update);
-    let rollback = &flags.rollback;
-    let rollback = [
-        (
-            "Parallelism",
-            rollback.rollback_parallelism.map(Value::from),
-        ),
-        ("Delay", rollback.rollback_delay.map(Value::from)),
-        ("Monitor", rollback.rollback_monitor.map(Value::from)),
-        (
-            "FailureAction",
-            rollback.rollback_failure_action.clone().map(Value::from),
-        ),
-        (
-            "MaxFailureRatio",
-            rollback.rollback_max_failure_ratio.map(Value::from),
-        ),
-        ("Order", rollback.rollback_order.clone().map(Value::from)),
-    ];
-    policy(spec, "RollbackConfig", &rolling, rollback);
-}
-
-fn policy<const N: usize>(
-    spec: &mut Value,
-    path: &str,
-    defaults: &Value,
-    fields: [(&str, Option<Value>); N],
-) {
-    if fields.iter().all(|(_, value)| value.is_none()) {
+/// As in docker, one flag of a policy makes the request contain the complete policy, with the API's
+/// defaults in the other fields. The policies of updates and rollbacks follow this rule, too.
+fn apply_restart(policy: &mut Option<RestartPolicy>, flags: &SpecFlags) {
+    if flags.restart_condition.is_none()
+        && flags.restart_delay.is_none()
+        && flags.restart_max_attempts.is_none()
+        && flags.restart_window.is_none()
+    {
         return;
     }
-    if spec.at(path).is_null() {
-        set(spec, path, defaults.clone());
+
+    let policy = policy.get_or_insert_with(|| RestartPolicy {
+        condition: "any".to_owned(),
+        delay: Some(DEFAULT_RESTART_DELAY_NS),
+        max_attempts: Some(0),
+        window: Some(0),
+    });
+    set(&mut policy.condition, flags.restart_condition.clone());
+    policy.delay = flags.restart_delay.or(policy.delay);
+    policy.max_attempts = flags.restart_max_attempts.or(policy.max_attempts);
+    policy.window = flags.restart_window.or(policy.window);
+}
+
+fn default_rollout() -> UpdateConfig {
+    UpdateConfig {
+        parallelism: 1,
+        monitor: DEFAULT_MONITOR_NS,
+        failure_action: "pause".to_owned(),
+        order: "stop-first".to_owned(),
+        ..UpdateConfig::default()
     }
-    for (field, value) in fields {
-        set_some(spec, &format!("{path}.{field}"), value);
+}
+
+fn apply_update(policy: &mut Option<UpdateConfig>, flags: &UpdateFlags) {
+    if *flags == UpdateFlags::default() {
+        return;
     }
+
+    let config = policy.get_or_insert_with(default_rollout);
+    set(&mut config.parallelism, flags.update_parallelism);
+    set(&mut config.delay, flags.update_delay);
+    set(&mut config.monitor, flags.update_monitor);
+    set(
+        &mut config.failure_action,
+        flags.update_failure_action.clone(),
+    );
+    set(
+        &mut config.max_failure_ratio,
+        flags.update_max_failure_ratio,
+    );
+    set(&mut config.order, flags.update_order.clone());
+}
+
+fn apply_rollback(policy: &mut Option<UpdateConfig>, flags: &RollbackFlags) {
+    if *flags == RollbackFlags::default() {
+        return;
+    }
+
+    let config = policy.get_or_insert_with(default_rollout);
+    set(&mut config.parallelism, flags.rollback_parallelism);
+    set(&mut config.delay, flags.rollback_delay);
+    set(&mut config.monitor, flags.rollback_monitor);
+    set(
+        &mut config.failure_action,
+        flags.rollback_failure_action.clone(),
+    );
+    set(
+        &mut config.max_failure_ratio,
+        flags.rollback_max_failure_ratio,
+    );
+    set(&mut config.order, flags.rollback_order.clone());
+}
+
+/// Parses each value of a repeated flag.
+pub(super) fn parse_all<T>(
+    flags: &[String],
+    parse: fn(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<T>> {
+    flags.iter().map(|flag| parse(flag)).collect()
+}
+
+/// Parses a value of `--publish`, which may name a range of ports.
+pub(super) fn ports(text: &str) -> anyhow::Result<Vec<PortConfig>> {
+    port::service_ports(text).map_err(anyhow::Error::msg)
+}
+
+/// Converts names with their addresses into lines of `/etc/hosts`.
+pub(super) fn hosts(flags: &[(String, String)]) -> Vec<String> {
+    flags
+        .iter()
+        .map(|(name, address)| format!("{address} {name}"))
+        .collect()
 }
 
 /// Parses `gpu=2` into the API's generic resource. As in docker, named resources such as
 /// `gpu=UUID1` are rejected.
-pub(super) fn generic_resource(text: &str) -> anyhow::Result<Value> {
+pub(super) fn generic_resource(text: &str) -> anyhow::Result<GenericResource> {
     let Some((kind, value)) = text
         .split_once('=')
         .filter(|(kind, value)| !kind.is_empty() && !value.is_empty())
@@ -261,9 +290,13 @@ pub(super) fn generic_resource(text: &str) -> anyhow::Result<Value> {
     };
 
     match value.parse::<i64>() {
-        Ok(value) if value > 0 => {
-            Ok(json!({"DiscreteResourceSpec": {"Kind": kind, "Value": value}}))
-        }
+        Ok(value) if value > 0 => Ok(GenericResource {
+            named_resource_spec: None,
+            discrete_resource_spec: Some(DiscreteResource {
+                kind: kind.to_owned(),
+                value,
+            }),
+        }),
         Ok(_) => bail!("invalid generic-resource request '{text}': the number must be positive"),
         Err(_) => bail!(
             "invalid generic-resource request '{text}': named generic resources are not supported \
@@ -273,12 +306,16 @@ pub(super) fn generic_resource(text: &str) -> anyhow::Result<Value> {
 }
 
 /// Parses `spread=node.labels.zone` into the API's placement preference.
-pub(super) fn preference(text: &str) -> anyhow::Result<Value> {
+pub(super) fn preference(text: &str) -> anyhow::Result<Preference> {
     match text.split_once('=') {
         Some((strategy, descriptor))
             if strategy.eq_ignore_ascii_case("spread") && !descriptor.is_empty() =>
         {
-            Ok(json!({"Spread": {"SpreadDescriptor": descriptor}}))
+            Ok(Preference {
+                spread: Some(Spread {
+                    spread_descriptor: descriptor.to_owned(),
+                }),
+            })
         }
         Some((strategy, _)) if !strategy.eq_ignore_ascii_case("spread") => {
             bail!(

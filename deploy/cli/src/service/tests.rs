@@ -2,9 +2,12 @@
 
 use clap::Parser;
 use serde_json::{Value, json};
+use shoal_api_types::{Document, ServiceSpec};
 
 use super::create::{CreateArgs, Resolved};
+use super::references::{FileReference, network};
 use super::update::UpdateArgs;
+use crate::look::typed;
 
 #[derive(Parser)]
 struct Create {
@@ -31,23 +34,27 @@ fn words(text: &str) -> Vec<String> {
 }
 
 fn created(words: &[String]) -> anyhow::Result<Value> {
-    parse::<Create>(words).args.body(&Resolved::default())
+    let spec = parse::<Create>(words).args.body(&Resolved::default())?;
+    Ok(json!(spec))
+}
+
+fn try_update(before: &Value, flags: &str, resolved: &Resolved) -> anyhow::Result<Value> {
+    let document = Document::<ServiceSpec>::new(before.clone())?;
+    let mut spec = ServiceSpec::clone(&document);
+    let update = parse::<Update>(&words(&format!("{flags} web")));
+    update.args.apply(&mut spec, resolved)?;
+    Ok(document.json_of(&spec)?)
 }
 
 fn updated(before: &Value, flags: &str) -> Value {
-    let mut body = before.clone();
-    parse::<Update>(&words(&format!("{flags} web")))
-        .args
-        .apply(&mut body, &Resolved::default())
-        .unwrap();
-    body
+    try_update(before, flags, &Resolved::default()).unwrap()
 }
 
 #[test]
 fn the_least_service() {
     let want = json!({
-        "Name": "", "Labels": {}, "Mode": {"Replicated": {}},
-        "TaskTemplate": {"ContainerSpec": {"Image": "web:latest"}}, "EndpointSpec": {"Mode": "vip"}
+        "Labels": {}, "Mode": {"Replicated": {}},
+        "TaskTemplate": {"ContainerSpec": {"Image": "web:latest"}, "ForceUpdate": 0}, "EndpointSpec": {"Mode": "vip"}
     });
     assert_eq!(created(&words("web")).unwrap(), want);
 }
@@ -87,9 +94,10 @@ fn arguments_after_the_image_are_the_containers() {
         json!(["sh", "-c", "echo", "--name", "x", "--", "y"])
     );
     assert_eq!(body["Mode"], json!({"Replicated": {"Replicas": 2}}));
-    assert_eq!(body["Name"], "");
+    assert_eq!(body.get("Name"), None);
 }
 
+/// A test of the API takes the golden file on to the store and back.
 #[test]
 fn every_part_of_a_spec() {
     let flags = r#"
@@ -105,9 +113,43 @@ fn every_part_of_a_spec() {
         --health-cmd true --health-interval 5s --health-retries 2
         --cap-add net_admin --cap-drop ALL --ulimit nofile=1024:2048 --sysctl net.core.somaxconn=10
         --dns 10.0.0.1 --dns-search lan --host db:10.0.0.2 --log-driver json-file --log-opt max-size=1m
+        --dns-option ndots:2 --memory-swap 128m --volume-affinity required --restart-delay 2s --restart-window 9s
+        --health-timeout 1s --health-start-period 7s --health-start-interval 2s
+        --update-delay 3s --update-monitor 4s --update-failure-action rollback --update-max-failure-ratio 0.25
+        --rollback-parallelism 3 --rollback-delay 6s --rollback-failure-action continue
+        --rollback-max-failure-ratio 0.5 --rollback-order start-first
+        --mount type=bind,src=/a,dst=/b,ro,bind-propagation=rslave,bind-recursive=disabled
+        --mount src=v,dst=/v,volume-nocopy,volume-subpath=s,volume-label=k=v,volume-driver=local,volume-opt=type=nfs
+        --mount type=tmpfs,dst=/t,tmpfs-size=1k,tmpfs-mode=700
         --oom-score-adj -500 web:1 serve"#;
     let want: Value = serde_json::from_str(include_str!("golden/every_part.json")).unwrap();
-    assert_eq!(created(&words(flags)).unwrap(), want);
+    let id = "0000000000000000000000001";
+    let file = |text: &str| FileReference::parse(text).unwrap();
+    let resolved = Resolved {
+        networks: vec![network(&format!("name={id},alias=www,driver-opt=a=b")).unwrap()],
+        secrets: vec![file("src=key,target=tls,uid=1,gid=2,mode=0400").secret(id)],
+        configs: vec![file("site").config(id)],
+        ..Resolved::default()
+    };
+    let spec = parse::<Create>(&words(flags)).args.body(&resolved).unwrap();
+    assert_eq!(json!(spec), want);
+    assert_eq!(updated(&want, "--detach"), want);
+}
+
+#[test]
+fn an_update_keeps_the_fields_of_a_newer_daemon() {
+    let spec = |pids: u8, mounts: Value| {
+        json!({"New": 1, "TaskTemplate": {
+            "ContainerSpec": {"Mounts": mounts},
+            "Resources": {"Limits": {"Pids": pids, "New": 2}},
+        }})
+    };
+    let kept = json!({"Target": "/b", "New": 3});
+    let before = spec(5, json!([{"Target": "/a", "New": 4}, kept]));
+    assert_eq!(
+        updated(&before, "--limit-pids 6 --mount-rm /a"),
+        spec(6, json!([kept]))
+    );
 }
 
 #[test]
@@ -158,11 +200,8 @@ fn a_host_is_removed_by_its_name() {
 
 #[test]
 fn an_update_says_what_is_wrong_with_a_variable() {
-    let mut body = created(&words("-e A=1 web")).unwrap();
-    let refused = parse::<Update>(&words("--env-add =x web"))
-        .args
-        .apply(&mut body, &Resolved::default())
-        .unwrap_err();
+    let body = created(&words("-e A=1 web")).unwrap();
+    let refused = try_update(&body, "--env-add =x", &Resolved::default()).unwrap_err();
     assert_eq!(refused.to_string(), "invalid environment variable: =x");
 }
 
@@ -171,23 +210,21 @@ fn networks_and_files_come_and_go() {
     let before = json!({"TaskTemplate": {"Networks": [{"Target": "n1"}, {"Target": "n2"}], "ContainerSpec": {"Secrets": [
         {"SecretID": "s1", "SecretName": "old", "File": {"Name": "key"}}, {"SecretID": "s2", "SecretName": "other", "File": {"Name": "other"}}]}}});
     let resolved = Resolved {
-        networks: vec![json!({"Target": "n3"})],
+        networks: vec![typed(json!({"Target": "n3"}))],
         removed_networks: vec!["n1".to_owned()],
-        secrets: vec![json!({"SecretID": "s3", "SecretName": "new", "File": {"Name": "key"}})],
+        secrets: vec![typed(
+            json!({"SecretID": "s3", "SecretName": "new", "File": {"Name": "key"}}),
+        )],
         ..Resolved::default()
     };
-    let mut body = before.clone();
-    parse::<Update>(&words("--secret-rm other web"))
-        .args
-        .apply(&mut body, &resolved)
-        .unwrap();
+    let body = try_update(&before, "--secret-rm other", &resolved).unwrap();
     assert_eq!(
         body["TaskTemplate"]["Networks"],
         json!([{"Target": "n2"}, {"Target": "n3"}])
     );
     assert_eq!(
         body["TaskTemplate"]["ContainerSpec"]["Secrets"],
-        json!([{"SecretID": "s3", "SecretName": "new", "File": {"Name": "key"}}])
+        json!(resolved.secrets)
     );
 }
 
@@ -199,17 +236,12 @@ fn networks_beside_the_template_come_and_go_too() {
         let resolved = Resolved {
             networks: added
                 .iter()
-                .map(|target| json!({"Target": target}))
+                .map(|target| network(target).unwrap())
                 .collect(),
             removed_networks: removed.iter().map(|&target| target.to_owned()).collect(),
             ..Resolved::default()
         };
-        let mut body = before.clone();
-        parse::<Update>(&words("web"))
-            .args
-            .apply(&mut body, &resolved)
-            .unwrap();
-        body
+        try_update(before, "", &resolved).unwrap()
     };
     let with = |networks: Value| json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {}, "Networks": networks}});
     let n1 = json!({"Target": "n1", "Aliases": ["a"]});
@@ -217,7 +249,10 @@ fn networks_beside_the_template_come_and_go_too() {
     let n3 = json!({"Target": "n3"});
     assert_eq!(change(&before, &["n3"], &[]), with(json!([n1, n2, n3])));
     assert_eq!(change(&before, &[], &["n1"]), with(json!([n2])));
-    assert_eq!(change(&before, &[], &["n1", "n2"]), with(json!([])));
+    assert_eq!(
+        change(&before, &[], &["n1", "n2"]),
+        json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {}}})
+    );
     assert_eq!(
         change(&before, &[], &[]),
         before,
@@ -247,18 +282,17 @@ fn an_update_removes_no_more_than_it_should() {
     );
     assert_eq!(
         updated(&after, "--publish-rm 70")["EndpointSpec"]["Ports"],
-        json!([])
+        Value::Null
     );
 
     let networks = json!([{"Target": "n", "Aliases": ["api"]}]);
     before["TaskTemplate"]["Networks"] = networks.clone();
     let resolved = Resolved {
-        networks: vec![json!({"Target": "n"})],
+        networks: vec![typed(json!({"Target": "n"}))],
         ..Resolved::default()
     };
-    let update = parse::<Update>(&words("--network-add n web"));
-    update.args.apply(&mut before, &resolved).unwrap();
-    assert_eq!(before["TaskTemplate"]["Networks"], networks);
+    let after = try_update(&before, "--network-add n", &resolved).unwrap();
+    assert_eq!(after["TaskTemplate"]["Networks"], networks);
 }
 
 #[test]
@@ -273,7 +307,7 @@ fn flags_work_on_specs_of_other_clients() {
         "--env-add A=9 --cap-add NET_RAW --host-rm db --log-driver ''",
     );
     let container = json!({
-        "Env": ["A=9", "B=2"], "CapabilityAdd": [], "CapabilityDrop": [], "Hosts": ["10.0.0.1 db2"]
+        "Env": ["A=9", "B=2"], "Hosts": ["10.0.0.1 db2"]
     });
     assert_eq!(
         after["TaskTemplate"],
@@ -295,7 +329,9 @@ fn ports_and_ulimits_have_the_forms_of_docker() {
 
 #[test]
 fn the_platforms_of_a_new_image_replace_those_of_the_old_one() {
-    let placed = |platforms| json!({"TaskTemplate": {"Placement": {"Platforms": platforms}}});
+    let placed = |platforms: Value| -> ServiceSpec {
+        typed(json!({"TaskTemplate": {"Placement": {"Platforms": platforms}}}))
+    };
     let mut body = placed(json!([{"Architecture": "arm64", "OS": "linux"}]));
     let found = ["amd64", "arm"].map(|name| json!({"architecture": name, "os": "linux"}));
     super::set_platforms(&mut body, &json!({ "Platforms": found }));

@@ -1,19 +1,23 @@
-//! The commands `service update`, `service rollback` and `service scale`.
+//! The `service update` command.
+
+use std::collections::BTreeSet;
 
 use anyhow::bail;
 use clap::Args;
-use serde_json::{Value, json};
+use shoal_api_types::{
+    ContainerSpec, Document, FileTarget, GenericResource, Labels, Mount, PortConfig, Preference,
+    Service, ServiceSpec, TaskSpec, Ulimit,
+};
 
 use super::create::{Resolved, capabilities, is_reset, with_tag};
 use super::flags::SpecFlags;
-use super::references::{self, Kind};
-use super::spec::{self, CONTAINER};
+use super::references;
+use super::spec::{self, edit, parse_all};
 use crate::client::escape;
 use crate::context::Context;
 use crate::credentials::AUTH_HEADER;
-use crate::look::{Look as _, object_at, set};
 use crate::output;
-use crate::parse::{limit, mount, pair, port, words};
+use crate::parse::{limit, mount, pair, words};
 
 /// Update a service
 #[derive(Debug, Clone, Default, Args)]
@@ -66,7 +70,7 @@ pub(crate) struct UpdateArgs {
     network_rm: Vec<String>,
     /// Add or update a mount on a service
     #[arg(long, value_name = "MOUNT", value_parser = mount::mount)]
-    mount_add: Vec<Value>,
+    mount_add: Vec<Mount>,
     /// Remove a mount by its target path
     #[arg(long, value_name = "PATH")]
     mount_rm: Vec<String>,
@@ -138,7 +142,7 @@ pub(crate) struct UpdateArgs {
     sysctl_rm: Vec<String>,
     /// Add or update a ulimit option
     #[arg(long, value_name = "ULIMIT", value_parser = limit::ulimit)]
-    ulimit_add: Vec<Value>,
+    ulimit_add: Vec<Ulimit>,
     /// Remove a ulimit option
     #[arg(long, value_name = "NAME")]
     ulimit_rm: Vec<String>,
@@ -156,16 +160,16 @@ pub(crate) struct UpdateArgs {
 
 impl UpdateArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let service = context.object("services", &self.service).await?;
-        let mut body = service.at("Spec").clone();
+        let service = context.service(&self.service).await?;
+        let mut body = service.spec.clone();
         let resolved = Resolved {
             networks: references::networks(context, &self.network_add).await?,
-            secrets: references::files(context, Kind::Secret, &self.secret_add).await?,
-            configs: references::files(context, Kind::Config, &self.config_add).await?,
+            secrets: references::secrets(context, &self.secret_add).await?,
+            configs: references::configs(context, &self.config_add).await?,
             removed_networks: references::ids_of_networks(context, &self.network_rm, &body).await?,
         };
         self.apply(&mut body, &resolved)?;
-        if self.rollback && body != *service.at("Spec") {
+        if self.rollback && body != service.spec {
             bail!("other flags may not be combined with --rollback");
         }
         if self.image.is_some() {
@@ -180,99 +184,85 @@ impl UpdateArgs {
         }
 
         if self.rollback {
-            return super::progress::wait_for_rollback(
-                context,
-                service.text("ID"),
-                self.spec.quiet,
-            )
-            .await;
+            return super::progress::wait_for_rollback(context, &service.id, self.spec.quiet).await;
         }
 
-        super::progress::wait(context, service.text("ID"), self.spec.quiet).await
+        super::progress::wait(context, &service.id, self.spec.quiet).await
     }
 
     /// Applies the flags to a service's spec.
-    pub(super) fn apply(&self, body: &mut Value, resolved: &Resolved) -> anyhow::Result<()> {
+    pub(super) fn apply(&self, body: &mut ServiceSpec, resolved: &Resolved) -> anyhow::Result<()> {
         spec::apply(body, &self.spec)?;
+        merge_map(&mut body.labels, &self.label_add, &self.label_rm);
+        body.task_template.force_update += u64::from(self.force);
+        networks(body, resolved);
+        self.container(body.container_mut())?;
+        self.files(body.container_mut(), resolved);
+        self.placement(&mut body.task_template)?;
+        self.ports(body)
+    }
+
+    fn container(&self, container: &mut ContainerSpec) -> anyhow::Result<()> {
         if let Some(image) = &self.image {
-            set(body, &format!("{CONTAINER}.Image"), with_tag(image));
+            container.image = with_tag(image);
         }
 
         if let Some(arguments) = &self.args {
-            set(
-                body,
-                &format!("{CONTAINER}.Args"),
-                words::words(arguments).map_err(anyhow::Error::msg)?,
-            );
+            container.args = words::words(arguments).map_err(anyhow::Error::msg)?;
         }
 
-        if self.force {
-            let before = body.number("TaskTemplate.ForceUpdate");
-            set(body, "TaskTemplate.ForceUpdate", before + 1);
-        }
-
-        let targets = self.mount_add.iter().map(|mount| mount.text("Target"));
-        if targets.collect::<std::collections::BTreeSet<_>>().len() < self.mount_add.len() {
+        let targets = self.mount_add.iter().map(|mount| &mount.target);
+        if targets.collect::<BTreeSet<_>>().len() < self.mount_add.len() {
             bail!("duplicate mount target");
         }
 
-        self.texts(body)?;
-        self.maps(body);
-        self.objects(body, resolved);
-        self.placement(body)?;
-        self.ports(body)?;
-        self.capabilities(body);
-        Ok(())
-    }
+        let target = |mount: &Mount| mount.target.clone();
+        merge(
+            &mut container.mounts,
+            &self.mount_add,
+            &self.mount_rm,
+            target,
+        );
 
-    fn texts(&self, body: &mut Value) -> anyhow::Result<()> {
-        let hosts = |pairs: &[(String, String)]| {
-            pairs
-                .iter()
-                .map(|(name, address)| format!("{address} {name}"))
-                .collect::<Vec<_>>()
-        };
-
-        let whole = |entry: &Value| entry.as_str().unwrap_or_default().to_owned();
-        self.remove_hosts(body);
-        let key = |entry: &Value| pair::split(entry.as_str().unwrap_or_default()).0;
-        let mut edit =
-            |path: &str, add: &[String], remove: &[String], key: &dyn Fn(&Value) -> String| {
-                let add = add
-                    .iter()
-                    .map(|entry| Value::from(entry.as_str()))
-                    .collect();
-                merge(body, &format!("{CONTAINER}.{path}"), add, remove, key);
-            };
         let added = pair::environment(&self.env_add, &[])?;
-        edit("Env", &added, &self.env_rm, &key);
-        edit("Groups", &self.group_add, &self.group_rm, &whole);
-        edit("DNSConfig.Nameservers", &self.dns_add, &self.dns_rm, &whole);
-        edit(
-            "DNSConfig.Options",
-            &self.dns_option_add,
-            &self.dns_option_rm,
-            &whole,
+        merge(&mut container.env, &added, &self.env_rm, |entry| {
+            pair::split(entry).0
+        });
+        merge_texts(&mut container.groups, &self.group_add, &self.group_rm);
+        merge_map(
+            &mut container.labels,
+            &self.container_label_add,
+            &self.container_label_rm,
         );
-        edit(
-            "DNSConfig.Search",
-            &self.dns_search_add,
-            &self.dns_search_rm,
-            &whole,
-        );
-        edit("Hosts", &hosts(&self.host_add), &[], &whole);
+
+        edit(&mut container.dns_config, |dns| {
+            merge_texts(&mut dns.nameservers, &self.dns_add, &self.dns_rm);
+            merge_texts(&mut dns.options, &self.dns_option_add, &self.dns_option_rm);
+            merge_texts(&mut dns.search, &self.dns_search_add, &self.dns_search_rm);
+        });
+        self.remove_hosts(container);
+        merge_texts(&mut container.hosts, &spec::hosts(&self.host_add), &[]);
+
+        // As with docker, a value after the name is ignored.
+        let removed = Vec::from_iter(pair::labels(&self.sysctl_rm).into_keys());
+        merge_map(&mut container.sysctls, &self.sysctl_add, &removed);
+
+        let removed = Vec::from_iter(self.ulimit_rm.iter().map(|name| name.to_ascii_lowercase()));
+        let name = |limit: &Ulimit| limit.name.to_ascii_lowercase();
+        merge(&mut container.ulimits, &self.ulimit_add, &removed, name);
+
+        self.capabilities(container);
         Ok(())
     }
 
     /// Applies `--host-rm`. A line of `Hosts` is an address with one or more names.
-    fn remove_hosts(&self, body: &mut Value) {
+    fn remove_hosts(&self, container: &mut ContainerSpec) {
         if self.host_rm.is_empty() {
             return;
         }
-        let path = format!("{CONTAINER}.Hosts");
         let mut lines = Vec::new();
-        for line in body.texts(&path) {
-            let (address, names) = line.split_once(' ').unwrap_or((&line, ""));
+        for line in &container.hosts {
+            let (address, names) = line.split_once(' ').unwrap_or((line.as_str(), ""));
             let stays = |name: &&str| {
                 let mut removed = self.host_rm.iter();
                 !removed.any(|one| one.0 == *name && (one.1.is_empty() || one.1 == address))
@@ -282,183 +272,90 @@ impl UpdateArgs {
                 lines.push(format!("{address} {}", names.join(" ")));
             }
         }
-        set(body, &path, lines);
+        container.hosts = lines;
     }
 
-    fn maps(&self, body: &mut Value) {
-        let mut edit = |path: &str, add: &[String], remove: &[String]| {
-            if add.is_empty() && remove.is_empty() {
-                return;
-            }
-            let map = object_at(body, path);
-            map.retain(|key, _| !remove.contains(key));
-            map.extend(pair::map(add));
-        };
-
-        edit("Labels", &self.label_add, &self.label_rm);
-        edit(
-            &format!("{CONTAINER}.Labels"),
-            &self.container_label_add,
-            &self.container_label_rm,
-        );
-        // As with docker, a value after the name is ignored.
-        let names = self
-            .sysctl_rm
-            .iter()
-            .filter_map(|text| text.split('=').next());
-        edit(
-            &format!("{CONTAINER}.Sysctls"),
-            &self.sysctl_add,
-            &names.map(str::to_owned).collect::<Vec<_>>(),
-        );
-    }
-
-    fn objects(&self, body: &mut Value, resolved: &Resolved) {
-        let field = |name: &'static str| move |entry: &Value| entry.text(name).to_owned();
-        merge(
-            body,
-            &format!("{CONTAINER}.Mounts"),
-            self.mount_add.clone(),
-            &self.mount_rm,
-            &field("Target"),
-        );
-        merge(
-            body,
-            &format!("{CONTAINER}.Ulimits"),
-            self.ulimit_add.clone(),
-            &Vec::from_iter(self.ulimit_rm.iter().map(|name| name.to_ascii_lowercase())),
-            &|limit| field("Name")(limit).to_ascii_lowercase(),
-        );
-        if !(resolved.networks.is_empty() && resolved.removed_networks.is_empty()) {
-            move_networks(body);
+    /// Removes secrets and configs by their names. An added one replaces the one in the same file.
+    fn files(&self, container: &mut ContainerSpec, resolved: &Resolved) {
+        fn path(file: Option<&FileTarget>) -> String {
+            file.map(|file| file.name.clone()).unwrap_or_default()
         }
 
-        let (path, target) = ("TaskTemplate.Networks", field("Target"));
-        merge(body, path, Vec::new(), &resolved.removed_networks, &target);
-        // The name alone does not take away the aliases and options of an attached network.
-        let mut added = resolved.networks.clone();
-        added.retain(|new| {
-            let is_bare = new.items("Aliases").is_empty() && new.at("DriverOpts").is_null();
-            !is_bare
-                || body
-                    .items(path)
-                    .iter()
-                    .all(|old| target(old) != target(new))
+        let secrets = &mut container.secrets;
+        secrets.retain(|one| !self.secret_rm.contains(&one.secret_name));
+        merge(secrets, &resolved.secrets, &[], |one| {
+            path(one.file.as_ref())
         });
-        merge(body, path, added, &[], &target);
-        let files = [
-            (Kind::Secret, "Secrets", &resolved.secrets, &self.secret_rm),
-            (Kind::Config, "Configs", &resolved.configs, &self.config_rm),
-        ];
-        for (kind, list, add, remove) in files {
-            let path = format!("{CONTAINER}.{list}");
-            merge(body, &path, Vec::new(), remove, &field(kind.name_field()));
-            merge(body, &path, add.clone(), &[], &field("File.Name"));
-        }
+
+        let configs = &mut container.configs;
+        configs.retain(|one| !self.config_rm.contains(&one.config_name));
+        merge(configs, &resolved.configs, &[], |one| {
+            path(one.file.as_ref())
+        });
     }
 
-    fn placement(&self, body: &mut Value) -> anyhow::Result<()> {
-        let whole = |entry: &Value| entry.as_str().unwrap_or_default().to_owned();
-        let constraints = self
-            .constraint_add
-            .iter()
-            .map(|entry| Value::from(entry.as_str()))
-            .collect();
-        merge(
-            body,
-            "TaskTemplate.Placement.Constraints",
-            constraints,
-            &self.constraint_rm,
-            &whole,
-        );
-        let add = self
-            .placement_pref_add
-            .iter()
-            .map(|flag| spec::preference(flag))
-            .collect::<anyhow::Result<_>>()?;
-        let remove: Vec<String> = self
-            .placement_pref_rm
-            .iter()
-            .map(|flag| pair::split(flag).1)
-            .collect();
-        let descriptor = |entry: &Value| entry.text("Spread.SpreadDescriptor").to_owned();
-        merge(
-            body,
-            "TaskTemplate.Placement.Preferences",
-            add,
-            &remove,
-            &descriptor,
-        );
-        let add = self
-            .generic_resource_add
-            .iter()
-            .map(|flag| spec::generic_resource(flag))
-            .collect::<anyhow::Result<_>>()?;
-        let kind = |entry: &Value| entry.text("DiscreteResourceSpec.Kind").to_owned();
-        merge(
-            body,
-            "TaskTemplate.Resources.Reservations.GenericResources",
-            add,
-            &self.generic_resource_rm,
-            &kind,
-        );
+    fn placement(&self, task: &mut TaskSpec) -> anyhow::Result<()> {
+        let add = parse_all(&self.placement_pref_add, spec::preference)?;
+        let remove = Vec::from_iter(self.placement_pref_rm.iter().map(|one| pair::split(one).1));
+        edit(&mut task.placement, |placement| {
+            merge_texts(
+                &mut placement.constraints,
+                &self.constraint_add,
+                &self.constraint_rm,
+            );
+            merge(&mut placement.preferences, &add, &remove, descriptor);
+        });
+
+        let add = parse_all(&self.generic_resource_add, spec::generic_resource)?;
+        let remove = &self.generic_resource_rm;
+        edit(&mut task.resources, |resources| {
+            edit(&mut resources.reservations, |amount| {
+                merge(&mut amount.generic_resources, &add, remove, resource_kind);
+            });
+        });
         Ok(())
     }
 
-    fn ports(&self, body: &mut Value) -> anyhow::Result<()> {
-        let mut add = Vec::new();
-        for flag in &self.publish_add {
-            add.extend(port::service_ports(flag).map_err(anyhow::Error::msg)?);
-        }
-
+    fn ports(&self, body: &mut ServiceSpec) -> anyhow::Result<()> {
+        let add = parse_all(&self.publish_add, spec::ports)?.concat();
+        let mut ports = body.endpoint_spec.clone().unwrap_or_default().ports;
         for flag in &self.publish_rm {
-            for port in port::service_ports(flag).map_err(anyhow::Error::msg)? {
+            for port in spec::ports(flag)? {
                 // A mode that the flag does not name only matters if it tells two ports apart.
-                let mut present = body.items("EndpointSpec.Ports").iter().map(port_in_mode);
-                let key =
-                    match flag.contains("mode=") || present.any(|one| one == port_in_mode(&port)) {
-                        true => port_in_mode,
-                        false => target_port,
-                    };
-                merge(body, "EndpointSpec.Ports", Vec::new(), &[key(&port)], &key);
+                let is_exact = flag.contains("mode=")
+                    || ports
+                        .iter()
+                        .any(|one| port_in_mode(one) == port_in_mode(&port));
+                let key = if is_exact { port_in_mode } else { target_port };
+                ports.retain(|one| key(one) != key(&port));
+            }
+        }
+        merge(&mut ports, &add, &[], published_port);
+
+        let mut seen = BTreeSet::new();
+        for port in ports.iter().filter(|port| port.published_port > 0) {
+            if !seen.insert(published_port(port)) {
+                bail!("conflicting port mapping: each port can be published only once");
             }
         }
 
-        merge(body, "EndpointSpec.Ports", add, &[], &published_port);
-        let clash = |ports: &[Value]| {
-            ports.iter().enumerate().any(|(index, port)| {
-                port.number("PublishedPort") > 0
-                    && ports.iter().take(index).any(|other| {
-                        other.number("PublishedPort") == port.number("PublishedPort")
-                            && other.text("Protocol") == port.text("Protocol")
-                    })
-            })
-        };
-
-        if clash(body.items("EndpointSpec.Ports")) {
-            bail!("conflicting port mapping: each port can be published only once");
-        }
-
+        edit(&mut body.endpoint_spec, |endpoint| endpoint.ports = ports);
         Ok(())
     }
 
-    fn capabilities(&self, body: &mut Value) {
+    fn capabilities(&self, container: &mut ContainerSpec) {
         if self.cap_add.is_empty() && self.cap_drop.is_empty() {
             return;
         }
 
         let (add, drop) = capabilities(&self.cap_add, &self.cap_drop);
-        let current = |field: &str, flags: &[String]| match flags.iter().any(|flag| is_reset(flag))
-        {
-            true => Vec::new(),
-            false => body
-                .texts(&format!("{CONTAINER}.{field}"))
-                .iter()
-                .map(|name| limit::capability(name))
-                .collect(),
-        };
-        let added = current("CapabilityAdd", &self.cap_add);
-        let dropped = current("CapabilityDrop", &self.cap_drop);
+        let current =
+            |names: &[String], flags: &[String]| match flags.iter().any(|flag| is_reset(flag)) {
+                true => Vec::new(),
+                false => names.iter().map(|name| limit::capability(name)).collect(),
+            };
+        let added = current(&container.capability_add, &self.cap_add);
+        let dropped = current(&container.capability_drop, &self.cap_drop);
 
         // As in docker, `--cap-add` of a dropped capability only removes it from `CapabilityDrop`,
         // and `--cap-drop` of an added capability only removes it from `CapabilityAdd`.
@@ -467,52 +364,65 @@ impl UpdateArgs {
             let new = new.iter().filter(|name| !other.contains(name));
             kept.chain(new)
                 .cloned()
-                .collect::<std::collections::BTreeSet<_>>()
+                .collect::<BTreeSet<_>>()
                 .into_iter()
                 .collect::<Vec<_>>()
         };
 
-        let next_add = next(&added, &add, &drop, &dropped);
-        let next_drop = next(&dropped, &drop, &add, &added);
-        set(body, &format!("{CONTAINER}.CapabilityAdd"), next_add);
-        set(body, &format!("{CONTAINER}.CapabilityDrop"), next_drop);
+        container.capability_add = next(&added, &add, &drop, &dropped);
+        container.capability_drop = next(&dropped, &drop, &add, &added);
     }
 }
 
-/// Moves the spec's networks into the task template. Specs from API versions before 1.25 list the
-/// networks outside of the template. The API ignores that list if the template also lists networks.
-fn move_networks(body: &mut Value) {
-    let Some(beside) = body
-        .as_object_mut()
-        .and_then(|body| body.remove("Networks"))
-    else {
+fn networks(body: &mut ServiceSpec, resolved: &Resolved) {
+    if resolved.networks.is_empty() && resolved.removed_networks.is_empty() {
         return;
-    };
-    if body.items("TaskTemplate.Networks").is_empty() {
-        set(body, "TaskTemplate.Networks", beside);
     }
+
+    let mut networks = body.attachments().to_vec();
+    networks.retain(|old| !resolved.removed_networks.contains(&old.target));
+
+    // The name alone does not take away the aliases and options of an attached network.
+    let mut added = resolved.networks.clone();
+    added.retain(|new| {
+        let is_bare = new.aliases.is_empty() && new.driver_opts.is_empty();
+        !is_bare || networks.iter().all(|old| old.target != new.target)
+    });
+    merge(&mut networks, &added, &[], |one| one.target.clone());
+
+    // The list outside of the template would take effect if the template's list became empty.
+    body.networks.clear();
+    body.task_template.networks = networks;
 }
 
 /// Removes the entries whose keys are in `remove`, then adds the entries of `add`. An added entry
 /// replaces an entry with the same key.
-fn merge(
-    body: &mut Value,
-    path: &str,
-    add: Vec<Value>,
-    remove: &[String],
-    key: &dyn Fn(&Value) -> String,
-) {
-    if add.is_empty() && remove.is_empty() {
-        return;
-    }
-    let mut entries = body.items(path).to_vec();
+fn merge<T: Clone>(entries: &mut Vec<T>, add: &[T], remove: &[String], key: fn(&T) -> String) {
     entries.retain(|entry| !remove.contains(&key(entry)));
     for entry in add {
-        let place = entries.iter().position(|old| key(old) == key(&entry));
-        entries.retain(|old| key(old) != key(&entry));
-        entries.insert(place.unwrap_or(entries.len()), entry);
+        let place = entries.iter().position(|old| key(old) == key(entry));
+        entries.retain(|old| key(old) != key(entry));
+        entries.insert(place.unwrap_or(entries.len()), entry.clone());
     }
-    set(body, path, entries);
+}
+
+fn merge_texts(entries: &mut Vec<String>, add: &[String], remove: &[String]) {
+    merge(entries, add, remove, String::clone);
+}
+
+fn merge_map(map: &mut Labels, add: &[String], remove: &[String]) {
+    map.retain(|key, _| !remove.contains(key));
+    map.extend(pair::labels(add));
+}
+
+fn descriptor(preference: &Preference) -> String {
+    let spread = preference.spread.clone();
+    spread.unwrap_or_default().spread_descriptor
+}
+
+fn resource_kind(resource: &GenericResource) -> String {
+    let discrete = resource.discrete_resource_spec.clone();
+    discrete.unwrap_or_default().kind
 }
 
 /// Parses a value of `--host-rm`. Without an address, the address in the result is empty.
@@ -524,131 +434,45 @@ fn removed_host(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn target_port(port: &Value) -> String {
-    format!("{}/{}", port.number("TargetPort"), port.text("Protocol"))
+fn target_port(port: &PortConfig) -> String {
+    format!("{}/{}", port.target_port, port.protocol)
 }
 
-fn port_in_mode(port: &Value) -> String {
-    format!(
-        "{} {}",
-        target_port(port),
-        port.text("PublishMode") == "host"
-    )
+fn port_in_mode(port: &PortConfig) -> String {
+    format!("{} {}", target_port(port), port.publish_mode == "host")
 }
 
 /// Returns the key that identifies a `PortConfig`: its `PublishedPort` if this port is fixed,
 /// otherwise its `TargetPort`.
-fn published_port(port: &Value) -> String {
-    match port.number("PublishedPort") {
+fn published_port(port: &PortConfig) -> String {
+    match port.published_port {
         0 => format!("target {}", target_port(port)),
-        published => format!("published {published}/{}", port.text("Protocol")),
+        published => format!("published {published}/{}", port.protocol),
     }
 }
 
-/// Updates a service with a new spec and prints the daemon's warnings.
+/// Updates a service with a new spec and prints the daemon's warnings. Members of the old spec that
+/// this program does not know are sent back unchanged.
 pub(super) async fn send(
     context: &Context,
-    service: &Value,
-    body: Value,
+    service: &Document<Service>,
+    spec: ServiceSpec,
     rollback: bool,
     login: Option<String>,
 ) -> anyhow::Result<()> {
+    let changed = Service {
+        spec,
+        ..Service::clone(service)
+    };
+    let body = service.json_of(&changed)?["Spec"].take();
+
     let request = context
         .client
-        .post(format!("/services/{}/update", escape(service.text("ID"))));
+        .post(format!("/services/{}/update", escape(&service.id)));
     let request = request
-        .query("version", service.number("Version.Index"))
+        .query("version", service.meta.version.index)
         .query_some("rollback", rollback.then_some("previous"));
     let answer = request.header(AUTH_HEADER, login).body(body).json().await?;
     super::warn(&answer);
     Ok(())
-}
-
-/// Revert changes to a service's configuration
-#[derive(Debug, Clone, Args)]
-#[command(after_help = "Example:
-  shoal service rollback web       restore the spec from before the last update")]
-pub(crate) struct RollbackArgs {
-    /// Exit immediately instead of waiting for the service to converge
-    #[arg(short, long)]
-    detach: bool,
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
-    /// Service name or ID
-    service: String,
-}
-
-impl RollbackArgs {
-    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let service = context.object("services", &self.service).await?;
-        send(context, &service, service.at("Spec").clone(), true, None).await?;
-        output::line(&self.service)?;
-        if self.detach {
-            return Ok(());
-        }
-        super::progress::wait_for_rollback(context, service.text("ID"), self.quiet).await
-    }
-}
-
-/// Scale one or multiple replicated services
-#[derive(Debug, Clone, Args)]
-#[command(after_help = "Example:
-  shoal service scale web=8 worker=20")]
-pub(crate) struct ScaleArgs {
-    /// Exit immediately instead of waiting for the services to converge
-    #[arg(short, long)]
-    detach: bool,
-    /// Services with their new numbers of tasks
-    #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = replicas)]
-    services: Vec<(String, u64)>,
-}
-
-fn replicas(text: &str) -> Result<(String, u64), String> {
-    let invalid =
-        || format!("invalid scale specifier '{text}' (expected service=number, for example web=5)");
-    let (name, number) = text
-        .split_once('=')
-        .filter(|(name, _)| !name.is_empty())
-        .ok_or_else(invalid)?;
-    Ok((name.to_owned(), number.parse().map_err(|_| invalid())?))
-}
-
-impl ScaleArgs {
-    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut failures = crate::exit::Failures::default();
-        let mut scaled = Vec::new();
-        for (name, replicas) in &self.services {
-            if let Some(id) = failures.keep(scale(context, name, *replicas).await) {
-                output::line(format!("{name} scaled to {replicas}"))?;
-                scaled.push((name, id));
-            }
-        }
-
-        if !self.detach {
-            for (name, id) in scaled {
-                if self.services.len() > 1 {
-                    output::line(format!("{name}:"))?;
-                }
-                failures.keep(super::progress::wait(context, &id, false).await);
-            }
-        }
-
-        failures.finish()
-    }
-}
-
-async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<String> {
-    let service = context.object("services", name).await?;
-    let mut body = service.at("Spec").clone();
-    let path = if body.at("Mode.Replicated").is_object() {
-        "Mode.Replicated.Replicas"
-    } else if body.at("Mode.ReplicatedJob").is_object() {
-        "Mode.ReplicatedJob.TotalCompletions"
-    } else {
-        bail!("{name}: scale can only be used with replicated or replicated-job mode");
-    };
-    set(&mut body, path, json!(replicas));
-    send(context, &service, body, false, None).await?;
-    Ok(service.text("ID").to_owned())
 }

@@ -1,6 +1,8 @@
 //! Tells the user when a command separates tasks from the data in their volumes.
 
 use serde_json::Value;
+use shoal_api_types::{Service, Task};
+use shoal_proto::spec::VolumeAffinity;
 
 use super::Names;
 use crate::client::Filters;
@@ -9,16 +11,12 @@ use crate::look::Look as _;
 use crate::output;
 
 /// Returns a warning for each running task of a service that has left its data behind.
-pub(crate) fn left_behind(service: &Value, tasks: &[Value]) -> Vec<String> {
-    let name = service.text("Spec.Name");
+pub(crate) fn left_behind(service: &Service, tasks: &[Task]) -> Vec<String> {
+    let name = &service.spec.name;
     let mut warnings = Vec::new();
-    for task in tasks
-        .iter()
-        .filter(|task| task.text("DesiredState") == "running")
-    {
-        let slot = task.number("Slot");
-        let node = task.text("DataLeftOn");
-        if !node.is_empty() {
+    for task in tasks.iter().filter(|task| task.desired_state == "running") {
+        let slot = task.slot;
+        if let Some(node) = &task.data_left_on {
             warnings.push(format!(
                 "WARNING: {name}.{slot} has moved, and the data in its volumes stayed on {node}"
             ));
@@ -35,10 +33,10 @@ pub(crate) async fn warn_of_drain(context: &Context, node: &Value) -> anyhow::Re
     let tasks = super::fetch(context, &filters).await?;
     let names = Names::fetch(context, false).await?;
     let host = names.node(node.text("ID"));
-    for task in tasks.items("") {
-        let fate = match task.text("VolumeAffinity") {
-            "preferred" => "moves, but",
-            "required" => "stops until the node is active again, because",
+    for task in &tasks {
+        let fate = match task.volume_affinity {
+            Some(VolumeAffinity::Preferred) => "moves, but",
+            Some(VolumeAffinity::Required) => "stops until the node is active again, because",
             _ => continue,
         };
         output::note(format!(

@@ -207,6 +207,7 @@ pub(crate) fn service(
                 message: status.message.clone(),
             }),
         service_status: None,
+        job_status: None,
     }
 }
 

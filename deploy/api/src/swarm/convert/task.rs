@@ -326,6 +326,7 @@ pub(crate) fn task<'a>(
             Some(_) => amount_json(&task.spec.resources.reservations).generic_resources,
             None => Vec::new(),
         },
+        job_iteration: None,
         volumes: None,
         volume_affinity: None,
         data_left_on: task.data_left_on.as_deref().map(str::to_owned),

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
-
-use crate::look::Look as _;
+use shoal_api_types::{Node, Service, Task};
 
 /// States of a task in order, up to `running`. A task's progress bar has one step for each state.
 const STEPS: [&str; 9] = [
@@ -33,9 +31,10 @@ pub(super) enum Verdict {
 }
 
 /// Interprets the update status of a service.
-pub(super) fn status(service: &Value, rolling_back: bool) -> Verdict {
-    let message = service.text("UpdateStatus.Message");
-    match service.text("UpdateStatus.State") {
+pub(super) fn status(service: &Service, rolling_back: bool) -> Verdict {
+    let update = service.update_status.as_ref();
+    let message = update.map_or("", |update| &update.message);
+    match service.update_state() {
         "completed" => Verdict::Done,
         "paused" => Verdict::Failed(format!("service update paused: {message}")),
         "rollback_paused" => Verdict::Failed(format!("service rollback paused: {message}")),
@@ -85,32 +84,28 @@ const BARS: usize = 20;
 
 impl State {
     /// Computes the progress from a service, its up-to-date tasks and the nodes of the cluster.
-    pub(super) fn new(service: &Value, tasks: &[Value], nodes: &[Value]) -> Self {
-        let mode = service.at("Spec.Mode");
-        let job = mode.at("ReplicatedJob").is_object() || mode.at("GlobalJob").is_object();
-        let rollback = service.text("UpdateStatus.State").starts_with("rollback");
-        let iteration = service.number("JobStatus.JobIteration.Index");
-        let current = |task: &&Value| !job || task.number("JobIteration.Index") == iteration;
+    pub(super) fn new(service: &Service, tasks: &[Task], nodes: &[Node]) -> Self {
+        let mode = &service.spec.mode;
+        let job = mode.is_job();
+        let rollback = service.update_state().starts_with("rollback");
+        let iteration = service.job_status.as_ref().map(|job| job.job_iteration);
+        let current = |task: &&Task| !job || task.job_iteration == iteration;
         let active: BTreeSet<&str> = nodes
             .iter()
-            .filter(|node| node.text("Status.State") != "down")
-            .map(|node| node.text("ID"))
+            .filter(|node| node.status.state != "down")
+            .map(|node| node.id.as_str())
             .collect();
-        if mode.at("Global").is_object() || mode.at("GlobalJob").is_object() {
+        if mode.global.is_some() || mode.global_job.is_some() {
             let state = Self::global(tasks.iter().filter(current), &active, job, rollback, nodes);
-            let is_updating =
-                ["updating", "rollback_started"].contains(&service.text("UpdateStatus.State"));
+            let is_updating = ["updating", "rollback_started"].contains(&service.update_state());
             // The new tasks come later.
             let begins = state.wanted == 0 && is_updating;
             return Self { begins, ..state };
         }
 
-        let wanted = match job {
-            true => mode
-                .at("ReplicatedJob.TotalCompletions")
-                .as_u64()
-                .unwrap_or(1),
-            false => mode.at("Replicated.Replicas").as_u64().unwrap_or(1),
+        let wanted = match &mode.replicated_job {
+            Some(job) => job.total_completions.unwrap_or(1),
+            None => mode.replicas().unwrap_or(1),
         };
 
         Self::replicated(
@@ -123,18 +118,18 @@ impl State {
     }
 
     fn replicated<'a>(
-        tasks: impl Iterator<Item = &'a Value>,
+        tasks: impl Iterator<Item = &'a Task>,
         active: &BTreeSet<&str>,
         wanted: usize,
         job: bool,
         rollback: bool,
     ) -> Self {
-        let mut slots: BTreeMap<i64, &Value> = BTreeMap::new();
-        for task in tasks
-            .filter(|task| task.text("NodeID").is_empty() || active.contains(task.text("NodeID")))
+        let mut slots: BTreeMap<u64, &Task> = BTreeMap::new();
+        for task in
+            tasks.filter(|task| task.node_id.is_empty() || active.contains(task.node_id.as_str()))
         {
-            let better = |old: &&Value| newer(task, old);
-            let slot = task.number("Slot");
+            let better = |old: &&Task| newer(task, old);
+            let slot = task.slot;
             if slots.get(&slot).is_none_or(better) {
                 slots.insert(slot, task);
             }
@@ -161,15 +156,15 @@ impl State {
     }
 
     fn global<'a>(
-        tasks: impl Iterator<Item = &'a Value>,
+        tasks: impl Iterator<Item = &'a Task>,
         active: &BTreeSet<&str>,
         job: bool,
         rollback: bool,
-        nodes: &[Value],
+        nodes: &[Node],
     ) -> Self {
-        let mut by_node: BTreeMap<&str, &Value> = BTreeMap::new();
-        for task in tasks.filter(|task| active.contains(task.text("NodeID"))) {
-            let node = task.text("NodeID");
+        let mut by_node: BTreeMap<&str, &Task> = BTreeMap::new();
+        for task in tasks.filter(|task| active.contains(task.node_id.as_str())) {
+            let node = task.node_id.as_str();
             if by_node.get(node).is_none_or(|old| newer(task, old)) {
                 by_node.insert(node, task);
             }
@@ -178,8 +173,8 @@ impl State {
         by_node.retain(|_, task| job || is_present(task));
         let running = by_node.values().filter(|task| done(task, job)).count();
         let label = |id: &str| {
-            let node = nodes.iter().find(|node| node.text("ID") == id);
-            node.map(|node| node.text("Description.Hostname"))
+            let node = nodes.iter().find(|node| node.id == id);
+            node.map(|node| node.description.hostname.as_str())
                 .filter(|name| !name.is_empty())
                 .unwrap_or(id)
                 .to_owned()
@@ -244,28 +239,29 @@ impl State {
 
 /// Returns whether `task` replaces `old` in the display of their slot or node. A task that should
 /// run takes precedence over a task that should stop; otherwise the newer task is shown.
-fn newer(task: &Value, old: &Value) -> bool {
+fn newer(task: &Task, old: &Task) -> bool {
     let wanted =
-        |task: &Value| ["running", "ready", "complete"].contains(&task.text("DesiredState"));
-    (wanted(task), task.text("CreatedAt")) > (wanted(old), old.text("CreatedAt"))
+        |task: &Task| ["running", "ready", "complete"].contains(&task.desired_state.as_str());
+    (wanted(task), task.meta.created_at.as_str()) > (wanted(old), old.meta.created_at.as_str())
 }
 
 /// Returns whether a task has done its work, and gets no successor.
-fn is_finished(task: &Value) -> bool {
-    let condition = task.text("Spec.RestartPolicy.Condition");
-    task.text("Status.State") == "complete" && ["none", "on-failure"].contains(&condition)
+fn is_finished(task: &Task) -> bool {
+    let policy = task.spec.restart_policy.as_ref();
+    let condition = policy.map_or("", |policy| &policy.condition);
+    task.status.state == "complete" && ["none", "on-failure"].contains(&condition)
 }
 
 /// Returns whether a task fills its slot.
-fn is_present(task: &Value) -> bool {
-    ["running", "ready"].contains(&task.text("DesiredState")) || is_finished(task)
+fn is_present(task: &Task) -> bool {
+    ["running", "ready"].contains(&task.desired_state.as_str()) || is_finished(task)
 }
 
-fn done(task: &Value, job: bool) -> bool {
-    task.text("Status.State") == if job { "complete" } else { "running" } || is_finished(task)
+fn done(task: &Task, job: bool) -> bool {
+    task.status.state == if job { "complete" } else { "running" } || is_finished(task)
 }
 
-fn task_row(label: String, task: Option<&Value>, job: bool) -> TaskRow {
+fn task_row(label: String, task: Option<&Task>, job: bool) -> TaskRow {
     let Some(task) = task else {
         return TaskRow {
             label,
@@ -274,16 +270,16 @@ fn task_row(label: String, task: Option<&Value>, job: bool) -> TaskRow {
         };
     };
 
-    let state = task.text("Status.State");
+    let state = task.status.state.as_str();
     let step = STEPS
         .iter()
         .position(|step| *step == state)
         .map_or(0, |index| index + 1);
     let step = if done(task, job) { STEPS.len() } else { step };
 
-    let error = task.text("Status.Err");
+    let error = task.status.err.as_str();
     let words = match (error, state) {
-        ("", "pending") if task.text("NodeID").is_empty() => waiting(task).to_owned(),
+        ("", "pending") if task.node_id.is_empty() => waiting(task).to_owned(),
         ("", state) => state.to_owned(),
         (error, _) => error.to_owned(),
     };
@@ -292,8 +288,8 @@ fn task_row(label: String, task: Option<&Value>, job: bool) -> TaskRow {
 }
 
 /// Returns the reason why a task has no node yet.
-fn waiting(task: &Value) -> &str {
-    match task.text("Status.Message") {
+fn waiting(task: &Task) -> &str {
+    match task.status.message.as_str() {
         message if message.starts_with("no suitable node") => message,
         _ => "pending",
     }
@@ -304,17 +300,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::look::typed;
 
-    fn service(replicas: u64) -> Value {
-        json!({"ID": "s", "Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}})
+    fn service(replicas: u64) -> Service {
+        typed(json!({"ID": "s", "Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}}))
     }
 
-    fn task(slot: u64, state: &str, created: &str) -> Value {
-        json!({"Slot": slot, "NodeID": "n1", "DesiredState": "running", "CreatedAt": created, "Status": {"State": state}})
+    fn task(slot: u64, state: &str, created: &str) -> Task {
+        typed(
+            json!({"Slot": slot, "NodeID": "n1", "DesiredState": "running", "CreatedAt": created, "Status": {"State": state}}),
+        )
     }
 
-    fn nodes() -> Vec<Value> {
-        vec![json!({"ID": "n1", "Status": {"State": "ready"}, "Description": {"Hostname": "m1"}})]
+    fn nodes() -> Vec<Node> {
+        vec![typed(
+            json!({"ID": "n1", "Status": {"State": "ready"}, "Description": {"Hostname": "m1"}}),
+        )]
     }
 
     #[test]
@@ -341,7 +342,7 @@ mod tests {
 
     #[test]
     fn tasks_on_nodes_that_are_down_do_not_count() {
-        let down = [json!({"ID": "n1", "Status": {"State": "down"}})];
+        let down = [typed(json!({"ID": "n1", "Status": {"State": "down"}}))];
         assert!(!State::new(&service(1), &[task(1, "running", "1")], &down).converged());
     }
 
@@ -352,7 +353,9 @@ mod tests {
 
     #[test]
     fn why_a_task_waits_is_said() {
-        let waiting = json!({"Slot": 1, "DesiredState": "running", "Status": {"State": "pending", "Message": "pending task scheduling", "Err": "no suitable node (1 node not available)"}});
+        let waiting = typed(
+            json!({"Slot": 1, "DesiredState": "running", "Status": {"State": "pending", "Message": "pending task scheduling", "Err": "no suitable node (1 node not available)"}}),
+        );
         let state = State::new(&service(1), &[waiting], &nodes());
         assert_eq!(
             state.lines()[1].words,
@@ -362,7 +365,7 @@ mod tests {
 
     #[test]
     fn global_has_a_bar_for_each_node() {
-        let service = json!({"Spec": {"Mode": {"Global": {}}}});
+        let service: Service = typed(json!({"Spec": {"Mode": {"Global": {}}}}));
         let state = State::new(&service, &[task(0, "running", "1")], &nodes());
         assert!(state.converged());
         assert_eq!(state.lines()[1].label, "m1");
@@ -370,16 +373,20 @@ mod tests {
 
     #[test]
     fn jobs_are_done_when_complete() {
-        let service = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}, "JobStatus": {"JobIteration": {"Index": 7}}});
+        let service: Service = typed(
+            json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}, "JobStatus": {"JobIteration": {"Index": 7}}}),
+        );
         let mut done = task(1, "complete", "1");
-        done["JobIteration"] = json!({"Index": 7});
-        done["DesiredState"] = json!("complete");
+        done.job_iteration = typed(json!({"Index": 7}));
+        done.desired_state = "complete".to_owned();
         assert!(State::new(&service, &[done], &nodes()).converged());
     }
 
     #[test]
     fn verdicts() {
-        let status_of = |state: &str| json!({"UpdateStatus": {"State": state, "Message": "why"}});
+        let status_of = |state: &str| {
+            typed::<Service>(json!({"UpdateStatus": {"State": state, "Message": "why"}}))
+        };
         assert_eq!(status(&status_of("updating"), false), Verdict::Wait);
         assert_eq!(status(&status_of("completed"), false), Verdict::Done);
         assert_eq!(
@@ -403,14 +410,14 @@ mod tests {
 
     #[test]
     fn a_service_that_runs_once_converges_when_its_task_is_complete() {
-        let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 1}}}});
+        let service: Service = typed(json!({"Spec": {"Mode": {"Replicated": {"Replicas": 1}}}}));
         for (condition, expected) in [("none", true), ("any", false)] {
-            let task = json!({
+            let task = typed(json!({
                 "Slot": 1,
                 "Spec": {"RestartPolicy": {"Condition": condition}},
                 "DesiredState": "shutdown",
                 "Status": {"State": "complete"},
-            });
+            }));
             assert_eq!(State::new(&service, &[task], &[]).converged(), expected);
         }
     }

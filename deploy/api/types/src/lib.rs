@@ -4,6 +4,9 @@
 //! Before a request is decoded into these types, its `null` members are removed. So an absent
 //! member is the only form of "not given". Members that the API has but Shoal does not support have
 //! the type [`serde_json::Value`], so that the conversions can refuse them by name.
+//!
+//! The daemon and the command line share these types. A client changes an object through a
+//! [`Document`], because a newer daemon may have sent members that the types lack.
 
 use std::collections::BTreeMap;
 
@@ -12,26 +15,30 @@ use shoal_proto::object::Meta;
 
 mod cluster;
 mod container;
+mod document;
 mod network;
 mod node;
 mod secret;
 mod service;
 mod task;
 
-pub(crate) use cluster::*;
-pub(crate) use container::*;
-pub(crate) use network::*;
-pub(crate) use node::*;
-pub(crate) use secret::*;
-pub(crate) use service::*;
-pub(crate) use task::*;
+pub use cluster::*;
+pub use container::*;
+pub use document::Document;
+pub use network::*;
+pub use node::*;
+pub use secret::*;
+pub use service::*;
+pub use shoal_model::go_json::from_slice;
+pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
+pub use task::*;
 
-pub(crate) type Labels = BTreeMap<String, String>;
+pub type Labels = BTreeMap<String, String>;
 
 /// Version of a cluster object, as the JSON object `{"Index": 7}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Version {
+pub struct Version {
     /// Version number, which an update request must repeat.
     pub index: u64,
 }
@@ -39,7 +46,7 @@ pub(crate) struct Version {
 /// A driver and its options, for logs, networks and address management (IPAM).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Driver {
+pub struct Driver {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -49,7 +56,7 @@ pub(crate) struct Driver {
 /// Members that every object has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ObjectMeta {
+pub struct ObjectMeta {
     pub version: Version,
     pub created_at: String,
     pub updated_at: String,
@@ -75,6 +82,6 @@ impl From<&Meta> for ObjectMeta {
 }
 
 /// Returns whether this is the value that Go's `omitempty` leaves out.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

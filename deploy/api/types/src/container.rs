@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use shoal_engine::model::{HealthConfig, Mount, Ulimit};
+use shoal_model::{HealthConfig, Mount, Ulimit};
 
 use super::{Labels, is_default};
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ContainerSpec {
+pub struct ContainerSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub image: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -73,7 +73,7 @@ pub(crate) struct ContainerSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Privileges {
+pub struct Privileges {
     /// Credentials of Windows containers. Requests that set this member are refused.
     pub credential_spec: Option<Value>,
     #[serde(rename = "SELinuxContext")]
@@ -87,7 +87,7 @@ pub(crate) struct Privileges {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct SelinuxContext {
+pub struct SelinuxContext {
     pub disable: bool,
     pub user: String,
     pub role: String,
@@ -98,7 +98,7 @@ pub(crate) struct SelinuxContext {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Seccomp {
+pub struct Seccomp {
     /// Seccomp mode: `default`, `unconfined` or `custom`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mode: String,
@@ -109,7 +109,7 @@ pub(crate) struct Seccomp {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct AppArmor {
+pub struct AppArmor {
     /// AppArmor mode: `default` or `disabled`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mode: String,
@@ -117,7 +117,7 @@ pub(crate) struct AppArmor {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct DnsConfig {
+pub struct DnsConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nameservers: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -128,7 +128,7 @@ pub(crate) struct DnsConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct FileTarget {
+pub struct FileTarget {
     pub name: String,
     #[serde(rename = "UID")]
     pub uid: String,
@@ -139,7 +139,7 @@ pub(crate) struct FileTarget {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct SecretReference {
+pub struct SecretReference {
     pub file: Option<FileTarget>,
     #[serde(rename = "SecretID")]
     pub secret_id: String,
@@ -148,7 +148,7 @@ pub(crate) struct SecretReference {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ConfigReference {
+pub struct ConfigReference {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileTarget>,
     /// Marks a config as credentials of Windows containers. Requests that set this member are

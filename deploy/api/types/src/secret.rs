@@ -7,7 +7,7 @@ use super::{Driver, Labels, ObjectMeta};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Payload {
+pub struct Payload {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -17,7 +17,7 @@ pub(crate) struct Payload {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct PayloadSpec {
+pub struct PayloadSpec {
     pub name: String,
     pub labels: Labels,
     /// Data in base64. Absent in responses about secrets.

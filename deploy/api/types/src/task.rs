@@ -5,12 +5,12 @@ use serde_json::Value;
 
 use super::{
     ContainerSpec, Driver, Labels, Network, NetworkAttachmentConfig, ObjectMeta, Platform,
-    PortConfig, is_default,
+    PortConfig, Version, is_default,
 };
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct TaskSpec {
+pub struct TaskSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_spec: Option<ContainerSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -32,9 +32,18 @@ pub(crate) struct TaskSpec {
     pub runtime: String,
 }
 
+impl TaskSpec {
+    /// Returns the image, or an empty text if the task has no container.
+    pub fn image(&self) -> &str {
+        self.container_spec
+            .as_ref()
+            .map_or("", |container| &container.image)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ResourceRequirements {
+pub struct ResourceRequirements {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limits: Option<Resources>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +56,7 @@ pub(crate) struct ResourceRequirements {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Resources {
+pub struct Resources {
     #[serde(rename = "NanoCPUs", skip_serializing_if = "is_default")]
     pub nano_cpus: i64,
     #[serde(skip_serializing_if = "is_default")]
@@ -60,7 +69,7 @@ pub(crate) struct Resources {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct GenericResource {
+pub struct GenericResource {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_resource_spec: Option<NamedResource>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +78,7 @@ pub(crate) struct GenericResource {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct DiscreteResource {
+pub struct DiscreteResource {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -78,7 +87,7 @@ pub(crate) struct DiscreteResource {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NamedResource {
+pub struct NamedResource {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -88,7 +97,7 @@ pub(crate) struct NamedResource {
 /// Durations are in nanoseconds. Absent members take their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct RestartPolicy {
+pub struct RestartPolicy {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub condition: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +110,7 @@ pub(crate) struct RestartPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Placement {
+pub struct Placement {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -114,19 +123,19 @@ pub(crate) struct Placement {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Preference {
+pub struct Preference {
     pub spread: Option<Spread>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Spread {
+pub struct Spread {
     pub spread_descriptor: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Task {
+pub struct Task {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -145,6 +154,8 @@ pub(crate) struct Task {
     pub networks_attachments: Vec<NetworkAttachment>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub generic_resources: Vec<GenericResource>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_iteration: Option<Version>,
     /// Always `null`, because Shoal does not support cluster volumes.
     pub volumes: Option<Value>,
     /// Shoal's own: `preferred` or `required` if the slot returns to the node with its volumes.
@@ -157,7 +168,7 @@ pub(crate) struct Task {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct TaskStatus {
+pub struct TaskStatus {
     pub timestamp: String,
     pub state: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -171,7 +182,7 @@ pub(crate) struct TaskStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ContainerStatus {
+pub struct ContainerStatus {
     #[serde(rename = "ContainerID")]
     pub container_id: String,
     #[serde(rename = "PID")]
@@ -181,14 +192,14 @@ pub(crate) struct ContainerStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct PortStatus {
+pub struct PortStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortConfig>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NetworkAttachment {
+pub struct NetworkAttachment {
     pub network: Network,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,

@@ -6,7 +6,7 @@ use super::{Driver, Labels, ObjectMeta, is_default};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Network {
+pub struct Network {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -19,7 +19,7 @@ pub(crate) struct Network {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NetworkSpec {
+pub struct NetworkSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub labels: Labels,
@@ -39,7 +39,7 @@ pub(crate) struct NetworkSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct IpamOptions {
+pub struct IpamOptions {
     pub driver: Driver,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub configs: Vec<IpamConfig>,
@@ -47,7 +47,7 @@ pub(crate) struct IpamOptions {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct IpamConfig {
+pub struct IpamConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subnet: String,
     #[serde(skip_serializing_if = "String::is_empty")]

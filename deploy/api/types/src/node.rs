@@ -6,7 +6,7 @@ use super::{Labels, ObjectMeta, Resources, is_default};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Node {
+pub struct Node {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -26,7 +26,7 @@ pub(crate) struct Node {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NodeProblem {
+pub struct NodeProblem {
     pub kind: String,
     pub message: String,
     #[serde(rename = "ServiceID", skip_serializing_if = "Option::is_none")]
@@ -35,7 +35,7 @@ pub(crate) struct NodeProblem {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NodeSpec {
+pub struct NodeSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub labels: Labels,
@@ -47,7 +47,7 @@ pub(crate) struct NodeSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NodeDescription {
+pub struct NodeDescription {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub hostname: String,
     pub platform: Platform,
@@ -59,7 +59,7 @@ pub(crate) struct NodeDescription {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Platform {
+pub struct Platform {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub architecture: String,
     #[serde(rename = "OS", skip_serializing_if = "String::is_empty")]
@@ -68,7 +68,7 @@ pub(crate) struct Platform {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct EngineDescription {
+pub struct EngineDescription {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub engine_version: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -79,7 +79,7 @@ pub(crate) struct EngineDescription {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Plugin {
+pub struct Plugin {
     #[serde(rename = "Type")]
     pub kind: String,
     pub name: String,
@@ -88,7 +88,7 @@ pub(crate) struct Plugin {
 /// Data about a node's root certificate. Binary members are in base64.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct TlsInfo {
+pub struct TlsInfo {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub trust_root: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -99,7 +99,7 @@ pub(crate) struct TlsInfo {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NodeStatus {
+pub struct NodeStatus {
     pub state: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
@@ -109,7 +109,7 @@ pub(crate) struct NodeStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ManagerStatus {
+pub struct ManagerStatus {
     #[serde(skip_serializing_if = "is_default")]
     pub leader: bool,
     pub reachability: String,

@@ -7,7 +7,7 @@ use super::{Driver, Labels, ObjectMeta, TlsInfo, is_default};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ClusterInfo {
+pub struct ClusterInfo {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -23,7 +23,7 @@ pub(crate) struct ClusterInfo {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Swarm {
+pub struct Swarm {
     #[serde(flatten)]
     pub info: ClusterInfo,
     pub join_tokens: JoinTokens,
@@ -31,14 +31,14 @@ pub(crate) struct Swarm {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct JoinTokens {
+pub struct JoinTokens {
     pub worker: String,
     pub manager: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ClusterSpec {
+pub struct ClusterSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub labels: Labels,
@@ -53,14 +53,14 @@ pub(crate) struct ClusterSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Orchestration {
+pub struct Orchestration {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_history_retention_limit: Option<i64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Raft {
+pub struct Raft {
     #[serde(skip_serializing_if = "is_default")]
     pub snapshot_interval: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ pub(crate) struct Raft {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Dispatcher {
+pub struct Dispatcher {
     /// Time between two heartbeats of a node, in nanoseconds.
     #[serde(skip_serializing_if = "is_default")]
     pub heartbeat_period: i64,
@@ -81,7 +81,7 @@ pub(crate) struct Dispatcher {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct CaConfig {
+pub struct CaConfig {
     /// Validity of a node's certificate, in nanoseconds.
     #[serde(skip_serializing_if = "is_default")]
     pub node_cert_expiry: i64,
@@ -97,20 +97,20 @@ pub(crate) struct CaConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct TaskDefaults {
+pub struct TaskDefaults {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_driver: Option<Driver>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct EncryptionConfig {
+pub struct EncryptionConfig {
     pub auto_lock_managers: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct InitBody {
+pub struct InitBody {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
@@ -125,7 +125,7 @@ pub(crate) struct InitBody {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct JoinBody {
+pub struct JoinBody {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
@@ -136,6 +136,6 @@ pub(crate) struct JoinBody {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct UnlockBody {
+pub struct UnlockBody {
     pub unlock_key: String,
 }

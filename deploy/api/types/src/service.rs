@@ -1,13 +1,12 @@
 //! Types of services.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::{Labels, ObjectMeta, TaskSpec, is_default};
+use super::{ContainerSpec, Labels, ObjectMeta, TaskSpec, Version, is_default};
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Service {
+pub struct Service {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
@@ -20,11 +19,22 @@ pub(crate) struct Service {
     pub update_status: Option<UpdateStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_status: Option<ServiceStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job_status: Option<JobStatus>,
+}
+
+impl Service {
+    /// Returns the state of the last update, or an empty text if there was none.
+    pub fn update_state(&self) -> &str {
+        self.update_status
+            .as_ref()
+            .map_or("", |status| &status.state)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ServiceSpec {
+pub struct ServiceSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     pub labels: Labels,
@@ -42,33 +52,69 @@ pub(crate) struct ServiceSpec {
     pub endpoint_spec: Option<EndpointSpec>,
 }
 
+impl ServiceSpec {
+    /// Returns the settings of the container, and adds them first if they are absent.
+    pub fn container_mut(&mut self) -> &mut ContainerSpec {
+        self.task_template.container_spec.get_or_insert_default()
+    }
+
+    /// Returns the networks of the tasks, from the list that is in effect.
+    pub fn attachments(&self) -> &[NetworkAttachmentConfig] {
+        if self.task_template.networks.is_empty() {
+            &self.networks
+        } else {
+            &self.task_template.networks
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ServiceMode {
+pub struct ServiceMode {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Replicated>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub global: Option<Global>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub replicated_job: Option<Value>,
+    pub replicated_job: Option<ReplicatedJob>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub global_job: Option<Value>,
+    pub global_job: Option<Global>,
+}
+
+impl ServiceMode {
+    /// Returns the number of replicas, if the service is replicated and names the number.
+    pub fn replicas(&self) -> Option<u64> {
+        self.replicated.as_ref()?.replicas
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.replicated_job.is_some() || self.global_job.is_some()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Replicated {
+pub struct ReplicatedJob {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_concurrent: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_completions: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Replicated {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Global {}
+pub struct Global {}
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct UpdateConfig {
+pub struct UpdateConfig {
     pub parallelism: u64,
     /// Pause between two steps of an update, in nanoseconds.
     #[serde(skip_serializing_if = "is_default")]
@@ -100,7 +146,7 @@ fn short_ratio<S: serde::Serializer>(ratio: &f32, serializer: S) -> Result<S::Ok
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct NetworkAttachmentConfig {
+pub struct NetworkAttachmentConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub target: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -111,7 +157,7 @@ pub(crate) struct NetworkAttachmentConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct EndpointSpec {
+pub struct EndpointSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mode: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -120,7 +166,7 @@ pub(crate) struct EndpointSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct PortConfig {
+pub struct PortConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -135,7 +181,7 @@ pub(crate) struct PortConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     pub spec: EndpointSpec,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortConfig>,
@@ -145,7 +191,7 @@ pub(crate) struct Endpoint {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct VirtualIp {
+pub struct VirtualIp {
     #[serde(rename = "NetworkID")]
     pub network_id: String,
     /// Virtual IP address with the prefix length of its subnet, such as `10.0.1.2/24`.
@@ -155,7 +201,7 @@ pub(crate) struct VirtualIp {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct UpdateStatus {
+pub struct UpdateStatus {
     pub state: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
@@ -167,8 +213,16 @@ pub(crate) struct UpdateStatus {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ServiceStatus {
+pub struct ServiceStatus {
     pub running_tasks: u64,
     pub desired_tasks: u64,
     pub completed_tasks: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct JobStatus {
+    pub job_iteration: Version,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_execution: Option<String>,
 }
