@@ -223,6 +223,7 @@ impl Engine {
                 clock: Arc::clone(&options.clock),
                 entropy: entropy.clone(),
                 owner: options.remap.as_ref().map_or((0, 0), IdMap::root),
+                plugin_folders: options.plugin_folders.clone(),
             })?;
             if let Some(map) = &options.remap {
                 prepare_remap(&options.data_root, &images.snapshots(), map)?;
@@ -336,6 +337,7 @@ impl Engine {
     /// Stops the engine's background tasks. Containers continue to run.
     pub async fn shutdown(&self) {
         self.inner.stopping.cancel();
+        self.inner.volumes.close();
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
         unsaved::save_all(&self.inner).await;

@@ -1,4 +1,4 @@
-//! Volumes of the `local` driver.
+//! The store of volumes, and its `local` driver. The module `drivers` chooses between this driver and plugins.
 //!
 //! ## Design notes
 //! - Each volume is a directory `<root>/<name>/` with a record, `volume.json`, and the data in
@@ -30,10 +30,15 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::time::Timestamp;
 
 use shoal_image::folders::{open_or_make, remove_leftover};
-use shoal_model::{Filters, Volume, VolumeCreate, VolumeList, VolumeUsage, VolumesPruneReport};
+use shoal_model::{Filters, Volume, VolumeCreate, VolumeUsage, VolumesPruneReport};
 
+mod discovery;
+mod drivers;
 pub(crate) mod name;
 mod options;
+mod plugin;
+mod plugin_volume;
+mod plugins;
 mod server;
 
 /// Hides the passwords in mount options. Two commas stand for a comma in a password.
@@ -54,6 +59,11 @@ fn without_passwords(options: &str) -> String {
 mod tests;
 
 use options::MountSource;
+pub(crate) use plugin_volume::Lease;
+use plugins::Plugins;
+
+/// Name of the built-in driver.
+pub(crate) const LOCAL: &str = "local";
 
 /// Label that marks anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -77,6 +87,8 @@ pub struct VolumeStoreOptions {
     pub entropy: Entropy,
     /// User id and group id that own the data of new volumes.
     pub owner: (u32, u32),
+    /// Folders with the sockets of plugins, or with files that name these sockets.
+    pub plugin_folders: Vec<PathBuf>,
 }
 
 /// Finds the containers that refer to a volume, whether they run or not.
@@ -158,6 +170,7 @@ struct Inner {
     options: VolumeStoreOptions,
     root: Directory,
     known: Mutex<BTreeMap<String, Arc<Known>>>,
+    plugins: Plugins,
     users: RwLock<Option<Arc<dyn VolumeUsers>>>,
     /// Volumes of containers that are being created, with the ids of these.
     held: Mutex<Vec<(String, String)>>,
@@ -180,6 +193,12 @@ fn failed(doing: &str, name: &str, error: &io::Error) -> Failure {
 
 fn no_such_volume(name: &str) -> Failure {
     Failure::not_found(format!("get {name}: no such volume"))
+}
+
+fn name_taken(name: &str, driver: &str) -> Failure {
+    Failure::conflict(format!(
+        "a volume named {name} already exists with the driver {driver}: remove it, or choose another name"
+    ))
 }
 
 impl Inner {
@@ -207,6 +226,17 @@ impl Inner {
         known.filter(|known| !known.is_empty()).unwrap_or(held)
     }
 
+    fn check_unused(&self, name: &str) -> Result<(), Failure> {
+        let users = self.users(name);
+        if users.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::conflict(format!(
+            "remove {name}: volume is in use - [{}]",
+            users.join(", ")
+        )))
+    }
+
     fn held(&self) -> MutexGuard<'_, Vec<(String, String)>> {
         self.held.lock()
     }
@@ -220,12 +250,13 @@ impl Inner {
         let seconds = record.created.0.div_euclid(1_000_000_000);
         Volume {
             created_at: Timestamp::from_seconds(seconds).to_string(),
-            driver: "local".to_owned(),
+            driver: LOCAL.to_owned(),
             labels: record.labels.clone(),
             mountpoint: self.data_path(name).display().to_string(),
             name: name.to_owned(),
             options: record.options.clone(),
             scope: "local".to_owned(),
+            status: None,
             usage_data: None,
         }
     }
@@ -299,7 +330,9 @@ impl VolumeStore {
                 }
             }
         }
+        let plugins = Plugins::open(&options.root, options.plugin_folders.clone()).map_err(open)?;
         let inner = Inner {
+            plugins,
             options,
             root,
             known: Mutex::new(known),
@@ -328,23 +361,14 @@ impl VolumeStore {
 
     /// Creates a volume. If a volume of this name exists, returns the existing volume unchanged. That
     /// includes a folder that was restored while the daemon runs.
-    ///
-    /// # Errors
-    /// The name, the driver or an option is invalid, or writing to the disk failed.
-    pub fn create(&self, request: VolumeCreate) -> Result<Volume, Failure> {
+    fn create_local(&self, request: VolumeCreate) -> Result<Volume, Failure> {
         let inner = &*self.inner;
-        let driver = &request.driver;
-        if !driver.is_empty() && driver != "local" {
-            return Err(Failure::not_found(format!(
-                "error looking up volume plugin {driver}: plugin \"{driver}\" not found: the only \
-                 driver is local, which also mounts NFS and CIFS with the options type, device and o"
-            )));
-        }
-        let request = self.named(request);
         let name = request.name;
-        name::check(&name)?;
         // The lock prevents other threads from creating or removing a volume at the same time.
         let mut known = inner.known();
+        if let Some(driver) = inner.plugins.owner(&name) {
+            return Err(name_taken(&name, &driver));
+        }
         if let Some(existing) = known.get(&name) {
             return Ok(inner.show(&name, &existing.record));
         }
@@ -380,41 +404,7 @@ impl VolumeStore {
         Ok(volume)
     }
 
-    /// Returns a volume. Fails with `get x: no such volume` if it does not exist.
-    pub fn inspect(&self, name: &str) -> Result<Volume, Failure> {
-        let known = self.inner.get(name)?;
-        Ok(self.inner.show(name, &known.record))
-    }
-
-    /// Lists volumes, sorted by name. Supports the filters `name`, `label`, `dangling` and
-    /// `driver`.
-    pub fn list(&self, filters: &Filters) -> Result<VolumeList, Failure> {
-        filters.check(&["dangling", "name", "driver", "label"])?;
-        let dangling = filters.boolean("dangling")?;
-        let all: Vec<_> = self
-            .inner
-            .known()
-            .iter()
-            .map(|(name, known)| (name.clone(), Arc::clone(known)))
-            .collect();
-        let mut volumes = Vec::new();
-        for (name, known) in all {
-            let labels = known.record.labels.clone().unwrap_or_default();
-            let passes = filters.matches("name", &name)
-                && filters.matches_exactly("driver", "local")
-                && filters.matches_labels("label", &labels)
-                && dangling.is_none_or(|dangling| self.inner.users(&name).is_empty() == dangling);
-            if passes {
-                volumes.push(self.inner.show(&name, &known.record));
-            }
-        }
-        Ok(VolumeList {
-            volumes,
-            warnings: None,
-        })
-    }
-
-    /// Returns all volumes with their disk usage and the number of containers that refer to them,
+    /// Returns the local volumes with their disk usage and the number of containers that refer to them,
     /// for `/system/df`. Slow, because the size of every file is read.
     pub fn usage(&self) -> Vec<Volume> {
         let all: Vec<_> = self
@@ -473,11 +463,7 @@ impl VolumeStore {
         self.inner.held().retain(|(_, holder)| holder != container);
     }
 
-    /// Removes a volume with its data. With `force`, a missing volume is not an error.
-    ///
-    /// # Errors
-    /// A container refers to the volume.
-    pub fn remove(&self, name: &str, force: bool) -> Result<(), Failure> {
+    fn remove_local(&self, name: &str, force: bool) -> Result<(), Failure> {
         let inner = &*self.inner;
         let mut known = inner.known();
         let Some(volume) = known.get(name).cloned() else {
@@ -487,13 +473,7 @@ impl VolumeStore {
                 Err(no_such_volume(name))
             };
         };
-        let users = inner.users(name);
-        if !users.is_empty() {
-            return Err(Failure::conflict(format!(
-                "remove {name}: volume is in use - [{}]",
-                users.join(", ")
-            )));
-        }
+        inner.check_unused(name)?;
         // Somebody may have deleted the folder to free space.
         let folder = inner.root.stat(OsStr::new(name));
         if !matches!(folder, Ok(None)) {
@@ -509,7 +489,7 @@ impl VolumeStore {
         Ok(())
     }
 
-    /// Removes volumes that no container refers to. Only anonymous volumes are removed, unless the
+    /// Removes local volumes that no container refers to. Only anonymous volumes are removed, unless the
     /// filter `all=true` is given. As in dockerd, volumes that mount a file system stay: their removal
     /// frees no space, and the next container would get an empty local volume of the same name.
     pub fn prune(&self, filters: &Filters) -> Result<VolumesPruneReport, Failure> {
@@ -535,7 +515,7 @@ impl VolumeStore {
                 continue;
             }
             let bytes = self.bytes(&name).unwrap_or(0);
-            match self.remove(&name, true) {
+            match self.remove_local(&name, true) {
                 Ok(()) => {
                     report.space_reclaimed += bytes;
                     report.volumes_deleted.get_or_insert_default().push(name);
@@ -547,12 +527,8 @@ impl VolumeStore {
     }
 
     /// Mounts the volume for a container if the volume's options name a file system, and returns
-    /// the path of the data. Repeated calls for the same container have no effect. After a restart
-    /// of the daemon, call this again for each running container.
-    ///
-    /// # Errors
-    /// The volume does not exist, or mounting failed.
-    pub fn mount(&self, name: &str, container: &str) -> Result<PathBuf, Failure> {
+    /// the path of the data.
+    fn mount_local(&self, name: &str, container: &str) -> Result<PathBuf, Failure> {
         let known = self.inner.get(name)?;
         let path = self.inner.data_path(name);
         if known.has_lost_options {
@@ -591,7 +567,7 @@ impl VolumeStore {
 
     /// Records that a container no longer uses the volume. Unmounts the volume's file system if no
     /// other container uses the volume.
-    pub fn unmount(&self, name: &str, container: &str) -> Result<(), Failure> {
+    fn unmount_local(&self, name: &str, container: &str) -> Result<(), Failure> {
         let Ok(known) = self.inner.get(name) else {
             return Ok(());
         };
@@ -607,9 +583,8 @@ impl VolumeStore {
         Ok(())
     }
 
-    /// Unmounts file systems that a crashed daemon left mounted. Call this after a restart, once
-    /// [`Self::mount`] was called for all running containers.
-    pub fn unmount_unused(&self) {
+    /// Unmounts file systems that a crashed daemon left mounted.
+    fn unmount_unused_local(&self) {
         let all: Vec<_> = self
             .inner
             .known()
@@ -629,7 +604,7 @@ impl VolumeStore {
     /// Opens a file or directory in a volume. Symbolic links cannot lead out of the volume. The
     /// volume must be mounted.
     pub fn open_subpath(&self, name: &str, subpath: &Path) -> Result<OwnedFd, Failure> {
-        self.inner.get(name)?;
+        let data = self.mounted_path(name)?;
         let mut parts = subpath.components();
         if subpath.is_absolute() || parts.any(|part| part == std::path::Component::ParentDir) {
             return Err(Failure::invalid(format!(
@@ -640,7 +615,7 @@ impl VolumeStore {
         let open = || {
             // Open the data directory by its path. If a file system is mounted there, this opens
             // the root directory of the mounted file system.
-            Directory::open(&self.inner.data_path(name))?.open_subpath(subpath)
+            Directory::open(&data)?.open_subpath(subpath)
         };
         open().map_err(|error: io::Error| {
             let message = format!(

@@ -19,6 +19,7 @@ fn open(host: &Path) -> VolumeStore {
         clock: Arc::new(SystemClock),
         entropy: Entropy::from_seed(1),
         owner: (0, 0),
+        plugin_folders: Vec::new(),
     };
     VolumeStore::open(options).unwrap()
 }

@@ -53,6 +53,10 @@ pub struct EngineOptions {
     pub build_steps: BuildStepOptions,
     /// Generic resources that the node offers to tasks: quantity by kind, for example two GPUs.
     pub generic_resources: BTreeMap<String, i64>,
+    /// Generic resources that the node offers by name. No kind has both a quantity and names.
+    pub named_resources: shoal_proto::spec::NamedResources,
+    /// Folders in which the engine looks for volume plugins.
+    pub plugin_folders: Vec<PathBuf>,
     /// Whether the engine, when it starts, also starts the containers that should run according to
     /// their restart policies.
     pub starts_containers: bool,
@@ -298,6 +302,8 @@ impl Default for EngineOptions {
             containers: ContainerDefaults::default(),
             build_steps: BuildStepOptions::default(),
             generic_resources: BTreeMap::new(),
+            named_resources: BTreeMap::new(),
+            plugin_folders: Vec::new(),
             starts_containers: true,
             live_restore: true,
             version: DOCKER_RELEASE.to_owned(),

@@ -12,7 +12,7 @@ model! {
         /// Creation time in RFC 3339 format.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub created_at: String,
-        /// Volume driver; always `local`.
+        /// Volume driver: `local`, or the name of a plugin.
         pub driver: String,
         /// Labels; null if the user gave none.
         pub labels: Option<BTreeMap<String, String>>,
@@ -21,8 +21,11 @@ model! {
         pub name: String,
         /// Driver options; null if the user gave none.
         pub options: Option<BTreeMap<String, String>>,
-        /// Scope of the volume; always `local`.
+        /// `global` if a plugin shows the volume to all nodes, or else `local`.
         pub scope: String,
+        /// Details from the volume's plugin.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub status: Option<serde_json::Value>,
         /// Usage of the volume; set only in the reply to `/system/df`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub usage_data: Option<VolumeUsage>,
@@ -44,9 +47,9 @@ model! {
     pub struct VolumeCreate {
         /// Name of the volume. If empty, the volume is anonymous and gets a random name.
         pub name: String,
-        /// Volume driver. An empty value selects `local`.
+        /// Volume driver. An empty value selects the driver that has the name, or else `local`.
         pub driver: String,
-        /// Options for the volume driver: `type`, `device` and `o`.
+        /// Options for the volume driver. Those of `local` are `type`, `device` and `o`.
         pub driver_opts: Option<BTreeMap<String, String>>,
         pub labels: Option<BTreeMap<String, String>>,
     }
@@ -57,7 +60,7 @@ model! {
     pub struct VolumeList {
         /// Volumes that pass the filters, sorted by name.
         pub volumes: Vec<Volume>,
-        /// Always null: listing volumes causes no warnings.
+        /// The plugins that could not list their volumes; null if all could.
         pub warnings: Option<Vec<String>>,
     }
 }

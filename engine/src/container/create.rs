@@ -1,7 +1,6 @@
 //! Creates containers: validates the request, merges it with the image's configuration, prepares
 //! the snapshot and the volumes, and stores the record.
 
-use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -12,8 +11,9 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use super::instance::Container;
 use super::lifecycle::State;
 use super::record::{MountKind, MountRecord, Record};
-use super::{defaults, files, image_mounts, links, merge, mounts, names, network, validate};
+use super::{defaults, files, fills, image_mounts, links, merge, mounts, names, network, validate};
 use crate::engine::{Inner, volumes};
+use crate::volume::LOCAL;
 use shoal_image::ImageRecord;
 use shoal_image::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
@@ -415,22 +415,34 @@ fn make_volumes(
         .iter_mut()
         .filter(|mount| mount.kind == MountKind::Volume)
     {
+        // A mount without a driver is recorded as local, and takes an existing volume of any driver.
+        let names_driver =
+            mount.driver != LOCAL || mount.volume_options.iter().flatten().next().is_some();
         let request = inner.volumes.named(VolumeCreate {
             name: mount.volume.clone(),
-            driver: mount.driver.clone(),
+            driver: if names_driver {
+                mount.driver.clone()
+            } else {
+                String::new()
+            },
             driver_opts: mount.volume_options.clone(),
             labels: mount.volume_labels.clone(),
         });
         // A prune may run at any time.
         inner.volumes.hold(&request.name, &id);
-        let existed = inner.volumes.inspect(&request.name).is_ok();
+        let existed = inner.volumes.driver_of(&request.name).is_some();
         let volume = volumes::create(inner, request)?;
-        if !existed {
+        // The named volume of a plugin may be new only to this node, and have the data of others.
+        if !existed && (volume.driver == LOCAL || mount.anonymous) {
             made.push(volume.name.clone());
         }
         mount.volume = volume.name;
         mount.source = volume.mountpoint;
         mount.driver = volume.driver;
+        if mount.is_of_plugin() {
+            continue;
+        }
+
         // A share that is away must not fail the creation if there is nothing to copy.
         let is_local = volume.options.is_none_or(|options| options.is_empty());
         let destination = Path::new(&mount.destination);
@@ -451,28 +463,7 @@ fn fill_volume(
     stage: Option<&Path>,
 ) -> Result<(), Failure> {
     let directory = inner.volumes.mount(&mount.volume, id)?;
-    let fill = |directory: &Path| {
-        let _turn = inner.fills.turn(&mount.volume);
-        let is_empty =
-            std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
-        match is_empty {
-            true => inner
-                .snapshots
-                .copy_up(id, Path::new(&mount.destination), directory, stage),
-            false => Ok(()),
-        }
-    };
-    let filled = match &*mount.subpath {
-        "" => fill(&directory),
-        // The start reports a missing subpath. The handle keeps links from leading out of the volume.
-        subpath => match inner
-            .volumes
-            .open_subpath(&mount.volume, Path::new(subpath))
-        {
-            Ok(handle) => fill(&shoal_engine_sys::fs::handle_path(handle.as_fd())),
-            Err(_) => Ok(()),
-        },
-    };
+    let filled = fills::fill(inner, id, mount, &directory, stage);
     let unmounted = inner.volumes.unmount(&mount.volume, id);
     filled.and(unmounted)
 }

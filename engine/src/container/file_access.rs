@@ -37,6 +37,7 @@ use super::lifecycle::Phase;
 use super::record::{MountKind, MountRecord, Record};
 use super::{files, launch};
 use crate::engine::Inner;
+use crate::volume::Lease;
 use shoal_image::snapshot::SnapshotDriver;
 use shoal_model::rootfs::RootfsMount;
 
@@ -46,10 +47,18 @@ const STATE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Mount attribute that makes a mount read-only.
 const READ_ONLY: u64 = MountAttrFlags::MOUNT_ATTR_RDONLY.bits() as u64;
 
+/// The mounts of a container.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    mounts: MountTree,
+    /// A plugin may detach its disk although the tree uses it. So these volumes are released after the mounts.
+    _leases: Vec<Lease>,
+}
+
 /// Access to a container's files. A start or a removal of the container waits until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ContainerFiles {
-    tree: Arc<MountTree>,
+    tree: Arc<Tree>,
     /// Destinations of the mounts that the tree lacks, because their sources were deleted.
     lost: Vec<PathBuf>,
     /// Locks that delay a start and a removal. The field is declared after `tree`, so that the
@@ -60,7 +69,7 @@ pub(crate) struct ContainerFiles {
 impl ContainerFiles {
     /// Returns the root directory with volumes and bind mounts.
     pub(crate) fn root(&self) -> &Directory {
-        self.tree.root()
+        self.tree.mounts.root()
     }
 
     /// Returns the absolute `path` with its links resolved. A mount at `/var/run/app`, for example, lies at
@@ -85,7 +94,10 @@ impl ContainerFiles {
 
     /// Returns the root file system without any mounts in it.
     pub(crate) fn bare(&self) -> Result<Directory, Failure> {
-        self.tree.bare().map_err(|error| Failure::internal(&error))
+        self.tree
+            .mounts
+            .bare()
+            .map_err(|error| Failure::internal(&error))
     }
 }
 
@@ -176,7 +188,7 @@ pub(super) fn shared_memory(record: &Record, asked: &Path) -> Option<&'static st
 }
 
 /// A tree, and the destinations of the mounts that it lacks.
-type Opened = (Arc<MountTree>, Vec<PathBuf>);
+type Opened = (Arc<Tree>, Vec<PathBuf>);
 
 /// Copies the mounts of a running container into a tree. Returns `None` if its process has exited.
 fn running(
@@ -231,6 +243,10 @@ fn running(
     };
 
     MountTree::build(root, &target, parts, mapped_root(inner, container))
+        .map(|mounts| Tree {
+            mounts,
+            _leases: Vec::new(),
+        })
         .map(|tree| Some((Arc::new(tree), lost)))
         .map_err(&failed)
 }
@@ -285,7 +301,7 @@ fn mounts_of(id: &str, pid: u32) -> Option<OwnedFd> {
 }
 
 /// Returns the shared tree of a stopped container, and mounts it for the first reader.
-fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<MountTree>, Failure> {
+fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<Tree>, Failure> {
     let mut shared = container.opened_files.lock();
     if let Some(tree) = shared.upgrade() {
         return Ok(tree);
@@ -293,7 +309,7 @@ fn stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Arc<MountTr
     let tree = Arc::new(mount_stopped(inner, container)?);
     if container.phase() == Phase::Created {
         // The start tries again and reports the error. The other files are accessible nevertheless.
-        let _ = make_working_directory(inner, container, tree.root());
+        let _ = make_working_directory(inner, container, tree.mounts.root());
     }
     *shared = Arc::downgrade(&tree);
     Ok(tree)
@@ -338,7 +354,7 @@ fn open_source(path: &Path) -> std::io::Result<OwnedFd> {
     )?)
 }
 
-fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<MountTree, Failure> {
+fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Tree, Failure> {
     let failed = failed(container);
     let mount = inner.snapshots.describe(&container.id)?;
     let root = match inner.snapshots.open_described(&mount).map_err(&failed)? {
@@ -384,7 +400,11 @@ fn mount_stopped(inner: &Arc<Inner>, container: &Arc<Container>) -> Result<Mount
         }
     }
 
-    MountTree::build(root, &mount.target, parts, mapped_root(inner, container)).map_err(&failed)
+    let mounts = MountTree::build(root, &mount.target, parts, mapped_root(inner, container));
+    Ok(Tree {
+        mounts: mounts.map_err(&failed)?,
+        _leases: std::mem::take(&mut volumes.leases),
+    })
 }
 
 /// Opens the mount of an image, or of the folder `subpath` in it.
@@ -411,6 +431,7 @@ struct Volumes<'a> {
     inner: &'a Arc<Inner>,
     user: String,
     mounted: Vec<String>,
+    leases: Vec<Lease>,
 }
 
 /// Next number in the names under which readers mount volumes. Unique names keep concurrent readers
@@ -423,6 +444,7 @@ impl<'a> Volumes<'a> {
             inner,
             user: String::new(),
             mounted: Vec::new(),
+            leases: Vec::new(),
         }
     }
 
@@ -431,7 +453,10 @@ impl<'a> Volumes<'a> {
             self.user = format!("{id} files {}", NEXT_USER.fetch_add(1, Ordering::Relaxed));
         }
         let path = self.inner.volumes.mount(&record.volume, &self.user)?;
-        self.mounted.push(record.volume.clone());
+        match self.inner.volumes.lease(&record.volume, &self.user) {
+            Some(lease) => self.leases.push(lease),
+            None => self.mounted.push(record.volume.clone()),
+        }
         if !record.subpath.is_empty() {
             return self
                 .inner

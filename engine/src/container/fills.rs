@@ -2,8 +2,46 @@
 //! volume side by side.
 
 use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+use std::path::Path;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use shoal_proto::error::Failure;
+
+use super::record::MountRecord;
+use crate::engine::Inner;
+
+/// Copies the image's files into the volume that is mounted at `directory`, if the volume is empty. Blocks.
+pub(super) fn fill(
+    inner: &Inner,
+    id: &str,
+    mount: &MountRecord,
+    directory: &Path,
+    stage: Option<&Path>,
+) -> Result<(), Failure> {
+    let fill = |directory: &Path| {
+        let _turn = inner.fills.turn(&mount.volume);
+        let is_empty =
+            std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
+        match is_empty {
+            true => inner
+                .snapshots
+                .copy_up(id, Path::new(&mount.destination), directory, stage),
+            false => Ok(()),
+        }
+    };
+    match &*mount.subpath {
+        "" => fill(directory),
+        // The start reports a missing subpath. The handle keeps links from leading out of the volume.
+        subpath => match inner
+            .volumes
+            .open_subpath(&mount.volume, Path::new(subpath))
+        {
+            Ok(handle) => fill(&shoal_engine_sys::fs::handle_path(handle.as_fd())),
+            Err(_) => Ok(()),
+        },
+    }
+}
 
 /// The volumes that are being filled.
 #[derive(Debug, Default)]
@@ -13,7 +51,7 @@ pub(crate) struct Fills {
 }
 
 /// The right to fill a volume, which lasts until this value is dropped.
-pub(super) struct Turn<'a> {
+struct Turn<'a> {
     fills: &'a Fills,
     volume: &'a str,
 }
@@ -24,7 +62,7 @@ impl Fills {
     }
 
     /// Waits until nobody else fills the volume. Blocks the calling thread.
-    pub(super) fn turn<'a>(&'a self, volume: &'a str) -> Turn<'a> {
+    fn turn<'a>(&'a self, volume: &'a str) -> Turn<'a> {
         let is_taken = |busy: &mut BTreeSet<String>| !busy.insert(volume.to_owned());
         self.ended.wait_while(&mut self.busy(), is_taken);
         Turn {

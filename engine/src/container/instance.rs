@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_engine_sys::mount_tree::MountTree;
 use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -74,7 +73,7 @@ pub(crate) struct Container {
     /// Held while an archive is unpacked. Two copies of the same files would get in each other's way.
     pub(crate) unpacking: Arc<tokio::sync::Mutex<()>>,
     /// Mounted files of a stopped container, shared by all operations that read them.
-    pub(crate) opened_files: Mutex<Weak<MountTree>>,
+    pub(crate) opened_files: Mutex<Weak<super::file_access::Tree>>,
     pub(crate) holds: Holds,
     /// Number of `oom` events since the container's start.
     pub(crate) oom_told: AtomicU64,

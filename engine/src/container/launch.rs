@@ -152,7 +152,7 @@ pub(crate) fn prepare_disk(
     for mount in super::mounts::uncovered(&record.mounts, &record.host_config) {
         let source = match mount.kind {
             MountKind::Volume => {
-                volume_source(inner, &record.id, mount).map_err(LaunchError::of_mount)?
+                volume_source(inner, &record, mount).map_err(LaunchError::of_mount)?
             }
             MountKind::Bind => bind_source(mount, inner.id_map(&record.host_config))
                 .map_err(LaunchError::of_mount)?,
@@ -241,8 +241,22 @@ pub(crate) fn vendor_devices(inner: &Inner, record: &Record) -> Result<cdi::Edit
     cdi::Registry::read(&cdi::folders(&inner.options.containers.cdi_folders)).edits(&names)
 }
 
-fn volume_source(inner: &Arc<Inner>, id: &str, mount: &MountRecord) -> Result<PathBuf, Failure> {
+fn volume_source(
+    inner: &Arc<Inner>,
+    record: &Record,
+    mount: &MountRecord,
+) -> Result<PathBuf, Failure> {
+    let id = record.id.as_str();
     let root = inner.volumes.mount(&mount.volume, id)?;
+    // An update creates a container while its predecessor on another node may still have the plugin's disk. So
+    // such a volume is filled at the first start, not at the creation.
+    if mount.is_of_plugin()
+        && !mount.no_copy
+        && record.state.phase == super::lifecycle::Phase::Created
+    {
+        super::fills::fill(inner, id, mount, &root, None)?;
+    }
+
     let attributes = [
         ("container", id.to_owned()),
         ("destination", mount.destination.clone()),
@@ -342,17 +356,14 @@ pub(crate) fn release_disk(inner: &Arc<Inner>, container: &Arc<Container>) {
         let record = container.record();
         super::mounts::uncovered(&record.mounts, &record.host_config)
             .filter(|mount| mount.kind == MountKind::Volume)
-            .map(|mount| mount.volume.clone())
+            .map(|mount| (mount.volume.clone(), mount.driver.clone()))
             .collect()
     };
 
-    for volume in volumes {
+    for (volume, driver) in volumes {
         match inner.volumes.unmount(&volume, &container.id) {
             Ok(()) => {
-                let attributes = [
-                    ("container", container.id.clone()),
-                    ("driver", "local".to_owned()),
-                ];
+                let attributes = [("container", container.id.clone()), ("driver", driver)];
                 let attributes = attributes
                     .into_iter()
                     .map(|(name, value)| (name.to_owned(), value))

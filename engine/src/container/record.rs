@@ -197,6 +197,11 @@ pub struct MountRecord {
 }
 
 impl MountRecord {
+    /// Returns whether a plugin provides the volume.
+    pub(crate) fn is_of_plugin(&self) -> bool {
+        !matches!(self.driver.as_str(), "" | crate::volume::LOCAL)
+    }
+
     /// Creates a writable mount without special options.
     pub fn new(kind: MountKind, source: impl Into<String>, destination: impl Into<String>) -> Self {
         Self {

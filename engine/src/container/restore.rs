@@ -438,7 +438,7 @@ fn claim_volumes(inner: &Arc<Inner>, container: &Arc<Container>) {
     for mount in super::mounts::uncovered(&record.mounts, &record.host_config)
         .filter(|mount| mount.kind == MountKind::Volume)
     {
-        if let Err(failure) = inner.volumes.mount(&mount.volume, &container.id) {
+        if let Err(failure) = inner.volumes.claim(&mount.volume, &container.id) {
             tracing::warn!(
                 container = %container.id, volume = mount.volume, error = failure.message,
                 "cannot mount the volume of a running container again"

@@ -29,6 +29,11 @@ impl Volumes {
             .map_err(|error| Failure::internal(&error))?
     }
 
+    /// Returns the names of all drivers: `local` and the installed plugins.
+    pub async fn drivers(&self) -> Result<Vec<String>, Failure> {
+        self.blocking(|inner| Ok(inner.volumes.drivers())).await
+    }
+
     /// Creates a volume. If a volume of this name exists, returns the existing volume unchanged.
     ///
     /// # Errors
@@ -52,7 +57,7 @@ impl Volumes {
             .await
     }
 
-    /// Returns all volumes with their disk usage and the number of containers that refer to them.
+    /// Returns the local volumes with their disk usage and the number of containers that refer to them.
     /// Slow, because the size of every file is read.
     pub async fn usage(&self) -> Result<Vec<Volume>, Failure> {
         self.blocking(|inner| Ok(inner.volumes.usage())).await
@@ -97,7 +102,7 @@ fn tell(inner: &Inner, action: &str, name: &str, driver: &str) {
 
 /// Creates a volume. Publishes an event if the volume is new. Blocks.
 pub(crate) fn create(inner: &Inner, request: VolumeCreate) -> Result<Volume, Failure> {
-    let existed = !request.name.is_empty() && inner.volumes.inspect(&request.name).is_ok();
+    let existed = inner.volumes.driver_of(&request.name).is_some();
     let volume = inner.volumes.create(request)?;
     if !existed {
         tell(inner, "create", &volume.name, &volume.driver);
@@ -107,10 +112,10 @@ pub(crate) fn create(inner: &Inner, request: VolumeCreate) -> Result<Volume, Fai
 
 /// Removes a volume and publishes an event. Blocks.
 pub(crate) fn remove(inner: &Inner, name: &str, force: bool) -> Result<(), Failure> {
-    let existed = inner.volumes.inspect(name).is_ok();
+    let driver = inner.volumes.locate(name)?;
     inner.volumes.remove(name, force)?;
-    if existed {
-        tell(inner, "destroy", name, "local");
+    if let Some(driver) = driver {
+        tell(inner, "destroy", name, &driver);
     }
     Ok(())
 }

@@ -44,6 +44,7 @@ fn open(host: &Path) -> VolumeStore {
         clock: Arc::new(clock),
         entropy: Entropy::from_seed(1),
         owner: (0, 0),
+        plugin_folders: Vec::new(),
     };
     VolumeStore::open(options).unwrap()
 }
@@ -168,8 +169,8 @@ fn wrong_requests_are_refused() {
         .unwrap_err();
     assert_eq!(
         error.message,
-        "error looking up volume plugin nfs: plugin \"nfs\" not found: the only driver is \
-         local, which also mounts NFS and CIFS with the options type, device and o"
+        "error looking up volume plugin nfs: plugin \"nfs\" not found: start it, or use \
+         the driver local, which also mounts NFS and CIFS"
     );
     assert!(fixture.names(&Filters::default()).is_empty());
 }

@@ -45,6 +45,14 @@ pub fn is_on_own_disk(driver: &str, options: &BTreeMap<String, String>) -> bool 
     matches!(driver, "" | "local") && kind.is_none_or(|kind| !NOT_ON_DISK.contains(&kind))
 }
 
+/// Returns whether a plugin can have this name, which is also the name of its socket.
+pub fn is_plugin_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}
+
 impl Mount {
     /// Returns whether the next task of the slot needs the same node to find the data of this mount.
     fn is_local_volume(&self) -> bool {
@@ -58,6 +66,12 @@ impl Mount {
 }
 
 impl ContainerSpec {
+    /// Returns the names of the plugins that the mounts need.
+    pub fn volume_plugins(&self) -> impl Iterator<Item = &str> {
+        let drivers = self.mounts.iter().map(|mount| mount.volume_driver.as_str());
+        drivers.filter(|driver| !matches!(*driver, "" | "local"))
+    }
+
     /// Returns the mounts of writable named volumes on the node's own disk.
     pub fn local_volumes(&self) -> impl Iterator<Item = &Mount> {
         self.mounts.iter().filter(|mount| mount.is_local_volume())
