@@ -72,6 +72,8 @@ flaws! {
     HastyDown,
     /// The scheduler ignores where the volumes of a slot are (moby#25446).
     ForgottenVolumes,
+    /// Completed tasks of jobs run again after a change of the leader (moby#53632).
+    ForgottenCompletions,
     /// A drain stops all tasks of its node at once (moby#34139).
     HastyDrain,
 }

@@ -15,13 +15,14 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::restart::has_ended_by_itself;
 use crate::slot::{began, is_finished, newest};
+use crate::store::Store;
 use crate::update;
 
 /// Time for which the last task of a slot stays after its start, however short the history is.
 const READING: Duration = Duration::from_secs(3);
 
 /// Returns whether the task is to be stopped and either has terminated or never reached a node.
-fn is_over(task: &Task) -> bool {
+pub(crate) fn is_over(task: &Task) -> bool {
     task.desired_state > TaskState::Running
         && (task.status.state.is_terminal() || task.status.state < TaskState::Assigned)
 }
@@ -32,7 +33,15 @@ fn end_of_reading(task: &Task) -> Option<Timestamp> {
     has_log.then(|| began(task).after(READING))
 }
 
-fn delete(draft: &mut Draft<'_>, task: &Task) {
+/// Returns the number of tasks that a slot keeps.
+pub(crate) fn history_limit(store: &Store) -> u64 {
+    store.cluster().map_or_else(
+        || ClusterSpec::default().task_history_limit,
+        |cluster| cluster.spec.task_history_limit,
+    )
+}
+
+pub(crate) fn delete(draft: &mut Draft<'_>, task: &Task) {
     draft.push(Change::delete(ObjectKey::Task(task.id)));
 }
 
@@ -45,10 +54,7 @@ pub(crate) fn reap_slot(
     key: SlotKey,
     slot: &[Arc<Task>],
 ) {
-    let limit = draft.store.cluster().map_or_else(
-        || ClusterSpec::default().task_history_limit,
-        |cluster| cluster.spec.task_history_limit,
-    );
+    let limit = history_limit(&draft.store);
     let node_is_gone = key
         .slot
         .node()

@@ -4,6 +4,7 @@
 mod attachment;
 mod global;
 mod hosts;
+mod job;
 mod network;
 mod node;
 mod placement;

@@ -4,6 +4,7 @@
 //! without faults has reached the state that its users want.
 
 mod containers;
+mod jobs;
 mod memory;
 mod replicas;
 mod settled;
@@ -41,6 +42,7 @@ pub(crate) struct Checks {
     /// By the version of the last recovery, because each recovery starts a history of its own.
     replicas: BTreeMap<u64, replicas::Replicas>,
     volumes: BTreeMap<u64, volumes::Volumes>,
+    jobs: BTreeMap<u64, jobs::Jobs>,
 }
 
 impl Checks {
@@ -61,6 +63,7 @@ impl Checks {
             slots::check(store)?;
             unique::check(store)?;
             self.volumes.entry(recovery).or_default().check(store)?;
+            self.jobs.entry(recovery).or_default().check(store)?;
             memory::check(store)?;
         }
 

@@ -1,5 +1,7 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
+mod jobs;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,6 +106,9 @@ impl Workload {
         for _ in 0..2 {
             self.create_service(manager, &mut random).await;
         }
+        // A cluster that begins at an older level refuses the job.
+        let request = jobs::request(&manager.local(), &mut random);
+        let _ = manager.control(request).await;
         Ok(())
     }
 
@@ -131,7 +136,7 @@ impl Workload {
     }
 
     async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
-        match random.random_range(0..22) {
+        match random.random_range(0..23) {
             0..7 => {
                 let _ = self.read(manager).await;
             }
@@ -141,6 +146,10 @@ impl Workload {
             16 => self.create_service(manager, random).await,
             17..20 => self.change_service(manager, random).await,
             20 => self.remove_service(manager, random).await,
+            22 => {
+                let request = jobs::request(&manager.local(), random);
+                let _ = manager.control(request).await;
+            }
             _ => self.change_node(manager, random).await,
         }
     }
@@ -309,6 +318,13 @@ impl Workload {
         }
 
         for service in store.services().filter(|one| !one.pending_delete) {
+            if service.spec.mode.is_job() {
+                if let Some(request) = jobs::pacify(&store, service) {
+                    manager.control(request).await?;
+                }
+                continue;
+            }
+
             // A paused update may have left tasks with an image that does not work.
             let is_paused = service.update_status.as_ref().is_some_and(|status| {
                 matches!(

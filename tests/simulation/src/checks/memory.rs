@@ -59,7 +59,8 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
     for service in store.services() {
         let slots = match service.spec.mode {
             ServiceMode::Replicated { replicas } => replicas,
-            ServiceMode::Global => store.nodes().len() as u64,
+            ServiceMode::ReplicatedJob { completions, .. } => completions,
+            ServiceMode::Global | ServiceMode::GlobalJob => store.nodes().len() as u64,
         };
         let previous = match service.previous_spec.as_deref().map(|spec| spec.mode) {
             Some(ServiceMode::Replicated { replicas }) => replicas,

@@ -14,6 +14,7 @@ use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
+use super::jobs;
 use crate::containers::Containers;
 
 /// A host that belongs to the cluster.
@@ -68,6 +69,10 @@ fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result
     let wanted = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => nodes.len() as u64,
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
+            let alive = Vec::from_iter(nodes.iter().map(|one| one.node));
+            return jobs::check_ended(store, service, &alive);
+        }
     };
     let tasks = || {
         store

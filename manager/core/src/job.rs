@@ -1,0 +1,70 @@
+//! Jobs: services whose tasks run until each slot has completed once.
+//!
+//! ## Design notes
+//! Each run takes a new `spec_version` of the service. So a task needs no field for its run, and the store refuses a
+//! task that was planned for an earlier run. Agents see ordinary tasks, whatever their release.
+//!
+//! The state of a slot follows from its tasks alone. The history always keeps the task that decides this state, so
+//! a new leader neither repeats a completed slot nor forgets the attempts of a failing one.
+//!
+//! A task on a node that is down may complete there. It stays wanted until its replacement has a node. If its own
+//! node returns first, the task's result counts, and the replacement never starts.
+
+mod attempts;
+mod calendar;
+mod history;
+mod progress;
+mod run;
+mod schedule;
+mod spec;
+mod tasks;
+
+use std::sync::Arc;
+
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::Service;
+
+pub use self::progress::Progress;
+pub(crate) use self::run::{accept_spec, run_now};
+pub(crate) use self::spec::validate;
+use crate::draft::Draft;
+use crate::plan::Due;
+use crate::store::Store;
+
+/// Returns the service if this planner is in charge of it. A removed job ends like any other service.
+pub(crate) fn find(store: &Store, id: ServiceId) -> Option<&Arc<Service>> {
+    store
+        .service(id)
+        .filter(|service| service.spec.mode.is_job() && !service.pending_delete)
+}
+
+/// Checks the run and the schedule of a job.
+pub(crate) fn reconcile(draft: &mut Draft<'_>, stored: &Service) {
+    let mut service = stored.clone();
+    let mut progress = review(draft, &mut service);
+
+    match schedule::advance(&mut service, draft.now) {
+        Ok(Some(next)) => draft.wake(Due::Service(service.id), next),
+        Ok(None) => {}
+        Err(failure) => draft.wait(Some(service.id), None, failure.message),
+    }
+    if service.spec_version != stored.spec_version {
+        progress = review(draft, &mut service);
+    }
+
+    // One change stores both a time that has come and its run, so no change of the leader can separate them.
+    if service.job != stored.job {
+        draft.put_service(service.clone());
+    }
+
+    tasks::fill(draft, &service, &progress);
+    history::trim(draft, &service);
+}
+
+/// Stops and starts the existing tasks, and notes the resulting state of the run in `service`.
+fn review(draft: &mut Draft<'_>, service: &mut Service) -> Progress {
+    tasks::tend(draft, service);
+    let progress = Progress::of(&draft.store, service);
+    run::note(service, &progress, draft.now);
+    progress
+}

@@ -1,0 +1,65 @@
+//! Validates the settings of jobs.
+
+use shoal_proto::error::Failure;
+use shoal_proto::extension::SCHEDULE;
+use shoal_proto::level::Feature;
+use shoal_proto::spec::{ServiceMode, ServiceSpec};
+use shoal_proto::time::Timestamp;
+
+use super::calendar::Calendar;
+use crate::store::Store;
+
+/// Largest number of slots. The store keeps a task for each, and each check of the job reads them all.
+const MAX_COMPLETIONS: u64 = 100_000;
+
+pub(crate) fn validate(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    if spec.mode.is_job() {
+        job(spec, store)
+    } else if spec.schedule.is_default() {
+        Ok(())
+    } else {
+        Err(Failure::invalid(format!(
+            "{SCHEDULE} and its rules need a job: use the mode replicated-job or global-job"
+        )))
+    }
+}
+
+fn job(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    if !store.allows(Feature::Jobs) {
+        return Err(Failure::invalid(
+            "jobs are available only after all managers are upgraded",
+        ));
+    }
+    if spec.update.is_some() {
+        return Err(Failure::invalid(
+            "jobs may not have an update config: remove the update settings",
+        ));
+    }
+    if let ServiceMode::ReplicatedJob {
+        completions,
+        max_concurrent,
+    } = spec.mode
+    {
+        if completions > MAX_COMPLETIONS {
+            return Err(Failure::invalid(format!(
+                "TotalCompletions (--replicas) must be at most {MAX_COMPLETIONS}, not {completions}"
+            )));
+        }
+        // A stack file with `replicas: 0` sets both numbers to 0.
+        if max_concurrent == 0 && completions > 0 {
+            return Err(Failure::invalid(
+                "MaxConcurrent (--max-concurrent) must be at least 1",
+            ));
+        }
+    }
+
+    // An expression names no year, so one that has ever matched will match again.
+    if Calendar::of(&spec.schedule)?
+        .is_some_and(|calendar| calendar.after(Timestamp::ZERO).is_none())
+    {
+        return Err(Failure::invalid(format!(
+            "{SCHEDULE} names a day that does not exist"
+        )));
+    }
+    Ok(())
+}
