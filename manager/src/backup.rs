@@ -33,6 +33,7 @@ use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 use zeroize::Zeroizing;
 
+use crate::autolock;
 use crate::backup::pipe::{PipeReader, pipe};
 use crate::backup::sealed::{Opening, Sealing};
 use crate::ca::{Authority, CaError, Grant, Request};
@@ -181,6 +182,11 @@ impl Backup {
     /// Returns the images that a restore needs, and that are in no registry.
     pub fn needed_images(&self) -> Vec<NeededImage> {
         images::needed(&self.store)
+    }
+
+    /// Returns the cluster's unlock key as a passphrase; `None` without autolock.
+    pub fn unlock_key(&self) -> Option<Passphrase> {
+        autolock::key_of(&self.store).map(|key| Passphrase::new(key.as_str().to_owned()))
     }
 
     /// Returns the UDP port of the cluster's overlay networks.

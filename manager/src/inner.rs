@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use crate::autolock::LockState;
 use crate::ca::AuthorityCache;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
@@ -37,7 +38,6 @@ use crate::peers::{Lane, PeerClient, Peers};
 use crate::raft::database::{OpenDatabase, open_file};
 use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
-use crate::seal::KeyEncryption;
 use crate::spread::Spread;
 use crate::tags::LocalTags;
 
@@ -60,8 +60,6 @@ pub struct ManagerOptions {
     pub entropy: Entropy,
     /// Time limits of the raft group.
     pub timing: Timing,
-    /// Source of the key that encrypts the data keys.
-    pub key_encryption: KeyEncryption,
     /// Opens the database file of the log.
     pub open_database: OpenDatabase,
     /// Knows new credentials for private images.
@@ -86,15 +84,13 @@ impl std::fmt::Debug for ManagerOptions {
 }
 
 impl ManagerOptions {
-    /// Creates options with default settings: the key file beside the certificates, default timing,
-    /// and randomness from the system.
+    /// Creates options with default timing and randomness from the system.
     pub fn new(
         data_dir: PathBuf,
         identity: Arc<NodeIdentity>,
         advertise_addr: SocketAddr,
         listen_addr: SocketAddr,
     ) -> Self {
-        let key_encryption = KeyEncryption::File(data_dir.join("certificates/raft-kek"));
         let clock = Arc::clone(identity.clock());
         Self {
             data_dir,
@@ -105,7 +101,6 @@ impl ManagerOptions {
             clock,
             entropy: Entropy::from_system(),
             timing: Timing::default(),
-            key_encryption,
             open_database: open_file(),
             logins: None,
             tags: None,
@@ -136,6 +131,7 @@ pub(crate) struct Inner {
     pub(crate) copies: Copies,
     pub(crate) stop: CancellationToken,
     pub(crate) health: watch::Sender<Health>,
+    pub(crate) lock_state: watch::Sender<LockState>,
     /// The reason why this manager is no member of its cluster any more; see `revive::fence`.
     pub(crate) retired: watch::Sender<Option<String>>,
     /// See [`crate::ManagerHandle::set_session_managers`].
@@ -164,6 +160,7 @@ impl Inner {
             copies: Copies::default(),
             stop: CancellationToken::new(),
             health: watch::Sender::new(Health::default()),
+            lock_state: watch::Sender::default(),
             retired: watch::Sender::new(None),
             session_managers: watch::Sender::default(),
             last_time: Mutex::new(Timestamp::ZERO),

@@ -10,6 +10,7 @@
 //! this crate; they connect to the cluster port.
 
 mod announce;
+mod autolock;
 pub mod backup;
 pub mod ca;
 mod confirm;

@@ -10,8 +10,10 @@ use shoal_kit::blocking;
 use shoal_kit::call_format::{CallFormat, FormatLayer};
 use shoal_kit::reason::describe;
 use shoal_kit::tls::{self, DialOptions, Listener, ListenerOptions};
+use shoal_kit::unlock_key::UnlockKey;
+use shoal_manager_core::autolock::next_key;
 use shoal_manager_core::change::Change;
-use shoal_manager_core::control::{initial_networks, refuse_autolock};
+use shoal_manager_core::control::initial_networks;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::object::{Cluster, ManagerMember, Node, RootCa};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, NodeSpec};
@@ -36,7 +38,7 @@ use crate::raft::database;
 use crate::raft::node::{RaftNode, RaftOptions};
 use crate::raft::types::{BatchBody, Outcome, RaftMember};
 use crate::revive::{dropped, fence};
-use crate::seal::{KEY_FILE, KeyEncryption, Keyring, LOST_FILE};
+use crate::seal::{KEY_FILE, Keyring, LOST_FILE, PLAIN_KEY};
 
 /// Time limit for joining the raft group. Getting a vote afterwards has a separate limit of the
 /// same length.
@@ -75,7 +77,10 @@ impl Manager {
     /// Creates a new cluster with this node as its first manager. Fails if the node is already a
     /// manager, the port cannot be bound, or the disk fails.
     pub async fn bootstrap(options: ManagerOptions, spec: BootstrapSpec) -> Result<Self, Failure> {
-        refuse_autolock(&spec.cluster)?;
+        let mut ids = options.entropy.clone();
+        let unlock_key = next_key("", &spec.cluster, false, options.level, &mut ids)?;
+        options.relock(UnlockKey::new(&unlock_key)).await?;
+
         let raft_id = (options.entropy.next_u64() >> 1).max(1);
         let manager = Self::launch(options, raft_id, true).await?;
         let inner = Arc::clone(&manager.handle.inner);
@@ -88,7 +93,7 @@ impl Manager {
             };
             inner.raft.initialize(member).await?;
             let term = inner.wait_leading(Duration::from_secs(10)).await?;
-            inner.write_first_objects(spec, term).await
+            inner.write_first_objects(spec, unlock_key, term).await
         };
         match made.await {
             Ok(()) => Ok(manager),
@@ -141,10 +146,11 @@ impl Manager {
         let directory = options.raft_dir();
         let member = MemberFile::load(&directory).map_err(|error| internal(&error))?;
         let has = |name: &str| directory.join(name).exists();
-        let missing = match (member, &options.key_encryption) {
+        let plain_key = options.data_dir.join(PLAIN_KEY);
+        let missing = match (member, options.unlock_key()) {
             (None, _) if has("log") => directory.join(MemberFile::NAME),
             (Some(_), _) if has("log") && !has(KEY_FILE) => directory.join(KEY_FILE),
-            (Some(_), KeyEncryption::File(path)) if has("log") && !path.exists() => path.clone(),
+            (Some(_), None) if has("log") && !plain_key.exists() => plain_key,
             (member, _) => return Ok(member.is_some()),
         };
         Err(Failure::conflict(format!(
@@ -168,6 +174,7 @@ impl Manager {
         // Files of a former membership must not be mixed with the new ones. The cluster does not need
         // them any more: its leader has just accepted this node with the approval of a majority.
         remove_raft_files(&options)?;
+        options.relock(UnlockKey::new(&answer.unlock_key)).await?;
         let manager = Self::launch(options, answer.raft_id, true).await?;
         let running = manager.handle.inner.raft.wait_running().await;
         match running {
@@ -197,8 +204,7 @@ impl Manager {
         let directory = options.raft_dir();
         let file_directory = directory.clone();
         let open = Arc::clone(&options.open_database);
-        let kek = options.key_encryption.clone();
-        let entropy = options.entropy.clone();
+        let key_files = options.key_files();
         let member = MemberFile {
             raft_id,
             node_id: options.identity.node_id(),
@@ -227,7 +233,7 @@ impl Manager {
             }
 
             let keyring =
-                Keyring::open(&file_directory, &kek, entropy).map_err(|error| internal(&error))?;
+                Keyring::open(&file_directory, &key_files).map_err(|error| internal(&error))?;
             if fresh {
                 database::create(&file_directory, &open).map_err(|error| internal(&error))?;
             }
@@ -352,6 +358,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     tasks.spawn(Arc::clone(inner).run_announcements());
     tasks.spawn(Arc::clone(inner).run_copies());
     tasks.spawn(Arc::clone(inner).run_own_certificate());
+    tasks.spawn(Arc::clone(inner).run_autolock());
     tasks.spawn(sweep::run(Arc::clone(inner)));
     tasks.spawn(fence::run(Arc::clone(inner)));
     tasks.spawn(dropped::run(Arc::clone(inner)));
@@ -498,7 +505,12 @@ impl Inner {
     }
 
     /// Creates the cluster object, the first node and the initial networks in a single raft entry.
-    async fn write_first_objects(&self, spec: BootstrapSpec, term: u64) -> Result<(), Failure> {
+    async fn write_first_objects(
+        &self,
+        spec: BootstrapSpec,
+        unlock_key: String,
+        term: u64,
+    ) -> Result<(), Failure> {
         let member = ManagerMember {
             raft_id: self.raft.id(),
             addr: self.advertise_addr(),
@@ -509,6 +521,7 @@ impl Inner {
             spec: spec.cluster,
             pools: spec.pools,
             root_ca: spec.root,
+            unlock_key,
             level: self.options.level,
             ..Cluster::default()
         };

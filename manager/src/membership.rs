@@ -373,10 +373,15 @@ impl Inner {
         };
 
         self.log_member(&member, "a manager joins the raft group");
+        let unlock_key = self
+            .store()
+            .cluster()
+            .map(|cluster| cluster.unlock_key.clone());
         Ok(JoinRaftResponse {
             raft_id,
             members: self.members_here(),
             level,
+            unlock_key: unlock_key.unwrap_or_default(),
         })
     }
 

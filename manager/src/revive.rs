@@ -37,6 +37,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::ManagerMember;
 use shoal_proto::time::Timestamp;
 
+use crate::autolock;
 use crate::backup::Backup;
 use crate::handle::ManagerHandle;
 use crate::inner::ManagerOptions;
@@ -142,6 +143,11 @@ async fn replace_group(
     present: Option<Store>,
 ) -> Result<(), Failure> {
     options.adopt_level(state.store.level()).await?;
+    // A new manager is locked before its disk gets any state.
+    if !options.raft_dir().exists() && options.unlock_key().is_none() {
+        options.relock(autolock::key_of(&state.store)).await?;
+    }
+
     let present = present.unwrap_or_default();
     let options = options.clone();
     let writing =
@@ -239,11 +245,7 @@ fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
 }
 
 fn open_keyring(options: &ManagerOptions) -> Result<Arc<Keyring>, Failure> {
-    let keyring = Keyring::open(
-        &options.raft_dir(),
-        &options.key_encryption,
-        options.entropy.clone(),
-    );
+    let keyring = Keyring::open(&options.raft_dir(), &options.key_files());
     keyring.map(Arc::new).map_err(|error| internal(&error))
 }
 
@@ -277,12 +279,16 @@ fn write_group(
     if present.cluster().is_some_and(|one| one.recovery.is_some()) {
         version = version.max(recovery::next_version(present, now));
     }
-    let changes = recovery::plan(&state.store, &survivor, version, now).ok_or_else(|| {
+    let mut changes = recovery::plan(&state.store, &survivor, version, now).ok_or_else(|| {
         Failure::unavailable(
             "this manager has no data of the cluster yet: recover the cluster on another manager, or \
              from a backup",
         )
     })?;
+    // A backup must neither turn autolock off, nor bring back a key that was rotated since.
+    if let Some(key) = options.unlock_key().filter(|_| replaces.is_some()) {
+        autolock::keep_key(&mut changes, &key);
+    }
     state.store.apply(version, now, &changes)?;
 
     // Terms begin again, too, because no member of the old group belongs to the new one.
@@ -338,7 +344,7 @@ fn write_files(
         .mode(0o700)
         .create(directory)
         .map_err(|error| internal(&error))?;
-    let keyring = Keyring::open(directory, &options.key_encryption, options.entropy.clone());
+    let keyring = Keyring::open(directory, &options.key_files());
     let keyring = Arc::new(keyring.map_err(|error| internal(&error))?);
     let folder = SnapshotFolder::open(&directory.join("snapshots"), keyring, 0);
     let folder = folder.map_err(|error| internal(&error))?;

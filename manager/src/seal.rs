@@ -2,26 +2,33 @@
 //! key-encryption key encrypts the data key.
 //!
 //! ## Design notes
-//! The data key (DEK) never changes. It is stored in the file `keys`, encrypted with the
-//! key-encryption key (KEK). The KEK is the content of a file beside the node's certificates or,
-//! with autolock, the cluster's unlock key. Switching between these two KEKs changes only the file
-//! `keys`.
+//! The data keys are stored in the file `keys`, encrypted with the key-encryption key ([`key_file`]).
+//! That key is the content of another file or, with autolock, comes from the cluster's unlock key. So a
+//! change of the unlock key rewrites only a few small files ([`relock`]).
+//!
+//! An old unlock key and an old copy of `keys` reveal the data keys of that time. So the manager adds a
+//! data key before it writes the first record that contains a new unlock key. Older records keep their keys.
 //!
 //! A record has the form `key id (4) | nonce (24) | ciphertext and tag`. Its location (table,
 //! index, term) is part of the associated data, so a record cannot be moved to another location.
 
+mod key_file;
+mod relock;
+
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+use parking_lot::{Mutex, RwLock};
 use shoal_kit::entropy::Entropy;
-use shoal_kit::identity::{IdentityError, write_private};
-use shoal_proto::codec;
-use zeroize::Zeroizing;
+use shoal_kit::identity::IdentityError;
+use shoal_kit::unlock_key::UnlockKey;
+
+use key_file::{DataKey, add_key};
+pub(crate) use key_file::{KeyFiles, PLAIN_KEY};
+pub use relock::KEPT;
 
 /// Name of the file with the encrypted data keys.
 pub(crate) const KEY_FILE: &str = "keys";
@@ -38,12 +45,20 @@ pub enum SealError {
         /// Description of the record.
         what: &'static str,
     },
-    /// The data key is encrypted with the cluster's unlock key, but no unlock key was given.
-    #[error("this manager is locked: unlock it with the cluster's unlock key")]
-    Locked,
+    /// None of the manager's unlock keys opens the file.
+    #[error("{} is damaged or needs another unlock key: {LOST_FILE}", .0.display())]
+    Locked(PathBuf),
     #[error("cannot read {}", path.display())]
     Read {
-        path: std::path::PathBuf,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("{} is missing: {LOST_FILE}", .0.display())]
+    Missing(PathBuf),
+    #[error("cannot remove {}", path.display())]
+    Remove {
+        path: PathBuf,
         #[source]
         source: io::Error,
     },
@@ -54,42 +69,21 @@ pub enum SealError {
     Damaged { files: String },
 }
 
-/// Source of the key-encryption key.
-#[derive(Clone)]
-pub enum KeyEncryption {
-    /// A file with 32 random bytes and mode 0600, created if it is missing.
-    File(std::path::PathBuf),
-    /// The cluster's unlock key, which only the operators have.
-    UnlockKey(Zeroizing<String>),
-}
-
-impl fmt::Debug for KeyEncryption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => f.debug_tuple("File").field(path).finish(),
-            Self::UnlockKey(_) => f.write_str("UnlockKey"),
-        }
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct KeyFile {
-    /// Kind of the key-encryption key: `file` or `unlock-key`.
-    kek: String,
-    keys: Vec<(u32, Vec<u8>)>,
-}
-
 /// The data keys of this manager.
 pub struct Keyring {
-    current: u32,
-    ciphers: Vec<(u32, XChaCha20Poly1305)>,
+    /// Keys by ascending id. The last one encrypts new records.
+    keys: RwLock<Vec<DataKey>>,
+    /// The manager's key files, and the directory of this keyring; `None` if the keys are not stored.
+    home: Option<(KeyFiles, PathBuf)>,
+    /// The unlock key for which the last data key was added.
+    prepared_for: Mutex<Option<UnlockKey>>,
     entropy: Entropy,
 }
 
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keyring")
-            .field("current", &self.current)
+            .field("current", &self.current_id())
             .finish_non_exhaustive()
     }
 }
@@ -97,106 +91,77 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     /// Creates a keyring with one new key that is not stored. For tests.
     pub fn ephemeral(entropy: Entropy) -> Self {
-        let mut key = Zeroizing::new([0; 32]);
-        entropy.fill(key.as_mut());
+        let mut keys = Vec::new();
+        add_key(&mut keys, &entropy);
         Self {
-            current: 1,
-            ciphers: vec![(1, XChaCha20Poly1305::new(&(*key).into()))],
+            keys: RwLock::new(keys),
+            home: None,
+            prepared_for: Mutex::default(),
             entropy,
         }
     }
 
     /// Reads the data keys in `directory`, or creates the first one. Fails if the keys are
     /// encrypted with another key-encryption key.
-    pub fn open(
-        directory: &Path,
-        kek: &KeyEncryption,
-        entropy: Entropy,
-    ) -> Result<Self, SealError> {
-        let path = directory.join(KEY_FILE);
-        match std::fs::read(&path) {
-            Ok(bytes) => {
-                let damaged = |files| SealError::Damaged { files };
-                let file =
-                    codec::decode(&bytes).map_err(|_| damaged(path.display().to_string()))?;
-                Self::unseal(&file, kek, entropy).map_err(|error| match (error, kek) {
-                    (SealError::Forged { .. }, KeyEncryption::File(other)) => {
-                        damaged(format!("{} or {}", other.display(), path.display()))
-                    }
-                    (error, _) => error,
-                })
+    pub(crate) fn open(directory: &Path, files: &KeyFiles) -> Result<Self, SealError> {
+        let storage = files.identity.storage();
+        let unlock_key = storage.unlock_key();
+        let keys = match key_file::read(directory, &files.known_keys(&storage)?)? {
+            Some(stored) => stored.keys,
+            None => {
+                let mut keys = Vec::new();
+                add_key(&mut keys, &files.entropy);
+                key_file::write(directory, &keys, unlock_key.as_ref(), &files.entropy)?;
+                keys
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let (cipher, kind) = key_encryption(kek, true, &entropy)?;
-                let mut key = Zeroizing::new([0; 32]);
-                entropy.fill(key.as_mut());
-                let sealed = seal(&cipher, 0, key.as_ref(), b"dek 1", &entropy)?;
-                let file = KeyFile {
-                    kek: kind.to_owned(),
-                    keys: vec![(1, sealed)],
-                };
-                write_private(&path, &codec::encode(&file)).map_err(SealError::Write)?;
-                Self::unseal(&file, kek, entropy)
-            }
-            Err(source) => Err(SealError::Read { path, source }),
-        }
-    }
-
-    fn unseal(file: &KeyFile, kek: &KeyEncryption, entropy: Entropy) -> Result<Self, SealError> {
-        let kind = match kek {
-            KeyEncryption::File(_) => "file",
-            KeyEncryption::UnlockKey(_) => "unlock-key",
         };
-        if kind != file.kek {
-            return Err(SealError::Locked);
-        }
-
-        let (cipher, _) = key_encryption(kek, false, &entropy)?;
-
-        let mut ciphers = Vec::new();
-        for (id, sealed) in &file.keys {
-            let (_, opened) = open(
-                &cipher,
-                sealed,
-                format!("dek {id}").as_bytes(),
-                "the data key",
-            )?;
-            let key = Zeroizing::new(opened);
-            let cipher =
-                XChaCha20Poly1305::new_from_slice(&key).map_err(|_| SealError::Forged {
-                    what: "the data key",
-                })?;
-            ciphers.push((*id, cipher));
-        }
-
-        let current = ciphers
-            .iter()
-            .map(|(id, _)| *id)
-            .max()
-            .ok_or(SealError::Forged {
-                what: "the key file",
-            })?;
         Ok(Self {
-            current,
-            ciphers,
-            entropy,
+            keys: RwLock::new(keys),
+            home: Some((files.clone(), directory.to_owned())),
+            prepared_for: Mutex::new(unlock_key),
+            entropy: files.entropy.clone(),
         })
     }
 
-    fn cipher(&self, id: u32) -> Option<&XChaCha20Poly1305> {
-        self.ciphers
-            .iter()
-            .find(|(known, _)| *known == id)
-            .map(|(_, cipher)| cipher)
+    /// Adds a data key if the next record contains an unlock key that is new to this manager.
+    pub(crate) fn prepare_for(&self, unlock_key: &str) -> Result<(), SealError> {
+        let Some((files, directory)) = &self.home else {
+            return Ok(());
+        };
+        let next = UnlockKey::new(unlock_key);
+        let mut prepared_for = self.prepared_for.lock();
+        if next.is_none() || next == *prepared_for {
+            return Ok(());
+        }
+
+        let storage = files.identity.storage();
+        let mut keys = key_file::read_existing(directory, &files.known_keys(&storage)?)?.keys;
+        add_key(&mut keys, &self.entropy);
+        key_file::write(
+            directory,
+            &keys,
+            storage.unlock_key().as_ref(),
+            &self.entropy,
+        )?;
+        *self.keys.write() = keys;
+        *prepared_for = next;
+        Ok(())
+    }
+
+    fn cipher(&self, id: u32) -> Option<XChaCha20Poly1305> {
+        let keys = self.keys.read();
+        let key = keys.iter().rfind(|key| key.id == id)?;
+        XChaCha20Poly1305::new_from_slice(&key.bytes).ok()
     }
 
     /// Encrypts a record for the location `place`. Fails if the record is longer than the cipher
     /// allows (256 GiB).
     pub fn seal(&self, plaintext: &[u8], place: &[u8]) -> Result<Vec<u8>, SealError> {
-        let cipher = self.cipher(self.current).ok_or(SealError::Forged {
+        let id = self.current_id();
+        let cipher = self.cipher(id).ok_or(SealError::Forged {
             what: "the key ring",
         })?;
-        seal(cipher, self.current, plaintext, place, &self.entropy)
+        seal(&cipher, id, plaintext, place, &self.entropy)
     }
 
     /// Decrypts a record from the location `place`. `what` describes the record in errors.
@@ -211,12 +176,12 @@ impl Keyring {
             .map(|bytes| u32::from_be_bytes(*bytes))
             .ok_or(SealError::Forged { what })?;
         let cipher = self.cipher(id).ok_or(SealError::Forged { what })?;
-        open(cipher, sealed, place, what).map(|(_, plaintext)| plaintext)
+        open(&cipher, sealed, place, what)
     }
 
     /// Returns the id of the key for new records.
     pub(crate) fn current_id(&self) -> u32 {
-        self.current
+        self.keys.read().last().map_or(0, |key| key.id)
     }
 
     /// Encrypts one chunk of a stream with the given nonce; see `raft::snapshot_file`.
@@ -275,41 +240,6 @@ impl Keyring {
     }
 }
 
-fn key_encryption(
-    kek: &KeyEncryption,
-    create: bool,
-    entropy: &Entropy,
-) -> Result<(XChaCha20Poly1305, &'static str), SealError> {
-    match kek {
-        KeyEncryption::UnlockKey(text) => {
-            let digest = Zeroizing::new(<[u8; 32]>::from(Sha256::digest(text.as_bytes())));
-            Ok((XChaCha20Poly1305::new(&(*digest).into()), "unlock-key"))
-        }
-        KeyEncryption::File(path) => {
-            let bytes = match std::fs::read(path) {
-                Ok(bytes) => Zeroizing::new(bytes),
-                Err(error) if create && error.kind() == io::ErrorKind::NotFound => {
-                    let mut fresh = Zeroizing::new(vec![0; 32]);
-                    entropy.fill(&mut fresh);
-                    write_private(path, &fresh).map_err(SealError::Write)?;
-                    fresh
-                }
-                Err(source) => {
-                    return Err(SealError::Read {
-                        path: path.clone(),
-                        source,
-                    });
-                }
-            };
-            let cipher =
-                XChaCha20Poly1305::new_from_slice(&bytes).map_err(|_| SealError::Forged {
-                    what: "the key-encryption key",
-                })?;
-            Ok((cipher, "file"))
-        }
-    }
-}
-
 fn seal(
     cipher: &XChaCha20Poly1305,
     id: u32,
@@ -340,14 +270,13 @@ fn open(
     sealed: &[u8],
     place: &[u8],
     what: &'static str,
-) -> Result<(u32, Vec<u8>), SealError> {
+) -> Result<Vec<u8>, SealError> {
     let (header, ciphertext) = sealed
         .split_at_checked(HEADER)
         .ok_or(SealError::Forged { what })?;
-    let (id, nonce) = header.split_at(4);
-    let id = u32::from_be_bytes(id.try_into().map_err(|_| SealError::Forged { what })?);
+    let (_id, nonce) = header.split_at(4);
     let nonce: &[u8; 24] = nonce.try_into().map_err(|_| SealError::Forged { what })?;
-    let plaintext = cipher
+    cipher
         .decrypt(
             nonce.into(),
             Payload {
@@ -355,8 +284,7 @@ fn open(
                 aad: place,
             },
         )
-        .map_err(|_| SealError::Forged { what })?;
-    Ok((id, plaintext))
+        .map_err(|_| SealError::Forged { what })
 }
 
 #[cfg(test)]
@@ -398,27 +326,5 @@ mod tests {
                 "length {length}"
             );
         }
-    }
-
-    #[test]
-    fn the_key_survives_a_restart_and_needs_its_key_encryption_key() {
-        let directory = tempfile::tempdir().unwrap();
-        let kek = KeyEncryption::File(directory.path().join("kek"));
-        let entropy = Entropy::from_seed(3);
-        let sealed = Keyring::open(directory.path(), &kek, entropy.clone())
-            .unwrap()
-            .seal(b"p", b"x")
-            .unwrap();
-        let again = Keyring::open(directory.path(), &kek, entropy.clone()).unwrap();
-        assert_eq!(again.open_record(&sealed, b"x", "an entry").unwrap(), b"p");
-        let locked = KeyEncryption::UnlockKey(Zeroizing::new("SWMKEY-1-x".to_owned()));
-        assert!(matches!(
-            Keyring::open(directory.path(), &locked, entropy.clone()),
-            Err(SealError::Locked)
-        ));
-        let file = directory.path().join("kek");
-        std::fs::remove_file(&file).unwrap();
-        let missing = Keyring::open(directory.path(), &kek, entropy).unwrap_err();
-        assert!(matches!(missing, SealError::Read { path, .. } if path == file));
     }
 }

@@ -27,7 +27,6 @@ use shoal_proto::id::{
 };
 use shoal_proto::time::Timestamp;
 
-pub use cluster::refuse_autolock;
 pub use resource::initial_networks;
 
 pub use self::outage::Outage;

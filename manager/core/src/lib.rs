@@ -18,6 +18,7 @@
 //! The top-level modules import each other in one direction only; `tests/src/modules.rs` checks this.
 
 mod allocator;
+pub mod autolock;
 pub mod change;
 pub mod constraint;
 pub mod control;

@@ -24,6 +24,8 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_kit::blocking;
+use shoal_manager_core::change::{Change, Object};
+use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
 
@@ -177,6 +179,23 @@ impl Shared {
         self.keyring
             .seal(plaintext, place.as_bytes())
             .map_err(io::Error::other)
+    }
+
+    /// Encrypts an entry, with a new data key if the entry contains a new unlock key.
+    fn seal_entry(&self, entry: &Entry) -> io::Result<Vec<u8>> {
+        if let openraft::EntryPayload::Normal(batch) = &entry.payload {
+            for change in &batch.body().changes {
+                if let Change::Put {
+                    object: Object::Cluster(cluster),
+                    ..
+                } = change
+                {
+                    let prepared = self.keyring.prepare_for(&cluster.unlock_key);
+                    prepared.map_err(|error| io::Error::other(chain(&error)))?;
+                }
+            }
+        }
+        self.seal(&record::encode(entry), &entry_place(entry.log_id().index))
     }
 
     fn unseal<T: Stored>(&self, sealed: &[u8], place: &str) -> io::Result<T> {
@@ -487,7 +506,7 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
                 Command::Append { entries: new, .. } => {
                     for entry in new {
                         let index = entry.log_id().index;
-                        let sealed = shared.seal(&record::encode(entry), &entry_place(index))?;
+                        let sealed = shared.seal_entry(entry)?;
                         entries.insert(index, sealed.as_slice()).map_err(io_error)?;
                         appended_to = Some(index);
                     }

@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use shoal_proto::error::chain;
+
 use crate::raft::record;
 use crate::raft::types::SnapshotMeta;
 use crate::seal::Keyring;
@@ -448,6 +450,30 @@ impl SnapshotFolder {
     /// Starts to receive a snapshot. `unique` distinguishes transfers that run at the same time.
     pub fn receive(&self, unique: u64) -> io::Result<Incoming> {
         let path = self.directory.join(format!("incoming-{unique:016x}.tmp"));
+        self.receive_at(path)
+    }
+
+    /// Encrypts a received snapshot again if the unlock key in it needs a newer data key than the file has.
+    pub(crate) fn reseal(
+        &self,
+        received: SnapshotFile,
+        unlock_key: &str,
+    ) -> io::Result<SnapshotFile> {
+        let prepared = self.keyring.prepare_for(unlock_key);
+        prepared.map_err(|error| io::Error::other(chain(&error)))?;
+        let mut reader = received.reader()?;
+        if reader.key == self.keyring.current_id() {
+            return Ok(received);
+        }
+
+        let mut copy = self.receive_at(received.path.with_extension("resealed.tmp"))?;
+        while let Some(chunk) = reader.next_chunk()? {
+            copy.push(&chunk)?;
+        }
+        copy.finish()
+    }
+
+    fn receive_at(&self, path: PathBuf) -> io::Result<Incoming> {
         let writer = SealingWriter::begin(create_private(&path)?, Arc::clone(&self.keyring))?;
         Ok(Incoming {
             file: Temporary(path),

@@ -235,6 +235,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let meta = meta.clone();
         let (file, meta, mut state) = blocking::run(move || {
             let (_, state) = restore(&snapshot)?;
+            let unlock_key = state
+                .store
+                .cluster()
+                .map_or("", |cluster| cluster.unlock_key.as_str());
+            let snapshot = folder.reseal(snapshot, unlock_key)?;
             let file = folder.adopt(&snapshot, &meta)?;
             io::Result::Ok((file, meta, state))
         })

@@ -13,7 +13,6 @@ use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialOptions};
 use shoal_manager::ca::Founding;
-use shoal_manager::seal::KeyEncryption;
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_manager_core::store::Store;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
@@ -89,8 +88,6 @@ impl Member {
     /// Makes the next start use a copy of the files.
     pub(crate) fn use_files(&mut self, root: PathBuf) {
         self.options.data_dir = root.join("cluster");
-        self.options.key_encryption =
-            KeyEncryption::File(root.join("cluster/certificates/raft-kek"));
         self.root = root;
     }
 
@@ -111,11 +108,13 @@ impl Member {
     }
 
     pub(crate) async fn start(&mut self) {
-        // Reads the identity from disk, as the daemon does.
+        // Reads the identity from disk, as the daemon does. The operator gives the key that the manager had last.
+        let key = self.options.identity.storage().unlock_key();
         let directory = NodeIdentity::directory(&self.root);
-        let identity = NodeIdentity::load(&directory, clock())
-            .unwrap()
-            .expect("an identity");
+        let identity =
+            NodeIdentity::unlock(&directory, clock(), key.as_ref(), &self.options.entropy)
+                .unwrap()
+                .expect("an identity");
         self.options.identity = Arc::new(identity);
         // While the manager was stopped, a connection of another program may have taken its port.
         for _ in 0..100 {

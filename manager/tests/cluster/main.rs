@@ -12,6 +12,7 @@ mod absence;
 mod addresses;
 mod agents;
 mod attachments;
+mod autolock;
 mod certificates;
 mod disk;
 mod distance;

@@ -1,13 +1,14 @@
 //! Cluster settings and join tokens.
 
 use shoal_proto::control::ControlRequest;
-use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, NodeId, TaskId};
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, one};
+use crate::autolock;
 use crate::change::Change;
 use crate::store::Store;
 use crate::validate;
@@ -22,6 +23,7 @@ pub(super) fn update(
         spec,
         rotate_worker_token,
         rotate_manager_token,
+        rotate_unlock_key,
         ..
     } = request
     else {
@@ -32,7 +34,6 @@ pub(super) fn update(
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
-    refuse_autolock(spec)?;
     let mut updated = Cluster::clone(cluster);
     updated.spec = (**spec).clone();
     updated.longest_cert_expiry = cluster
@@ -45,7 +46,13 @@ pub(super) fn update(
         updated.root_ca.manager_token = rotated(&cluster.root_ca.manager_token, ids);
     }
 
-    updated.unlock_key.clear();
+    updated.unlock_key = autolock::next_key(
+        &cluster.unlock_key,
+        spec,
+        *rotate_unlock_key,
+        store.level(),
+        ids,
+    )?;
     let id = cluster.id;
     Ok(one(Change::update(updated), Reply::Cluster(id)))
 }
@@ -71,19 +78,6 @@ fn rotated(token: &str, ids: &mut dyn IdSource) -> String {
         .map_or("", |(fingerprint, _)| fingerprint);
     // A new random id serves as the secret, because both consist of 128 bits in 25 base-36 digits.
     format!("{fingerprint}-{}", TaskId::generate(ids))
-}
-
-/// Fails if the spec demands autolock, which is not implemented. Accepting it would be worse: the
-/// managers would be reported as locked, but start without a key.
-pub fn refuse_autolock(spec: &ClusterSpec) -> Result<(), Failure> {
-    if spec.auto_lock_managers {
-        return Err(Failure::new(
-            ErrorKind::NotImplemented,
-            "autolock is not available: managers cannot be locked yet; leave --autolock out",
-        ));
-    }
-
-    Ok(())
 }
 
 #[cfg(test)]
