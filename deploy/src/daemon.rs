@@ -154,8 +154,10 @@ fn validate(settings: &Settings) -> anyhow::Result<()> {
     Engine::check(&settings.engine).context("cannot open the engine")?;
     sockets::check(settings)?;
     check_registry(settings)?;
-    if let Some(backups) = &settings.backups {
-        backups::passphrase(&backups.passphrase_file)?;
+    if let Some(backups) = &settings.backups
+        && let Some(file) = &backups.passphrase_file
+    {
+        backups::passphrase(file)?;
     }
     for text in &settings.warnings {
         eprintln!("WARNING: {text}");

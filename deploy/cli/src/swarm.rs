@@ -424,14 +424,14 @@ struct UnlockArgs {}
 
 impl UnlockArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        if super::terminal::stdin_is_terminal() {
-            output::text("Please enter unlock key: ")?;
-        }
         let mut key = String::new();
-        std::io::stdin()
-            .lock()
-            .read_line(&mut key)
-            .context("cannot read the unlock key")?;
+        if super::terminal::stdin_is_terminal() {
+            let mut prompt = super::terminal::Prompt::default();
+            key = prompt.ask_hidden("Please enter unlock key: ").await?;
+        } else {
+            let read = std::io::stdin().lock().read_line(&mut key);
+            read.context("cannot read the unlock key")?;
+        }
         context
             .client
             .post("/swarm/unlock")

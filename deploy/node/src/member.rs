@@ -258,6 +258,10 @@ impl Member {
         self.core.identity.node_id()
     }
 
+    pub(crate) fn identity(&self) -> &Arc<NodeIdentity> {
+        &self.core.identity
+    }
+
     pub(crate) fn advertise_addr(&self) -> SocketAddr {
         self.core.file().advertise_addr
     }
@@ -545,6 +549,13 @@ impl Core {
             // not start from them.
             (NodeRole::Worker, None) => self.set_manager_files_aside()?,
             (NodeRole::Manager, Some(_)) => {}
+        }
+
+        // A worker hears of no rotation, so its next promotion would lock it with an outdated key.
+        let mut storage = self.identity.storage();
+        if self.identity.role() == NodeRole::Worker && self.manager().is_none() {
+            let forgotten = storage.set_unlock_key(None, &self.options.entropy);
+            forgotten.map_err(|error| Failure::internal(&error))?;
         }
         Ok(())
     }

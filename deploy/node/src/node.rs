@@ -12,6 +12,7 @@
 mod folder;
 mod nat;
 mod recover;
+mod unlock;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -28,7 +29,9 @@ use shoal_kit::entropy::Entropy;
 use shoal_kit::folder_format;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::transport::Transport;
+use shoal_kit::unlock_key::UnlockKey;
 use shoal_manager::backup::Backup;
+use shoal_manager::seal::KEPT;
 use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::flaw::Flaw;
@@ -47,10 +50,9 @@ use super::control::{
 use super::machine::Machine;
 use super::member::{Departure, Member};
 use super::node_file::{AddressOptions, NodeFile};
-use folder::{
-    LEFT, beside, damaged_identity, has_any_raft_data, lost_identity, rebuild_file, rename_folder,
-};
+use folder::{LEFT, beside, has_any_raft_data, lost_identity, rebuild_file, rename_folder};
 use nat::NatCheck;
+use unlock::StoredIdentity;
 
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -72,8 +74,11 @@ enum Membership {
     /// The node is joining a cluster or restarting as a member.
     Pending,
     Member(Arc<Member>),
-    /// The node is in a cluster but could not start; the text is the reason.
-    Broken(String),
+    /// The node is a manager that waits for its unlock key.
+    Locked,
+    /// The node is in a cluster but could not start; the text is the reason. A recovery needs the key with
+    /// which the node was unlocked.
+    Broken(String, Option<UnlockKey>),
 }
 
 /// Handle of the node, cheap to clone.
@@ -100,24 +105,29 @@ impl Node {
                 operation: Mutex::new(()),
             }),
         };
-        if let Err(failure) = node.restore().await {
+        if let Err(failure) = node.start(None).await {
             tracing::error!(
                 error = failure.message,
                 "this node belongs to a cluster but cannot start as a member"
             );
-            node.set(Membership::Broken(failure.message));
         }
-        if node.member().is_none() {
-            node.shared.options.machine.stay_outside();
-        }
-        if matches!(node.membership(), Membership::None) && node.shared.options.machine.has_tasks()
-        {
-            tracing::warn!("{}", crate::control::STRAY_TASKS);
+        match node.membership() {
+            Membership::None => {
+                node.shared.options.machine.stay_outside();
+                if node.shared.options.machine.has_tasks() {
+                    tracing::warn!("{}", crate::control::STRAY_TASKS);
+                }
+            }
+            // The engine is told nothing, so that containers on the cluster's networks start after the unlock.
+            Membership::Locked => {
+                tracing::warn!("this manager is locked: run `shoal swarm unlock`")
+            }
+            Membership::Pending | Membership::Member(_) | Membership::Broken(..) => {}
         }
         node
     }
 
-    async fn restore(&self) -> Result<(), Failure> {
+    async fn restore(&self, key: Option<&UnlockKey>) -> Result<(), Failure> {
         let options = &self.shared.options;
         folder_format::check(&options.data_dir, options.machine.level())?;
         if let Err(failure) = self.remove_left_folder().await {
@@ -133,12 +143,16 @@ impl Node {
             }
             return Err(missing);
         }
-        let identity = NodeIdentity::load(&directory, Arc::clone(&options.clock))
-            .map_err(|error| damaged_identity(&error, &directory, &options.data_dir))?;
+        let identity = self.read_identity(key)?;
         let file = NodeFile::read(&options.data_dir)?;
-        let Some(identity) = identity else {
+        let identity = match identity {
+            StoredIdentity::Open(identity) => identity,
             // A join that was interrupted early leaves only `node.json`. The next one replaces it.
-            return Ok(());
+            StoredIdentity::Missing => return Ok(()),
+            StoredIdentity::Locked => {
+                self.set(Membership::Locked);
+                return Ok(());
+            }
         };
         self.set(Membership::Pending);
         let interfaces = options.machine.interfaces()?;
@@ -169,7 +183,7 @@ impl Node {
                 "this host has lost the address under which other nodes reach it"
             ),
         }
-        let member = Member::restart(self.shared.options.clone(), Arc::new(identity), file).await?;
+        let member = Member::restart(self.shared.options.clone(), identity, file).await?;
         self.set(Membership::Member(Arc::new(member)));
         Ok(())
     }
@@ -196,9 +210,9 @@ impl Node {
         match self.membership() {
             Membership::Member(member) => member.registry_access().await,
             Membership::None => Ok(RegistryAccessResponse::default()),
-            Membership::Pending | Membership::Broken(_) => Err(Failure::unavailable(
-                "this node has no connection to its cluster",
-            )),
+            Membership::Pending | Membership::Locked | Membership::Broken(..) => Err(
+                Failure::unavailable("this node has no connection to its cluster"),
+            ),
         }
     }
 
@@ -224,7 +238,7 @@ impl Node {
 
     fn begin(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
         self.shared.operation.try_lock().map_err(|_| {
-            Failure::unavailable("another init, join or leave of this node is in progress")
+            Failure::unavailable("another init, join, unlock or leave of this node is in progress")
         })
     }
 
@@ -263,7 +277,7 @@ impl Node {
     fn keep_aside(&self) -> Result<(), Failure> {
         let options = &self.shared.options;
         let seconds = options.clock.now().since(Timestamp::ZERO).as_secs();
-        let kept = beside(&options.data_dir, &format!("kept-{seconds}"));
+        let kept = beside(&options.data_dir, &format!("{KEPT}-{seconds}"));
         rename_folder(&options.data_dir, &kept)?;
         tracing::warn!(
             folder = %kept.display(),
@@ -431,13 +445,21 @@ impl Node {
                 return Err(Failure::unavailable("This node is not part of a swarm"));
             }
             Membership::Member(member) => member.leave(force).await?,
-            Membership::Broken(_) | Membership::Pending if !force => {
+            Membership::Locked if !force => {
+                return Err(Failure::unavailable(
+                    "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this \
+                     message.",
+                ));
+            }
+            Membership::Broken(..) | Membership::Pending if !force => {
                 return Err(Failure::unavailable(
                     "this node cannot reach its cluster: use --force to leave without the \
                      cluster's consent",
                 ));
             }
-            Membership::Broken(_) | Membership::Pending => Departure::Unnoticed,
+            Membership::Broken(..) | Membership::Pending | Membership::Locked => {
+                Departure::Unnoticed
+            }
         };
         self.shared.options.machine.stay_outside();
         self.shared.options.machine.remove_tasks().await;
@@ -468,7 +490,11 @@ impl NodeControl for Node {
                 state: LocalNodeState::Pending,
                 ..LocalNodeStatus::default()
             },
-            Membership::Broken(error) => LocalNodeStatus {
+            Membership::Locked => LocalNodeStatus {
+                state: LocalNodeState::Locked,
+                ..LocalNodeStatus::default()
+            },
+            Membership::Broken(error, _) => LocalNodeStatus {
                 state: LocalNodeState::Error,
                 error,
                 ..LocalNodeStatus::default()
@@ -497,8 +523,15 @@ impl NodeControl for Node {
         self.do_leave(force).boxed()
     }
 
-    fn unlock(&self, _key: String) -> BoxFuture<'_, Result<(), Failure>> {
-        std::future::ready(Err(Failure::conflict("swarm is not locked"))).boxed()
+    fn unlock(&self, key: String) -> BoxFuture<'_, Result<(), Failure>> {
+        // A start without a majority takes seconds. A client that gives up must not leave it half done.
+        let unlocking = self.clone().do_unlock(key);
+        async move {
+            tokio::spawn(unlocking)
+                .await
+                .map_err(|error| Failure::internal(&error))?
+        }
+        .boxed()
     }
 
     fn unlock_key(&self) -> BoxFuture<'_, Result<String, Failure>> {
@@ -506,13 +539,8 @@ impl NodeControl for Node {
             let manager = self
                 .manager()
                 .ok_or_else(|| Failure::unavailable("this node is not a swarm manager"))?;
-            let store = manager.read().await?;
-            let locking = store
-                .cluster()
-                .filter(|cluster| cluster.spec.auto_lock_managers);
-            Ok(locking
-                .map(|cluster| cluster.unlock_key.clone())
-                .unwrap_or_default())
+            let key = manager.unlock_key().await?;
+            Ok(key.as_ref().map_or("", UnlockKey::as_str).to_owned())
         }
         .boxed()
     }
@@ -556,6 +584,7 @@ fn member_status(member: &Member) -> LocalNodeStatus {
         .as_ref()
         .filter(|_| lacks_session)
         .and_then(ManagerHandle::explain_no_session)
+        .or_else(|| manager.as_ref()?.lock_failure())
         .unwrap_or(session.error);
     LocalNodeStatus {
         state: LocalNodeState::Active,

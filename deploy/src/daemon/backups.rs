@@ -104,7 +104,7 @@ async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> any
     let options = options.clone();
     tokio::task::spawn_blocking(move || {
         let file = options.folder.join(name(&node, now));
-        write(&backup, &options.passphrase_file, &file)?;
+        write(&backup, options.passphrase_file.as_deref(), &file)?;
         let needs_images =
             Vec::from_iter(backup.needed_images().into_iter().map(|image| image.name));
         tracing::info!(file = %file.display(), ?needs_images, "backed up the cluster");
@@ -130,8 +130,18 @@ pub(super) fn passphrase(file: &Path) -> anyhow::Result<Passphrase> {
 }
 
 /// Writes a backup under a temporary name, syncs and renames it.
-fn write(backup: &Backup, passphrase_file: &Path, file: &Path) -> anyhow::Result<()> {
-    let passphrase = passphrase(passphrase_file)?;
+fn write(backup: &Backup, passphrase_file: Option<&Path>, file: &Path) -> anyhow::Result<()> {
+    let passphrase = match (passphrase_file, backup.unlock_key()) {
+        (None, key) => key.context("backup-with-unlock-key is set, but autolock is off")?,
+        (Some(path), None) => passphrase(path)?,
+        (Some(path), Some(_)) => {
+            tracing::warn!(
+                "the passphrase file opens this backup even while the manager is locked: use \
+                 backup-with-unlock-key instead"
+            );
+            passphrase(path)?
+        }
+    };
     let partial = file.with_extension("partial");
     let written = (|| {
         let mut sink = std::fs::OpenOptions::new()

@@ -9,6 +9,7 @@
 mod api;
 mod attach;
 mod attest;
+mod autolock;
 mod build;
 mod build_sources;
 mod cache;

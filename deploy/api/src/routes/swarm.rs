@@ -7,7 +7,8 @@
 //! | `POST /swarm/restore?check=1` | the backup as the body | `Cluster`, `Node`, `CreatedAt` and `Images` of the backup |
 //! | `GET /shoal/v1/images` | | `Image`, `Services` and `Nodes` for each image of a service that is in no registry |
 //!
-//! The header `X-Shoal-Passphrase` contains the passphrase in base64.
+//! The header `X-Shoal-Passphrase` contains the passphrase in base64. With autolock, a backup without
+//! the header is encrypted with the unlock key.
 
 use std::sync::Arc;
 
@@ -17,7 +18,6 @@ use shoal_manager::backup::{Backup, Passphrase};
 use shoal_manager_core::images::{self, NeededImage};
 use shoal_node::control::{LocalNodeState, RestoreRequest};
 use shoal_proto::error::Failure;
-use shoal_proto::object::Cluster as ClusterObject;
 
 use super::images::byte_stream;
 use crate::context::Context;
@@ -44,21 +44,15 @@ fn passphrase(request: &Request) -> Result<Option<Passphrase>, ApiError> {
     Ok(Some(Passphrase::new(text)))
 }
 
-fn unlock_key(cluster: &ClusterObject) -> Option<Passphrase> {
-    let is_set = cluster.spec.auto_lock_managers && !cluster.unlock_key.is_empty();
-    is_set.then(|| Passphrase::new(cluster.unlock_key.clone()))
-}
-
 pub(super) async fn back_up(context: Arc<Context>, request: Request) -> Answer {
     let given = passphrase(&request)?;
     let cluster = Cluster::open(&context).await?;
-    let own = cluster.cluster().and_then(|object| unlock_key(object));
-    let passphrase = given.or(own).ok_or_else(|| {
+    let backup = cluster.manager().backup().await?;
+    let passphrase = given.or_else(|| backup.unlock_key()).ok_or_else(|| {
         ApiError::invalid(
             "a backup needs a passphrase, because it contains the keys of the cluster",
         )
     })?;
-    let backup = cluster.manager().backup().await?;
     Ok(stream(
         "application/octet-stream",
         backup.stream(passphrase),
@@ -116,20 +110,4 @@ pub(super) async fn restore(context: Arc<Context>, request: Request) -> Answer {
     let id = context.node.restore(wanted, backup).await?;
     context.membership_changed.notify_one();
     json(&id.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_locked_cluster_has_a_passphrase_of_its_own() {
-        let mut cluster = ClusterObject {
-            unlock_key: "SWMKEY-1-x".to_owned(),
-            ..ClusterObject::default()
-        };
-        assert!(unlock_key(&cluster).is_none());
-        cluster.spec.auto_lock_managers = true;
-        assert_eq!(unlock_key(&cluster).unwrap().as_str(), "SWMKEY-1-x");
-    }
 }

@@ -29,7 +29,7 @@ Example:
   shoal swarm backup --passphrase-file key.txt swarm.backup"
 )]
 pub(super) struct BackupArgs {
-    /// File with the passphrase
+    /// File with the passphrase; with autolock, the default is the unlock key
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
     /// File for the backup, or - for STDOUT
@@ -157,7 +157,13 @@ impl RestoreArgs {
             "The join tokens of the backup are valid again, even if you have rotated them since. To replace them, run \
              `shoal swarm join-token --rotate worker` and `shoal swarm join-token --rotate manager`.",
         );
-        Ok(())
+
+        // The backup may bring back a key that the operator no longer has.
+        let key = context.client.fetch("/swarm/unlockkey").await?;
+        match key.text("UnlockKey") {
+            "" => Ok(()),
+            key => super::print_unlock(key),
+        }
     }
 }
 

@@ -5,7 +5,6 @@
 //! the daemon, while its containers keep running.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_kit::identity::NodeIdentity;
@@ -16,7 +15,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
 
-use super::folder::damaged_identity;
+use super::unlock::StoredIdentity;
 use super::{Membership, Node, NodeFile};
 use crate::control::{InitRequest, RestoreRequest};
 use crate::member::manager_options;
@@ -58,7 +57,13 @@ impl Node {
             advertise: &request.advertise_addr,
             data_path: &request.data_path_addr,
         };
-        self.replace_group(&addresses, None).await
+        let id = self.replace_group(&addresses, None).await?;
+        if request.spec.auto_lock_managers
+            && let Some(manager) = self.running_manager()
+        {
+            manager.set_autolock(true, false).await?;
+        }
+        Ok(id)
     }
 
     pub(super) async fn do_restore(
@@ -107,7 +112,7 @@ impl Node {
             let identity = backup.create_identity(&directory, &options.clock, &options.entropy)?;
             let manager = manager_options(options, identity, &file);
             Manager::restore(&manager, backup, None).await?;
-            self.restart_member().await
+            self.restart_member(&manager.identity).await
         };
         let started = started.await;
         if started.is_err() {
@@ -131,11 +136,16 @@ impl Node {
         backup: Option<Backup>,
     ) -> Result<NodeId, Failure> {
         let options = &self.shared.options;
-        let directory = NodeIdentity::directory(&options.data_dir);
-        let identity = NodeIdentity::load(&directory, Arc::clone(&options.clock))
-            .map_err(|error| damaged_identity(&error, &directory, &options.data_dir))?;
+        let identity = self.present_identity()?;
+        if matches!(identity, StoredIdentity::Locked) {
+            return Err(Failure::unavailable(
+                "this manager is locked: run `swarm unlock` first. If the key is lost, leave the swarm with \
+                 `swarm leave --force`, and restore a backup",
+            ));
+        }
+
         let file = NodeFile::read(&options.data_dir)?;
-        let (Some(identity), Some(file)) = (identity, file) else {
+        let (StoredIdentity::Open(identity), Some(file)) = (identity, file) else {
             return Err(Failure::conflict(
                 "this node lacks its certificate or its addresses: leave the swarm with `swarm leave \
                  --force`, and restore a backup",
@@ -156,7 +166,7 @@ impl Node {
         }
 
         let file = self.readdressed(file, addresses)?;
-        let manager = manager_options(options, Arc::new(identity), &file);
+        let manager = manager_options(options, identity, &file);
         let running = self.member();
         let present = self.running_manager().map(|manager| manager.local());
         self.set(Membership::Pending);
@@ -169,7 +179,7 @@ impl Node {
             Some(backup) => Manager::restore(&manager, backup, present).await,
         };
         let recovered = recovered.and_then(|()| file.write(&options.data_dir));
-        let started = self.restart_member().await;
+        let started = self.restart_member(&manager.identity).await;
         recovered.and(started)
     }
 
@@ -194,11 +204,9 @@ impl Node {
     }
 
     /// Starts the member from its files, and waits until its manager leads.
-    async fn restart_member(&self) -> Result<NodeId, Failure> {
-        if let Err(failure) = self.restore().await {
-            self.set(Membership::Broken(failure.message.clone()));
-            return Err(failure);
-        }
+    async fn restart_member(&self, identity: &NodeIdentity) -> Result<NodeId, Failure> {
+        let key = identity.storage().unlock_key();
+        self.start(key).await?;
 
         let member = self.member();
         let member = member.ok_or_else(|| Failure::unavailable("this node could not start"))?;

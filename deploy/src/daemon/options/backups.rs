@@ -14,8 +14,8 @@ pub(crate) struct BackupOptions {
     pub(crate) every: Duration,
     /// Number of backups to keep.
     pub(crate) keep: usize,
-    /// File whose first line is the passphrase.
-    pub(crate) passphrase_file: PathBuf,
+    /// File whose first line is the passphrase; `None` selects the cluster's unlock key.
+    pub(crate) passphrase_file: Option<PathBuf>,
 }
 
 pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<Option<BackupOptions>> {
@@ -23,12 +23,16 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<Option<BackupOptions>>
     let every = every.as_deref().unwrap_or("24h");
     let keep = reader.number("backup-keep").unwrap_or(7);
     let passphrase_file = reader.text("backup-passphrase-file");
+    let uses_unlock_key = reader.switch("backup-with-unlock-key") == Some(true);
     let Some(folder) = reader.text("backup-to") else {
         return Ok(None);
     };
-    let Some(passphrase_file) = passphrase_file else {
-        bail!("backup-to needs backup-passphrase-file, because backups contain the cluster's keys");
-    };
+    if passphrase_file.is_some() == uses_unlock_key {
+        bail!(
+            "backup-to needs either backup-passphrase-file or backup-with-unlock-key, because backups contain \
+             the cluster's keys"
+        );
+    }
     let every = parse_age(every)
         .ok()
         .filter(|every| !every.is_zero())
@@ -38,7 +42,7 @@ pub(super) fn read(reader: &Reader<'_>) -> anyhow::Result<Option<BackupOptions>>
         folder: PathBuf::from(folder),
         every,
         keep: keep.context("invalid backup-keep: must be at least 1")?,
-        passphrase_file: PathBuf::from(passphrase_file),
+        passphrase_file: passphrase_file.map(PathBuf::from),
     }))
 }
 
@@ -69,6 +73,7 @@ mod tests {
             ("backup-passphrase-file", json!("")),
             ("backup-every", json!("daily")),
             ("backup-every", json!("0s")),
+            ("backup-with-unlock-key", json!(true)),
             ("backup-keep", json!(0)),
         ] {
             let mut given = json!({"backup-to": "/b", "backup-passphrase-file": "/key"});
