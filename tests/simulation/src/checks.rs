@@ -5,6 +5,7 @@
 
 mod containers;
 mod jobs;
+mod locks;
 mod memory;
 mod replicas;
 mod settled;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use shoal_manager_core::store::Store;
 
 pub(crate) use containers::Overlaps;
+pub(crate) use locks::check_lock;
 pub(crate) use memory::{check_daemons, check_peak};
 pub(crate) use settled::{Expected, settled};
 

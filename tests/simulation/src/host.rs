@@ -1,5 +1,6 @@
 //! A host: its daemon, which can be killed and started again, and the devices that outlive the daemon.
 
+mod keys;
 mod machine;
 
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use crate::containers::{Containers, Engine};
 use crate::disk::Disk;
 use crate::network::Interface;
 use crate::world;
+pub(crate) use keys::UnlockKeys;
 use machine::SimulatedMachine;
 
 /// Time that a service manager gives a daemon to stop.
@@ -39,6 +41,7 @@ struct Shared {
     disk: Disk,
     clock: HostClock,
     containers: Containers,
+    unlock_keys: UnlockKeys,
     state: Mutex<State>,
 }
 
@@ -64,12 +67,13 @@ struct Daemon {
 }
 
 impl Host {
-    pub(crate) fn new(interface: Interface, mut random: StdRng) -> Self {
+    pub(crate) fn new(interface: Interface, unlock_keys: UnlockKeys, mut random: StdRng) -> Self {
         Self(Arc::new(Shared {
             interface,
             disk: Disk::new(StdRng::from_rng(&mut random)),
             clock: HostClock::default(),
             containers: Containers::default(),
+            unlock_keys,
             state: Mutex::new(State {
                 random,
                 level: LEVEL,
@@ -107,6 +111,10 @@ impl Host {
 
     pub(crate) fn containers(&self) -> &Containers {
         &self.0.containers
+    }
+
+    pub(crate) fn unlock_keys(&self) -> &UnlockKeys {
+        &self.0.unlock_keys
     }
 
     fn daemon(&self) -> Option<Arc<Daemon>> {
@@ -220,7 +228,12 @@ impl Host {
         let runtime = world::runtime();
         let node = Arc::new(OnceLock::new());
         let opened = Arc::clone(&node);
-        runtime.spawn(async move { opened.set(Node::open(options).await) });
+        let keys = self.unlock_keys().clone();
+        runtime.spawn(async move {
+            let node = Node::open(options).await;
+            keys.unlock(&node).await;
+            opened.set(node)
+        });
         state.daemon = Some(Arc::new(Daemon {
             runtime,
             node,
@@ -230,8 +243,13 @@ impl Host {
 
     /// Stops the daemon in order, and kills it if that takes too long.
     pub(crate) async fn stop(&self) {
+        let keys = self.unlock_keys().clone();
         let stopping = self.ask(|node| async move {
+            let manager = node.running_manager();
             node.stop().await;
+            if let Some(manager) = manager {
+                keys.note(&manager.local());
+            }
             Ok(())
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, stopping).await;
@@ -240,6 +258,9 @@ impl Host {
 
     /// Kills the daemon. The containers run on.
     pub(crate) fn kill(&self) {
+        if let Some(manager) = self.manager() {
+            self.unlock_keys().note(&manager.local());
+        }
         self.disk().crash(false);
         let mut state = self.0.state.lock();
         let daemon = state.daemon.take();

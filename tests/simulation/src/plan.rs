@@ -1,5 +1,6 @@
 //! The plan of a run: the seed decides the cluster, its lasting conditions, and what goes wrong when.
 
+mod autolock;
 mod disaster;
 mod gap;
 mod inject;

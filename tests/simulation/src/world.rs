@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use tokio::runtime::Runtime;
 
 use crate::clock;
-use crate::host::Host;
+use crate::host::{Host, UnlockKeys};
 use crate::network::Network;
 
 /// Length of a step while hosts talk, and while no message is due. The first message after a silence waits
@@ -36,6 +36,7 @@ struct Shared {
     prints_events: bool,
     network: Network,
     hosts: Mutex<Vec<Host>>,
+    unlock_keys: UnlockKeys,
     /// Number of the host whose daemon runs at the moment; `None` while the plan runs.
     running: Mutex<Option<usize>>,
     violation: OnceLock<String>,
@@ -73,6 +74,7 @@ impl World {
             prints_events,
             network: Network::new(random(seed, "network")),
             hosts: Mutex::default(),
+            unlock_keys: UnlockKeys::default(),
             running: Mutex::default(),
             violation: OnceLock::new(),
         }))
@@ -95,7 +97,7 @@ impl World {
     pub(crate) fn add_host(&self) -> Host {
         let interface = self.network().add_host();
         let random = self.random(&format!("host {}", interface.host));
-        let host = Host::new(interface, random);
+        let host = Host::new(interface, self.0.unlock_keys.clone(), random);
         self.0.hosts.lock().push(host.clone());
         host
     }

@@ -163,8 +163,12 @@ impl Run {
 }
 
 async fn start_without(host: &Host, name: &str) -> io::Result<()> {
-    let path = host.data_dir().join(name);
     host.kill();
+    let mut path = host.data_dir().join(name);
+    // A manager with autolock has no plain key.
+    if name.ends_with("raft-kek") && !path.exists() {
+        path = host.data_dir().join("raft/keys");
+    }
     let content = std::fs::read(&path)?;
     std::fs::remove_file(&path)?;
     host.start();

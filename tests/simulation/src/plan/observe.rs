@@ -36,6 +36,7 @@ async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Viola
             continue;
         };
         let store = manager.local();
+        host.unlock_keys().note(&store);
         check_level(&host, &store)?;
         let mut changes = manager.changes();
         checks.lock().observe(host.number(), &store)?;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{Disaster, Fault, Plan, Step, observe, pick};
-use crate::checks::{Expected, check_peak, settled};
+use crate::checks::{Expected, check_lock, check_peak, settled};
 use crate::host::Host;
 use crate::network::Link;
 use crate::workload::Workload;
@@ -89,6 +89,7 @@ impl Run {
     /// Lets all faults happen while the clients work.
     async fn trouble(&self) {
         let faults = join_all(self.plan.steps.iter().map(|step| self.inject(*step)));
+        let faults = futures::future::join(faults, self.change_unlock_keys());
         self.with_clients("client", faults).await;
     }
 
@@ -261,6 +262,7 @@ impl Run {
         let mut expected = Vec::new();
         for host in self.living() {
             expected.push(self.check_membership(&host, &store).await?);
+            check_lock(&host, &store)?;
         }
         settled(&store, &expected)?;
         if store.level() != LEVEL {
