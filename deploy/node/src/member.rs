@@ -552,9 +552,11 @@ impl Core {
         }
 
         // A worker hears of no rotation, so its next promotion would lock it with an outdated key.
-        let mut storage = self.identity.storage();
         if self.identity.role() == NodeRole::Worker && self.manager().is_none() {
-            let forgotten = storage.set_unlock_key(None, &self.options.entropy);
+            let forgotten = self
+                .identity
+                .storage()
+                .set_unlock_key(None, &self.options.entropy);
             forgotten.map_err(|error| Failure::internal(&error))?;
         }
         Ok(())

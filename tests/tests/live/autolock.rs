@@ -23,7 +23,7 @@ fn unlock(lab: &Lab, host: &str, key: &str) -> anyhow::Result<CommandOutput> {
 
 /// Returns the files in the data root and the log of `m1` that `find` selects with this test.
 fn files(lab: &Lab, test: &[&str]) -> anyhow::Result<Vec<String>> {
-    let [data, log] = ["data", "log"].map(|name| format!("{}/m1/{name}", lab.dir()));
+    let [data, log] = ["data", "daemon.log"].map(|name| format!("{}/m1/{name}", lab.dir()));
     let mut args = vec![data.as_str(), log.as_str(), "-xdev", "-type", "f"];
     args.extend(test);
     Ok(run("find", &args)?

@@ -486,11 +486,6 @@ fn settings_that_would_have_no_effect_are_refused() {
             "ElectionTick",
         ),
         (r#"{"Raft":{"HeartbeatTick":-1}}"#, 400, "HeartbeatTick"),
-        (
-            r#"{"EncryptionConfig":{"AutoLockManagers":true}}"#,
-            501,
-            "autolock",
-        ),
     ];
     for (text, status, part) in cases {
         let refused = update(text).expect_err(text);
@@ -501,13 +496,19 @@ fn settings_that_would_have_no_effect_are_refused() {
             refused.message()
         );
     }
-    let init = |text: &str| convert::init_request(serde_json::from_str(text).expect("body"));
-    assert_eq!(
-        init(r#"{"AutoLockManagers":true}"#)
-            .expect_err("accepted")
-            .status(),
-        501
-    );
+}
+
+#[test]
+fn only_an_explicit_setting_turns_autolock_off() {
+    let body = serde_json::from_str(r#"{"AutoLockManagers":true}"#).unwrap();
+    let base = convert::init_request(body).unwrap().spec;
+    for (text, is_on) in [
+        ("{}", true),
+        (r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#, false),
+    ] {
+        let spec = convert::cluster_spec(serde_json::from_str(text).unwrap(), &base, false);
+        assert_eq!(spec.unwrap().auto_lock_managers, is_on, "{text}");
+    }
 }
 
 #[test]

@@ -105,7 +105,8 @@ pub struct TaskDefaults {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct EncryptionConfig {
-    pub auto_lock_managers: bool,
+    /// `None` in a request keeps the present setting.
+    pub auto_lock_managers: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -7,6 +7,8 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::ca::Founding;
+use crate::raft::snapshot_file::SnapshotFolder;
+use crate::raft::types::{SnapshotMeta, StoredMembership};
 use crate::seal::Keyring;
 
 const OWN: &str = "cluster";
@@ -202,4 +204,36 @@ fn damage_stops_a_change_only_in_the_files_that_are_in_use() {
         );
         assert_eq!(files.folder.join(PLAIN_KEY).exists(), is_in_use);
     }
+}
+
+#[test]
+fn old_data_keys_open_no_received_snapshot_with_a_new_unlock_key() {
+    let disk = Disk::new("a");
+    let files = disk.start(OWN, "a").unwrap();
+    let directory = files.folder.join("raft");
+    let open = || {
+        let keyring = Arc::new(Keyring::open(&directory, &files).unwrap());
+        SnapshotFolder::open(&directory.join("snapshots"), keyring, 0).unwrap()
+    };
+    let stolen = open();
+    let folder = open();
+
+    let mut incoming = folder.receive(1).unwrap();
+    incoming.push(b"b").unwrap();
+    let received = folder.reseal(incoming.finish().unwrap(), "b").unwrap();
+    let meta = SnapshotMeta {
+        last_log_id: None,
+        last_membership: StoredMembership::default(),
+    };
+    folder.adopt(&received, &meta).unwrap();
+    assert_eq!(
+        std::fs::read_dir(directory.join("snapshots"))
+            .unwrap()
+            .count(),
+        1
+    );
+
+    let read = |folder: &SnapshotFolder| folder.list().unwrap()[0].reader().unwrap().next_chunk();
+    assert!(read(&stolen).is_err());
+    assert_eq!(read(&open()).unwrap().unwrap(), b"b");
 }

@@ -39,9 +39,6 @@ pub(crate) fn cluster_spec(
             "rotation of the cluster's root CA (CAConfig.SigningCACert, SigningCAKey, ForceRotate)",
         ));
     }
-    if spec.encryption_config.auto_lock_managers {
-        return Err(autolock());
-    }
     let heartbeat = duration(
         "Dispatcher.HeartbeatPeriod",
         spec.dispatcher.heartbeat_period,
@@ -84,7 +81,11 @@ pub(crate) fn cluster_spec(
         } else {
             ca.force_rotate
         },
-        auto_lock_managers: false,
+        // dockerd takes an absent setting for "off", so any update by an SDK may unlock its managers.
+        auto_lock_managers: spec
+            .encryption_config
+            .auto_lock_managers
+            .unwrap_or(base.auto_lock_managers),
         default_log_driver: spec.task_defaults.log_driver.map(|driver| LogDriver {
             name: driver.name,
             options: driver.options,
@@ -96,15 +97,6 @@ pub(crate) fn cluster_spec(
         tracing::warn!("{warning}");
     }
     Ok(converted.with_extensions()?)
-}
-
-/// Returns the error for a request that enables autolock. Autolock would protect the key of a
-/// manager's encrypted store, but Shoal keeps this key in a file beside the store. The request
-/// fails, so that the user does not believe that the key is protected.
-fn autolock() -> ApiError {
-    ApiError::not_implemented(
-        "Shoal does not support autolock (EncryptionConfig.AutoLockManagers) yet: leave it off",
-    )
 }
 
 fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
@@ -155,7 +147,7 @@ fn cluster_spec_json(spec: &ClusterSpec) -> model::ClusterSpec {
             log_driver: spec.default_log_driver.as_ref().map(task::log_driver_json),
         },
         encryption_config: model::EncryptionConfig {
-            auto_lock_managers: spec.auto_lock_managers,
+            auto_lock_managers: Some(spec.auto_lock_managers),
         },
     }
 }
@@ -194,10 +186,8 @@ pub(crate) fn cluster_info(cluster: &Cluster, store: &Store) -> model::ClusterIn
 }
 
 pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiError> {
-    let spec = cluster_spec(body.spec, &ClusterSpec::default(), true)?;
-    if body.auto_lock_managers {
-        return Err(autolock());
-    }
+    let mut spec = cluster_spec(body.spec, &ClusterSpec::default(), true)?;
+    spec.auto_lock_managers |= body.auto_lock_managers;
     Ok(InitRequest {
         listen_addr: body.listen_addr,
         advertise_addr: body.advertise_addr,
