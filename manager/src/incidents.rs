@@ -92,10 +92,11 @@ fn log_update(earlier: &Service, service: &Service) {
     // A rollback is named once, in whichever of its states it is first seen.
     let failure = |service: &Service| {
         let status = service.update_status.as_ref()?;
-        let is_paused = matches!(
-            status.state,
-            UpdateState::Paused | UpdateState::RollbackPaused
-        );
+        let is_paused = status.hold.is_none()
+            && matches!(
+                status.state,
+                UpdateState::Paused | UpdateState::RollbackPaused
+            );
         (is_paused || !status.rollback_reason.is_empty()).then_some((status.started_at, is_paused))
     };
     if let Some(status) = &service.update_status

@@ -18,6 +18,7 @@ mod outage;
 mod report;
 mod resource;
 mod service;
+mod steering;
 mod version;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
@@ -28,6 +29,7 @@ use shoal_proto::id::{
 use shoal_proto::time::Timestamp;
 
 pub use resource::initial_networks;
+pub use steering::check_rollouts;
 
 pub use self::outage::Outage;
 use crate::change::Change;
@@ -137,6 +139,9 @@ pub fn plan_request(
         ControlRequest::RunJob { id, replace } => {
             service::run_job(store, *id, *replace, context.now)
         }
+        ControlRequest::SteerService { id, steering } => {
+            steering::steer(store, *id, *steering, context.now)
+        }
         ControlRequest::RemoveService(id) => service::remove(store, *id),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),
@@ -156,6 +161,9 @@ pub fn plan_request(
         ControlRequest::RemoveConfig(id) => resource::remove_config(store, *id),
         ControlRequest::UpdateNode { id, version, spec } => {
             node::update(store, *id, *version, spec, context)
+        }
+        ControlRequest::DrainNode { id, deadline } => {
+            steering::drain(store, *id, *deadline, context.now)
         }
         ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),

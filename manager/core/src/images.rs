@@ -34,7 +34,13 @@ pub fn check_level(store: &Store) -> Result<(), Failure> {
 pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {
     let mut images = BTreeMap::<_, Vec<_>>::new();
     for service in store.services().filter(|service| !service.pending_delete) {
-        for spec in std::iter::once(&service.spec).chain(service.previous_spec.as_deref()) {
+        let last_good = service.last_good().map(|former| &former.spec);
+        let rollbacks = service
+            .previous_spec
+            .as_deref()
+            .into_iter()
+            .chain(last_good);
+        for spec in std::iter::once(&service.spec).chain(rollbacks) {
             images
                 .entry(spec.task.container.image.as_str())
                 .or_default()

@@ -25,6 +25,7 @@ pub mod control;
 mod direction;
 pub mod dispatch;
 mod draft;
+pub mod drain;
 mod enforcer;
 pub mod hosts;
 pub mod images;
@@ -35,6 +36,8 @@ mod reaper;
 pub mod reconcile;
 pub mod recovery;
 mod restart;
+pub mod revision;
+mod rollout;
 #[cfg(test)]
 mod scenario;
 mod scheduler;

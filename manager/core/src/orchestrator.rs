@@ -2,7 +2,7 @@
 //! global service has one slot on each suitable node.
 //!
 //! ## Design notes
-//! The orchestrator checks a whole service when its spec changed or while an update is running.
+//! The orchestrator checks a whole service when its spec changed or while a rollout is running.
 //! Otherwise it checks only the slots with a change. In both cases, [`tend`] replaces terminated
 //! tasks, and [`settle`] starts prepared tasks and deletes old ones.
 
@@ -16,11 +16,15 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
+use crate::direction::withholds_spec;
 use crate::draft::Draft;
+use crate::drain::is_lost;
 use crate::plan::{Due, SlotKey};
-use crate::restart::{Replacement, hand_over, is_lost, restart};
-use crate::slot::{Freshness, Slots, is_alive, is_finished, is_runnable, newest, tasks_in};
-use crate::store::Store;
+use crate::restart::{Replacement, hand_over, is_arriving, restart};
+use crate::rollout::{self, moves};
+use crate::slot::{
+    Freshness, Slots, is_alive, is_finished, is_runnable, newest, old_spec, tasks_in,
+};
 use crate::{reaper, update};
 
 /// Checks all slots of a service.
@@ -58,7 +62,7 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
     }
 
     slots.refresh(draft, id);
-    update::advance(draft, &service, &slots);
+    rollout::advance(draft, id, &slots);
     slots.refresh(draft, id);
     let idle =
         |slot: &[Arc<Task>]| matches!(slot, [task] if task.desired_state == TaskState::Running);
@@ -116,16 +120,33 @@ pub(crate) fn rescale(draft: &mut Draft<'_>, id: ServiceId) {
     }
 }
 
-/// Replaces tasks that terminated or lost their node. In a start-first update, also stops the old
-/// task as soon as the new one is running.
+/// Takes the next step of the slot's move, and looks after the other tasks.
 fn tend(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
     freshness: &mut Freshness,
     slot: &[Arc<Task>],
 ) {
+    if !moves::tend(draft, service, slot) {
+        return replace_ended(draft, service, freshness, slot);
+    }
+
+    let slot = tasks_in(&draft.store, SlotKey::of(&slot[0]));
+    if moves::keeps_old_task(service, &slot).is_none() {
+        replace_ended(draft, service, freshness, &slot);
+    }
+}
+
+/// Replaces tasks that terminated or lost their node. In a start-first update, also stops the old
+/// task as soon as the new one is running.
+fn replace_ended(
+    draft: &mut Draft<'_>,
+    service: &Arc<Service>,
+    freshness: &mut Freshness,
+    slot: &[Arc<Task>],
+) {
     let over = |draft: &Draft<'_>, task: &Task| {
-        task.status.state.is_terminal() || is_lost(&draft.store, task)
+        task.status.state.is_terminal() || is_lost(&draft.store, task, draft.now)
     };
     if let [task] = slot
         && (!is_runnable(task) || !over(draft, task))
@@ -134,15 +155,13 @@ fn tend(
     }
 
     let runnable: Vec<&Arc<Task>> = slot.iter().filter(|task| is_runnable(task)).collect();
-    let (old, new): (Vec<&Arc<Task>>, Vec<&Arc<Task>>) = runnable
-        .iter()
-        .partition(|task| freshness.is_dirty(&draft.store, task));
+    let (old, new) = freshness.split(&draft.store, slot, is_runnable);
     let taken_over = new
         .iter()
         .any(|task| task.status.state == TaskState::Running && !over(draft, task));
     let mut replaced = false;
     let slot_has_others = runnable.len() > 1;
-    let surplus = surplus(&draft.store, &new);
+    let surplus = surplus(draft, &new);
     for task in runnable {
         if surplus.contains(&task.id) {
             draft.set_desired(task, TaskState::Shutdown);
@@ -173,14 +192,24 @@ fn tend(
         let covered = new
             .iter()
             .any(|other| other.id != task.id && !over(draft, other));
+        let keeps_spec =
+            withholds_spec(service) || is_arriving(task) && !update::is_running(service);
         let replacement = if covered || replaced {
             Replacement::None
+        } else if keeps_spec && new.is_empty() {
+            Replacement::Restart {
+                by_update: false,
+                spec_of: old_spec(&draft.store, freshness, task),
+            }
         } else if update::is_running(service) && is_old {
             Replacement::Update
         } else {
             let by_update = update::is_running(service)
                 && (update::is_of_update(service, task) || !old.is_empty());
-            Replacement::Restart { by_update }
+            Replacement::Restart {
+                by_update,
+                spec_of: None,
+            }
         };
         restart(draft, service, task, replacement);
         replaced |= replacement != Replacement::None;
@@ -189,10 +218,10 @@ fn tend(
 
 /// Returns the surplus tasks of a slot. A slot should have one up-to-date task; if it has more, the
 /// task in the most advanced state is kept, and among equal ones the oldest.
-fn surplus(store: &Store, fresh: &[&Arc<Task>]) -> Vec<TaskId> {
+fn surplus(draft: &Draft<'_>, fresh: &[&Arc<Task>]) -> Vec<TaskId> {
     let mut alive: Vec<&&Arc<Task>> = fresh
         .iter()
-        .filter(|task| is_alive(task) && !is_lost(store, task))
+        .filter(|task| is_alive(task) && !is_lost(&draft.store, task, draft.now))
         .collect();
     alive.sort_by_key(|task| {
         (
@@ -214,7 +243,9 @@ fn settle(
     is_missing: &mut Option<bool>,
 ) {
     reaper::reap_slot(draft, service, key, slot);
-    if !update::keeps_old_task(draft, service, slot, is_missing) {
+    let waits = moves::keeps_old_task(service, slot)
+        .unwrap_or_else(|| update::keeps_old_task(draft, service, slot, is_missing));
+    if !waits {
         let slot = tasks_in(&draft.store, key);
         hand_over(draft, &slot);
     }

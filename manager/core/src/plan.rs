@@ -32,11 +32,11 @@ impl SlotKey {
 /// An object that the planners have to look at again at a given time, even if nothing changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Due {
-    /// A service whose update has to be checked.
+    /// A service whose update, moves or rebalancing have to be checked.
     Service(ServiceId),
     /// A slot in which a restart delay ends.
     Slot(SlotKey),
-    /// An unreachable node whose tasks become orphaned.
+    /// A node whose tasks become orphaned, whose drain ends, or which starts a rebalancing.
     Node(NodeId),
     /// The tasks that wait for a node.
     Placement,

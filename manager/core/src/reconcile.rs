@@ -25,9 +25,10 @@ use shoal_proto::time::Timestamp;
 
 use crate::draft::Draft;
 use crate::plan::{Due, Plan, SlotKey};
+use crate::rollout::rebalance;
 use crate::slot::Freshness;
 use crate::store::Store;
-use crate::{allocator, enforcer, job, orchestrator, reaper, scheduler};
+use crate::{allocator, drain, enforcer, job, orchestrator, reaper, scheduler};
 
 /// The objects that a pass of the planners has to check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -125,6 +126,13 @@ fn networks_to_delete(store: &Store, dirty: &Dirty) -> Vec<NetworkId> {
 
 /// Checks whole services first, then the remaining single slots.
 fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
+    for node in &dirty.nodes {
+        dirty.services.extend(drain::watch(draft, *node));
+    }
+    dirty
+        .services
+        .extend(rebalance::start_automatic(draft, &dirty.nodes));
+
     // Add the slots of the changed nodes. A pass over everything does not need them, because it
     // checks all services with their slots.
     for node in dirty.nodes.iter().filter(|_| !dirty.everything) {

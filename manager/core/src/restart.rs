@@ -13,7 +13,7 @@ use std::time::Duration;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Node, NodeState, RestartTrack, Service, Task, TaskStatus};
-use shoal_proto::spec::{Availability, RestartCondition, RestartPolicy, UpdateOrder};
+use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -30,7 +30,7 @@ const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// Initial delay for a crashing task whose policy has no delay; it doubles with every crash.
 const SHORTEST_CRASH_DELAY: Duration = Duration::from_millis(250);
 /// Time that a replacement waits for its predecessor to stop, in addition to the stop grace period.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Stop grace period of containers whose spec has none.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
@@ -38,14 +38,6 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// runs on the node.
 pub(crate) fn is_gone(node: Option<&Node>) -> bool {
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
-}
-
-/// Returns whether the node of `task` is unreachable, removed or being drained.
-pub(crate) fn is_lost(store: &Store, task: &Task) -> bool {
-    let Some(id) = task.node_id else { return false };
-    let node = store.node(id);
-    (is_gone(node.map(|node| &**node)) && !Flaw::LostTasks.is_planted())
-        || node.is_some_and(|node| node.spec.availability == Availability::Drain)
 }
 
 fn policy(task: &Task) -> RestartPolicy {
@@ -181,6 +173,13 @@ fn seconds(duration: Duration) -> String {
     }
 }
 
+/// Returns whether `task` belongs to a move that is not over, because the slot has not run on its new node yet.
+pub(crate) fn is_arriving(task: &Task) -> bool {
+    task.by_move.is_some()
+        && task.running_since.is_zero()
+        && task.status.state != TaskState::Complete
+}
+
 /// The kind of replacement for a task that terminated or lost its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Replacement {
@@ -190,6 +189,8 @@ pub(crate) enum Replacement {
     Restart {
         /// Whether a failure of the new task counts as a failure of the running update.
         by_update: bool,
+        /// See [`NewTask::spec_of`].
+        spec_of: Option<TaskId>,
     },
     /// A replacement as part of the running update, which had not reached this slot yet.
     Update,
@@ -206,13 +207,14 @@ pub(crate) fn restart(
     if !(lost && Flaw::DoubledTasks.is_planted()) {
         draft.set_desired(task, TaskState::Shutdown);
     }
-    let (by_update, (restart, delay, message)) = match replacement {
+    let (by_update, spec_of, (restart, delay, message)) = match replacement {
         Replacement::Update => (
             true,
+            None,
             (RestartTrack::default(), Duration::ZERO, String::new()),
         ),
-        Replacement::Restart { by_update } if should_restart(task, draft.now) => {
-            (by_update, follow(task, lost, draft.now))
+        Replacement::Restart { by_update, spec_of } if should_restart(task, draft.now) => {
+            (by_update, spec_of, follow(task, lost, draft.now))
         }
         Replacement::Restart { .. } | Replacement::None => return,
     };
@@ -240,6 +242,11 @@ pub(crate) fn restart(
         not_before,
         restart,
         by_update,
+        by_move: task
+            .by_move
+            .clone()
+            .filter(|_| is_arriving(task) && !by_update),
+        spec_of,
     });
 }
 

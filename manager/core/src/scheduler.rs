@@ -20,6 +20,7 @@
 //!
 //! A slot with local volumes skips this order and returns to its [`home`].
 
+mod balance;
 mod explain;
 mod home;
 mod node;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Task, TaskStatus};
+use shoal_proto::rollout::MoveReason;
 use shoal_proto::spec::UpdateOrder;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -41,6 +43,7 @@ use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
+pub(crate) use balance::balance;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::{is_spread_descriptor, spread_value};
@@ -81,6 +84,23 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
     }
 }
 
+fn needs_of(store: &Store, task: &Task) -> Needs {
+    let has_templates = store.has_newer_templates(&task.spec.container);
+    Needs {
+        feature: has_templates.then_some(Feature::TemplateLanguage),
+        ..Needs::of(task)
+    }
+}
+
+/// Returns the only node for a task: that of its global slot, or the one that a rebalancing has chosen. If the
+/// slot's old task is gone, any node is better than a wait.
+fn bound_node(store: &Store, task: &Task) -> Option<NodeId> {
+    match task.by_move.as_ref().map(|purpose| purpose.reason) {
+        Some(MoveReason::Rebalance { to }) if outgoing(store, task).is_some() => Some(to),
+        _ => task.node_id,
+    }
+}
+
 fn place_group(
     draft: &mut Draft<'_>,
     cluster: &mut Cluster,
@@ -88,17 +108,17 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
-    let has_templates = draft.store.has_newer_templates(&first.spec.container);
-    let needs = Needs {
-        feature: has_templates.then_some(Feature::TemplateLanguage),
-        ..Needs::of(first)
-    };
+    let needs = needs_of(&draft.store, first);
     cluster.enter_group(&draft.store, service, first.spec_version, draft.now);
-    for task in tasks.iter().filter(|task| task.node_id.is_some()) {
+    let (bound, unbound): (Vec<&Arc<Task>>, Vec<_>) = tasks
+        .iter()
+        .copied()
+        .partition(|task| bound_node(&draft.store, task).is_some());
+    for task in bound {
         place_bound(draft, cluster, &needs, task);
     }
 
-    let unbound = tasks.iter().filter(|task| task.node_id.is_none());
+    let unbound = unbound.into_iter();
     let free = Vec::from_iter(unbound.filter(|task| !home::claims(draft, cluster, &needs, task)));
     let mut free = free.into_iter().peekable();
     if free.peek().is_none() {
@@ -150,9 +170,9 @@ fn note_outgoing(store: &Store, cluster: &mut Cluster, service: ServiceId) {
     }
 }
 
-/// Places a task of a global service. Its node is fixed, so only the free resources are checked.
+/// Places a task whose node is fixed, so only the free resources are checked.
 fn place_bound(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task: &Arc<Task>) {
-    let index = task.node_id.and_then(|id| cluster.index_of(id));
+    let index = bound_node(&draft.store, task).and_then(|id| cluster.index_of(id));
     match index.filter(|index| cluster.accepts(*index, needs)) {
         Some(index) => {
             let node = cluster.take(index, needs);
@@ -178,7 +198,8 @@ fn place_beside(
 ) -> bool {
     // With start-first, a prepared task only waits for a stopping one. It will run beside its predecessor.
     let service = draft.store.service(task.service_id);
-    if service.is_some_and(|service| order(service) == UpdateOrder::StartFirst) {
+    let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
+    if starts_first || task.by_move.is_some() {
         return false;
     }
     let found = predecessor(&draft.store, task).and_then(|old| {

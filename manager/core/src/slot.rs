@@ -2,6 +2,7 @@
 
 mod eligible;
 mod freshness;
+mod origin;
 mod slots;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::store::Store;
 pub(crate) use eligible::Eligible;
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
+pub(crate) use origin::{Origin, old_spec};
 pub(crate) use slots::Slots;
 
 /// Returns all tasks of one slot, terminated ones included.
@@ -42,6 +44,11 @@ pub(crate) fn is_runnable(task: &Task) -> bool {
 /// Returns whether `task` is runnable and has not terminated.
 pub(crate) fn is_alive(task: &Task) -> bool {
     is_runnable(task) && !task.status.state.is_terminal()
+}
+
+/// Returns whether `task` runs, and is meant to.
+pub(crate) fn is_serving(task: &Task) -> bool {
+    task.desired_state == TaskState::Running && task.status.state == TaskState::Running
 }
 
 /// Returns when a task that has ended began to run. A short task may end before it is reported as running.
@@ -94,12 +101,12 @@ pub(crate) fn fill(
     key: SlotKey,
     slot: &[Arc<Task>],
     desired: TaskState,
-    by_update: bool,
+    origin: Origin,
 ) {
     let held = in_the_way(&draft.store, slot).next().is_some();
     let id = TaskId::generate(draft.ids);
 
-    draft.new_task(NewTask {
+    let mut task = NewTask {
         id,
         service_id: service.id,
         slot: key.slot.number(),
@@ -107,7 +114,8 @@ pub(crate) fn fill(
         spec_version: service.spec_version,
         desired_state: if held { TaskState::Ready } else { desired },
         status: allocator::first_status(draft, service),
-        by_update,
         ..NewTask::default()
-    });
+    };
+    origin.mark(&mut task);
+    draft.new_task(task);
 }

@@ -16,7 +16,7 @@ use crate::enforcer::orphan_status;
 use crate::store::Store;
 use crate::validate;
 
-fn find(store: &Store, id: NodeId) -> Result<&Arc<Node>, Failure> {
+pub(super) fn find(store: &Store, id: NodeId) -> Result<&Arc<Node>, Failure> {
     store
         .node(id)
         .ok_or_else(|| Failure::not_found(format!("node {id} not found")))

@@ -6,7 +6,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::extension::{Extended, VOLUME_AFFINITY};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Service, UpdateState, UpdateStatus};
+use shoal_proto::object::Service;
+use shoal_proto::rollout::Rebalance;
 use shoal_proto::spec::{RegistryAuth, ServiceSpec, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
@@ -14,6 +15,7 @@ use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::allocator::uses_ingress;
 use crate::change::Change;
 use crate::constraint::{platform_fits, platform_names};
+use crate::revision::{self, Rollback};
 use crate::store::{Store, host_ports};
 use crate::{job, validate};
 
@@ -124,8 +126,14 @@ pub(super) fn create(
     let (spec, mut warnings) = storable(store, spec);
     warnings.extend(volume_advice(store, &spec));
     let id = ServiceId::generate(ids);
+    // The first placement uses all present nodes, so none of them starts a rebalancing.
+    let rebalance = spec.rebalances.then(|| Rebalance {
+        covers_version: store.version(),
+        ..Rebalance::default()
+    });
     let mut service = Service {
         id,
+        rebalance,
         spec,
         spec_version: 1,
         image_since: now,
@@ -135,19 +143,9 @@ pub(super) fn create(
     Ok(one(Change::create(service), Reply::Service(id, warnings)))
 }
 
-fn find(store: &Store, id: ServiceId) -> Result<&Arc<Service>, Failure> {
+pub(super) fn find(store: &Store, id: ServiceId) -> Result<&Arc<Service>, Failure> {
     let found = store.service(id).filter(|service| !service.pending_delete);
     found.ok_or_else(|| Failure::not_found(format!("service {id} not found")))
-}
-
-/// Returns the version number for the next spec of the service. A rollback gets a new number, too,
-/// although it restores an old spec.
-fn next_spec_version(service: &Service) -> u64 {
-    service.spec_version.max(service.previous_spec_version) + 1
-}
-
-fn changes_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    old.task != new.task || old.endpoint != new.endpoint
 }
 
 pub(super) fn update(
@@ -161,29 +159,7 @@ pub(super) fn update(
     check_version(store, service, version)?;
     validate::service_update(service, spec, store)?;
     let (spec, warnings) = storable(store, spec);
-    let mut updated = Service::clone(service);
-    // These notes of the API are no change of the spec.
-    updated.spec.digest_source = spec.digest_source;
-    updated.spec.lone_amount = spec.lone_amount;
-    let is_repeated = updated.spec == spec;
-    if changes_tasks(&service.spec, &spec) {
-        updated.spec_version = next_spec_version(service);
-    }
-
-    // After an update that changes nothing, a rollback still leads to the spec before.
-    // Tools such as shepherd expect a previous spec after every update.
-    if !is_repeated || service.previous_spec.is_none() {
-        updated.previous_spec = Some(Arc::new(service.spec.clone()));
-        updated.previous_spec_version = service.spec_version;
-        updated.set_spec(spec, now);
-    }
-
-    // A running update goes on if it is only requested again. Clearing the status also ends a paused
-    // update. The updater starts again if tasks have to change.
-    updated
-        .update_status
-        .take_if(|status| !is_repeated || status.state != UpdateState::Updating);
-    job::accept_spec(Some(service), &mut updated, now);
+    let updated = revision::update(store, service, spec, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }
 
@@ -195,30 +171,7 @@ pub(super) fn roll_back(
 ) -> Result<Planned, Failure> {
     let service = find(store, id)?;
     check_version(store, service, version)?;
-    let Some(previous) = &service.previous_spec else {
-        return Err(Failure::invalid(format!(
-            "service {id} does not have a previous spec"
-        )));
-    };
-    validate::service_update(service, previous, store).map_err(|failure| {
-        let message = format!("cannot go back to the previous spec: {}", failure.message);
-        Failure::new(failure.kind, message)
-    })?;
-    let mut updated = Service::clone(service);
-    if changes_tasks(&service.spec, previous) {
-        updated.spec_version = next_spec_version(service);
-    }
-
-    updated.previous_spec = Some(Arc::new(service.spec.clone()));
-    updated.previous_spec_version = service.spec_version;
-    updated.restore_spec((**previous).clone());
-    updated.update_status = Some(UpdateStatus {
-        state: UpdateState::RollbackStarted,
-        started_at: now,
-        message: "manually requested rollback".to_owned(),
-        ..UpdateStatus::default()
-    });
-    job::accept_spec(Some(service), &mut updated, now);
+    let updated = revision::roll_back(store, service, Rollback::ToPrevious, now)?;
     Ok(one(Change::update(updated), Reply::Service(id, Vec::new())))
 }
 

@@ -11,9 +11,10 @@ use shoal_proto::time::Timestamp;
 use crate::constraint::platform_fits;
 use crate::direction::is_going_back;
 use crate::draft::Draft;
+use crate::drain;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, fill, is_finished, is_runnable, tasks_in};
+use crate::slot::{Eligible, Origin, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -35,7 +36,10 @@ pub(crate) fn leave(draft: &mut Draft<'_>, service: &Arc<Service>, only: Option<
         };
         let is_frozen = node.is_some_and(is_paused)
             && task.spec.placement.constraints == service.spec.task.placement.constraints;
-        if is_frozen || eligible.keeps(node.map(Arc::as_ref)) {
+        if is_frozen
+            || eligible.keeps(node.map(Arc::as_ref))
+            || drain::may_stay(&draft.store, task, draft.now)
+        {
             continue;
         }
         if !node.is_some_and(|node| {
@@ -83,6 +87,7 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
             .map(|node| node.id)
             .collect(),
     };
+    let mut origin = None;
     for node in nodes {
         let key = SlotKey {
             service: service.id,
@@ -90,7 +95,9 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
         };
         let slot = tasks_in(&draft.store, key);
         if !slot.iter().any(|task| is_runnable(task)) && !is_finished(&slot, draft.now) {
-            fill(draft, service, key, &slot, TaskState::Running, false);
+            let origin =
+                *origin.get_or_insert_with(|| Origin::of_empty_slots(&draft.store, service));
+            fill(draft, service, key, &slot, TaskState::Running, origin);
         }
     }
 }

@@ -12,12 +12,13 @@ use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::{has_ended_by_itself, should_restart};
 use crate::scheduler::spread_value;
-use crate::slot::{Slots, fill, is_finished, is_runnable, newest};
+use crate::slot::{Origin, Slots, fill, is_finished, is_runnable, newest};
 use crate::store::Store;
 
 /// Adds or removes slots until the service has `replicas` of them.
-pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, replicas: u64) {
+pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots, replicas: u64) {
     let now = draft.now;
+    let origin = Origin::of_empty_slots(&draft.store, service);
     let is_filled =
         |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
     let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
@@ -26,7 +27,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
     for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
         // A task that had to leave its node keeps its number, which may be in the names of its volumes.
         if missing > 0 && newest(slot).is_some_and(|task| was_sent_away(task)) {
-            fill(draft, service, key, slot, TaskState::Running, false);
+            fill(draft, service, key, slot, TaskState::Running, origin);
             missing -= 1;
         } else {
             empty.insert(key.slot.number(), slot);
@@ -46,7 +47,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Service, slots: &Slots, rep
                 slot: Slot::Numbered(number),
             };
             let slot = empty.remove(&number).unwrap_or_default();
-            fill(draft, service, key, slot, TaskState::Running, false);
+            fill(draft, service, key, slot, TaskState::Running, origin);
         }
     }
 
@@ -116,12 +117,15 @@ impl<'a> Filled<'a> {
     }
 }
 
-/// A task on a suspect node may be dead, so others are rather kept. A short gap must not decide which data stays in
-/// use, though.
+/// A task on a suspect node may be dead, and one on a drained node has to go, so others are rather kept. A short gap
+/// must not decide which data stays in use, though.
 fn counts_as_running(store: &Store, task: &Task) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
     let is_suspect = node.is_some_and(|node| node.status.is_suspect());
-    task.status.state == TaskState::Running && (!is_suspect || store.home_of(task).is_some())
+    let is_drained = node.is_some_and(|node| node.drain.is_some());
+    task.status.state == TaskState::Running
+        && !is_drained
+        && (!is_suspect || store.home_of(task).is_some())
 }
 
 /// Returns the slots to remove when a service is scaled down. Slots without a running task go first. The others

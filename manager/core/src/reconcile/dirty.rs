@@ -1,15 +1,16 @@
 //! Derives from the changes of the store which objects the planners have to check.
 
 use shoal_proto::object::{Network, Node, Service, Task};
+use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
 use crate::change::Object;
 use crate::plan::{Due, SlotKey};
-use crate::restart::is_lost;
+use crate::restart::is_gone;
 use crate::slot::is_runnable;
 use crate::store::{Event, Store};
-use crate::{allocator, update};
+use crate::{allocator, drain, update};
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
@@ -120,6 +121,9 @@ impl Dirty {
 
         self.nodes.insert(id);
         self.capacity = true;
+        // With the last node, the drains of the other nodes stop waiting for replacements.
+        let was_open = before.is_some_and(|old| old.spec.availability != Availability::Drain);
+        self.everything |= was_open && drain::is_total(store);
 
         // After a change of its placement, a service keeps the tasks whose nodes satisfy the new
         // placement. The changed node may not satisfy it any more, so these services are checked.
@@ -157,11 +161,18 @@ impl Dirty {
             self.groups.insert(after.service_id);
         }
 
+        let node = after.node_id.map(|id| store.node(id).map(AsRef::as_ref));
+        let drained = node
+            .flatten()
+            .filter(|node| node.spec.availability == Availability::Drain);
+        // The global tasks of a drained node wait for the others.
+        self.nodes.extend(drained.map(|node| node.id));
+
         // A new task, or one that was just placed on a node, needs no check of its slot.
         let well = !ended
             && after.desired_state == TaskState::Running
             && before.is_none_or(|old| old.desired_state == after.desired_state)
-            && !is_lost(store, after);
+            && !node.is_some_and(is_gone);
         let moved = before.is_none_or(|old| old.status.state != after.status.state);
         let service = store.service(after.service_id);
 
@@ -184,7 +195,9 @@ impl Dirty {
                 || (service.spec_version != after.spec_version
                     && (!is_runnable(after) || allocator::has_former_address(store, service)))
         };
-        if (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
+        let is_moving =
+            after.by_move.is_some() || service.is_some_and(|service| service.is_rebalancing());
+        if is_moving || (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
             self.services.insert(after.service_id);
         }
     }
@@ -234,6 +247,7 @@ fn matters(old: &Node, new: &Node) -> bool {
     old.status.state != new.status.state
         || old.status.silent != new.status.silent
         || old.spec != new.spec
+        || old.drain != new.drain
         || old.status.addr != new.status.addr
         || old.certificate_role != new.certificate_role
         || resources(old) != resources(new)

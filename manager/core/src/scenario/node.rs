@@ -38,8 +38,8 @@ fn the_tasks_of_a_lost_node_run_elsewhere_at_once_and_stop_when_it_returns() {
 }
 
 #[test]
-fn a_drained_node_is_emptied_without_delay_but_in_order() {
-    let mut world = World::new(2);
+fn beside_older_managers_a_drained_node_is_emptied_without_delay_but_in_order() {
+    let mut world = World::with_level(2, 2);
     world.availability(2, Availability::Pause);
     let web = world.create(replicated("web", 2));
     world.run();

@@ -35,6 +35,17 @@ impl Freshness {
         }
     }
 
+    /// Returns the selected tasks of a slot in two lists: those that have to be replaced, and the others.
+    pub(crate) fn split<'a>(
+        &mut self,
+        store: &Store,
+        slot: &'a [Arc<Task>],
+        select: fn(&Task) -> bool,
+    ) -> (Vec<&'a Arc<Task>>, Vec<&'a Arc<Task>>) {
+        let selected = slot.iter().filter(|task| select(task));
+        selected.partition(|task| self.is_dirty(store, task))
+    }
+
     /// Returns whether the task has to be replaced, as Swarm's `IsTaskDirty` does. Every change of
     /// the task spec or the service's endpoint counts. A change of the placement counts only if the
     /// task's node does not satisfy the new placement.

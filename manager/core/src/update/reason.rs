@@ -6,9 +6,9 @@ use shoal_proto::task_state::TaskState;
 use crate::restart::has_ended_by_itself;
 use crate::store::Store;
 
-/// Returns the reason why an update or a rollback has failed because of `task`. Names the task, its node and
-/// its error.
-pub(super) fn reason(store: &Store, task: &Task) -> String {
+/// Returns the reason why an update, a rollback or a rebalancing has failed because of `task`. Names the
+/// task, its node and its error.
+pub(crate) fn reason(store: &Store, task: &Task) -> String {
     format!(
         "failure or early termination of task {} ({}): {}",
         task.id,

@@ -18,11 +18,11 @@ use crate::constraint::platform_fits;
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, fill, is_alive, is_runnable, tasks_in};
+use crate::slot::{Freshness, Origin, fill, is_alive, is_runnable, is_serving, tasks_in};
 use crate::store::host_ports;
 
 /// Returns whether a node has been able to prepare a container with the service's image.
-pub(super) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
+pub(crate) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let image = &service.spec.task.container.image;
     tasks.iter().any(|task| {
         let is_prepared = (TaskState::Ready..=TaskState::Running).contains(&task.status.state);
@@ -63,11 +63,7 @@ pub(crate) fn keeps_old_task(
     {
         return false;
     }
-    let mut freshness = Freshness::new(service);
-    let (old, new): (Vec<&Arc<Task>>, Vec<&Arc<Task>>) = slot
-        .iter()
-        .filter(|task| is_alive(task))
-        .partition(|task| freshness.is_dirty(&draft.store, task));
+    let (old, new) = Freshness::new(service).split(&draft.store, slot, is_alive);
     if !old.iter().any(|task| is_serving(task)) {
         return false;
     }
@@ -123,14 +119,10 @@ pub(super) fn has_platform(draft: &Draft<'_>, service: &Service, node: Option<No
     node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node))
 }
 
-fn is_serving(task: &Task) -> bool {
-    task.desired_state == TaskState::Running && task.status.state == TaskState::Running
-}
-
 /// Creates a task with the new spec in a slot. All other tasks stop, except the newest running one if
 /// it has to serve until the new one is running (start-first) or prepared (stop-first with an image that
 /// is not proven).
-pub(super) fn replace(
+pub(crate) fn replace(
     draft: &mut Draft<'_>,
     service: &Service,
     key: SlotKey,
@@ -141,8 +133,9 @@ pub(super) fn replace(
     let serving = slot.iter().filter(|task| is_serving(task));
     // What other nodes have proven does not hold for a node of another platform.
     let fits = |task: &Arc<Task>| has_platform(draft, service, task.node_id);
+    // A leader of release 485eb5d would start a prepared task while the old one is still running.
     let is_proven =
-        is_proven && (!draft.store.allows(Feature::PreparedUpdates) || serving.clone().all(fits));
+        !draft.store.allows(Feature::PreparedUpdates) || is_proven && serving.clone().all(fits);
     // The new task of a slot with a home has only one node, which may have no room for it.
     let has_home = serving
         .clone()
@@ -165,5 +158,5 @@ pub(super) fn replace(
         UpdateOrder::StopFirst if kept.is_some() => TaskState::Ready,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => TaskState::Running,
     };
-    fill(draft, service, key, &slot, desired, true);
+    fill(draft, service, key, &slot, desired, Origin::Update);
 }

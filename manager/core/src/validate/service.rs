@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
+use shoal_proto::extension::{REBALANCE, UPDATE_CANARY};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
@@ -57,6 +58,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
     if own.is_none_or(|own| own.spec.task != spec.task) {
         level(&spec.task, store)?;
     }
+    rollouts(spec, store)?;
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
 
@@ -87,6 +89,26 @@ fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
              managers are upgraded: until then, use plain fields such as {{.Task.Slot}}, and files \
              in UTF-8",
         ));
+    }
+
+    Ok(())
+}
+
+fn rollouts(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    for (label, is_set) in [
+        (UPDATE_CANARY, spec.canaries.is_some()),
+        (REBALANCE, spec.rebalances),
+    ] {
+        if is_set && !store.allows(Feature::Rollouts) {
+            return Err(Failure::invalid(format!(
+                "{label} needs level 3 of the cluster: upgrade all managers"
+            )));
+        }
+    }
+    if spec.rebalances && spec.mode.is_global() {
+        return Err(Failure::invalid(format!(
+            "{REBALANCE}=auto needs a replicated service"
+        )));
     }
 
     Ok(())

@@ -1,0 +1,84 @@
+//! Tells users why tasks are still on a drained node.
+
+use std::fmt;
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::Task;
+use shoal_proto::task_state::TaskState;
+
+use super::present;
+use crate::restart::is_gone;
+use crate::slot::is_runnable;
+use crate::store::Store;
+
+/// The step at which the drain of one task stands.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Other slots use the service's parallelism.
+    Queued,
+    /// The task is global.
+    Last,
+    /// No node fits the replacement, for this reason.
+    Unplaced(String),
+    /// The replacement has ended with this error.
+    Retrying(String),
+    /// The replacement is on the node with this name.
+    Moving(String),
+    Stopping,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Queued => f.write_str("waiting for its turn"),
+            Self::Last => f.write_str("waiting for the other tasks of the node"),
+            Self::Unplaced(reason) => write!(
+                f,
+                "running until the deadline, because no node fits its replacement ({reason})"
+            ),
+            Self::Retrying(error) => write!(
+                f,
+                "trying again, because its replacement has ended ({error})"
+            ),
+            Self::Moving(node) => write!(f, "moving to {node}"),
+            Self::Stopping => f.write_str("stopping"),
+        }
+    }
+}
+
+/// Returns the tasks for which the drain of a node waits. It waits for none if the node is down.
+pub fn progress(store: &Store, node: NodeId) -> Vec<(&Arc<Task>, Step)> {
+    if is_gone(store.node(node).map(Arc::as_ref)) {
+        return Vec::new();
+    }
+
+    let mut tasks = Vec::from_iter(present(store, node));
+    tasks.sort_by_key(|task| (Arc::clone(&task.service_name), task.slot));
+    tasks
+        .into_iter()
+        .map(|task| (task, step(store, task)))
+        .collect()
+}
+
+fn step(store: &Store, task: &Task) -> Step {
+    if !is_runnable(task) {
+        return Step::Stopping;
+    }
+    if task.slot().node().is_some() {
+        return Step::Last;
+    }
+
+    let mut slot = store.tasks_of_slot(task.service_id, task.slot);
+    let Some(next) = slot.find(|other| other.id != task.id && is_runnable(other)) else {
+        return Step::Queued;
+    };
+    let error = next.status.error.clone();
+    match next.node_id {
+        _ if next.status.state == TaskState::Complete => Step::Retrying("exit code 0".to_owned()),
+        _ if next.status.state.is_terminal() => Step::Retrying(error),
+        Some(node) => Step::Moving(store.node_name(node)),
+        None if error.is_empty() => Step::Queued,
+        None => Step::Unplaced(error),
+    }
+}

@@ -1,0 +1,145 @@
+//! The last specs of a service, each with its outcome.
+
+use std::sync::Arc;
+
+use shoal_proto::codec;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Task, UpdateState};
+use shoal_proto::rollout::{FormerSpec, Outcome, Revision};
+use shoal_proto::spec::{ServiceMode, ServiceSpec};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use super::changes_tasks;
+use crate::restart::should_restart;
+use crate::slot::{Freshness, is_alive};
+use crate::store::Store;
+
+/// Number of specs in the history, beside the current one.
+const FORMER_SPECS: usize = 9;
+/// Each update writes the whole service into one log entry, so very large specs shorten the history.
+const LARGEST_HISTORY_BYTES: usize = 512 << 10;
+
+/// Returns whether two specs are equal, apart from the notes of the API.
+pub(super) fn is_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let noted = ServiceSpec {
+        digest_source: new.digest_source,
+        lone_amount: new.lone_amount,
+        ..old.clone()
+    };
+    noted == *new
+}
+
+/// Returns `spec` with the number of replicas that `model` has.
+pub fn scaled_like(spec: &ServiceSpec, model: &ServiceSpec) -> ServiceSpec {
+    let mut scaled = spec.clone();
+    if matches!(model.mode, ServiceMode::Replicated { .. }) {
+        scaled.mode = model.mode;
+    }
+    scaled
+}
+
+/// Returns the record of the service's current spec, with its outcome so far.
+pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revision {
+    let mut revision = service.revision.clone().unwrap_or(Revision {
+        number: 1,
+        created_at: service.meta.created_at,
+        ..Revision::default()
+    });
+
+    // A rollback that replaces no task says nothing about its spec.
+    let status = service.update_status.as_ref();
+    if let Some(status) = status.filter(|status| status.total_slots > 0) {
+        let has_completed = matches!(
+            status.state,
+            UpdateState::Completed | UpdateState::RollbackCompleted
+        );
+        (revision.outcome, revision.message) = if status.state.is_running() || status.hold.is_some()
+        {
+            (Outcome::Unfinished, String::new())
+        } else if has_completed && status.failed_slots == 0 {
+            (Outcome::Good, String::new())
+        } else {
+            (Outcome::Failed, status.message.clone())
+        };
+    } else if matches!(revision.outcome, Outcome::Unproven | Outcome::Unfinished)
+        && works(store, service, now)
+    {
+        revision.outcome = Outcome::Good;
+    }
+    revision
+}
+
+/// Judges a spec that no update has monitored, such as the first one. It works if no older task is left, and a task
+/// has done its work, has outlived the monitoring period, or runs without a restart.
+fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
+    let monitor = service.spec.update.clone().unwrap_or_default().monitor;
+    let is_proof = |task: &Task| match task.status.state {
+        TaskState::Running => task.restart.attempts == 0 || now.since(task.running_since) > monitor,
+        TaskState::Complete if service.spec.mode.is_job() || !should_restart(task, now) => true,
+        _ => !task.running_since.is_zero() && task.ended_at.since(task.running_since) > monitor,
+    };
+
+    let mut freshness = Freshness::new(service);
+    let (old, new): (Vec<_>, Vec<_>) = store
+        .tasks_of_service(service.id)
+        .partition(|task| freshness.is_dirty(store, task));
+    !old.iter().any(|task| is_alive(task)) && new.iter().any(|task| is_proof(task))
+}
+
+/// Adds the spec of `old`, whose record is `left`, to the history of `new`.
+pub(super) fn record(
+    store: &Store,
+    old: &Service,
+    left: Revision,
+    new: &mut Service,
+    now: Timestamp,
+) {
+    if !store.allows(Feature::Rollouts) {
+        return;
+    }
+    if is_same(&scaled_like(&old.spec, &new.spec), &new.spec) {
+        new.revision = Some(left);
+        return;
+    }
+
+    // A spec with the same tasks works as well or as badly as the one before.
+    let inherited = if changes_tasks(&old.spec, &new.spec) {
+        Revision::default()
+    } else {
+        left.clone()
+    };
+    new.revision = Some(Revision {
+        number: left.number + 1,
+        created_at: now,
+        ..inherited
+    });
+
+    // The same tasks under other labels are no way back from a spec that a user has just rolled back.
+    if left.outcome == Outcome::RolledBack {
+        let alike = new
+            .history
+            .iter_mut()
+            .rev()
+            .take_while(|former| !changes_tasks(&former.spec, &old.spec));
+        alike.for_each(|former| Arc::make_mut(former).revision.outcome = Outcome::RolledBack);
+    }
+    new.history.push(Arc::new(FormerSpec {
+        revision: left,
+        spec: old.spec.clone(),
+        image_since: old.image_since,
+    }));
+    shorten(new);
+}
+
+/// Drops the oldest specs. The last good one goes last, so that many bad versions leave a way back.
+fn shorten(service: &mut Service) {
+    let good = service.last_good().map(|former| former.revision.number);
+    let history = &mut service.history;
+    while history.len() > FORMER_SPECS || codec::encode(&*history).len() > LARGEST_HISTORY_BYTES {
+        let oldest = history
+            .iter()
+            .position(|former| Some(former.revision.number) != good);
+        history.remove(oldest.unwrap_or(0));
+    }
+}

@@ -1,0 +1,157 @@
+//! Finds the fewest moves that spread the tasks of a service evenly.
+//!
+//! ## Design notes
+//! The nodes form the same tree as for a placement. A task goes from the fullest branch to the emptiest one, if they
+//! differ by at least two. Only branches that are even among each other are looked into. Each move lowers the sum of
+//! the squared counts at its level, and changes no level above, so the moves come to an end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::object::{Service, Task};
+use shoal_proto::time::Timestamp;
+
+use super::node::{Cluster, Needs};
+use super::{needs_of, spread_value};
+use crate::slot::{Freshness, old_spec};
+use crate::store::Store;
+
+/// Returns at most `count` of the `movable` tasks, each with the node to which it should go.
+pub(crate) fn balance<'a>(
+    store: &Store,
+    service: &Arc<Service>,
+    movable: &[&'a Arc<Task>],
+    count: usize,
+    now: Timestamp,
+) -> Vec<(&'a Arc<Task>, NodeId)> {
+    // While an update is paused, the tasks have several specs, which may fit different nodes.
+    let mut freshness = Freshness::new(service);
+    let mut groups: BTreeMap<u64, Vec<&Arc<Task>>> = BTreeMap::new();
+    for task in movable {
+        let version = match old_spec(store, &mut freshness, task) {
+            Some(_) => task.spec_version,
+            None => service.spec_version,
+        };
+        groups.entry(version).or_default().push(*task);
+    }
+
+    let mut cluster = Cluster::observe(store);
+    for (version, tasks) in groups {
+        let mut successor = Task::clone(tasks[0]);
+        if version == service.spec_version {
+            successor.spec = Arc::clone(&service.spec.task);
+            successor.ports.clone_from(&service.endpoint.ports);
+        }
+        cluster.enter_group(store, service.id, version, now);
+        let mut balancer = Balancer::new(&mut cluster, needs_of(store, &successor), &tasks);
+        let spread = &service.spec.task.placement.spread;
+        let batch = Vec::from_iter((0..count).map_while(|_| balancer.next_move(spread)));
+        if !batch.is_empty() {
+            return batch;
+        }
+    }
+    Vec::new()
+}
+
+/// Nodes are named by their index in the cluster.
+struct Balancer<'c, 'a> {
+    cluster: &'c mut Cluster,
+    needs: Needs,
+    /// The tasks that may leave each node. A paused or silent node keeps its tasks.
+    movable: Vec<Vec<&'a Arc<Task>>>,
+    /// Whether each node could take tasks if it had room.
+    suits: Vec<bool>,
+}
+
+/// The summary of a node, or of all nodes with the same values for some preferences.
+struct Branch {
+    tasks: u32,
+    /// The best node to take a task from; `None` if no task may leave.
+    source: Option<usize>,
+    /// The best node to give a task to; `None` if no node has room.
+    target: Option<usize>,
+    /// The source and the target of the best move within the branch; `None` if the branch is even.
+    best_move: Option<(usize, usize)>,
+}
+
+impl<'c, 'a> Balancer<'c, 'a> {
+    fn new(cluster: &'c mut Cluster, needs: Needs, tasks: &[&'a Arc<Task>]) -> Self {
+        let mut movable = vec![Vec::new(); cluster.nodes.len()];
+        for task in tasks {
+            let index = task.node_id.and_then(|id| cluster.index_of(id));
+            if let Some(index) = index.filter(|index| cluster.nodes[*index].ready) {
+                movable[index].push(*task);
+            }
+        }
+        let suits = cluster
+            .nodes
+            .iter()
+            .map(|node| node.suits(&needs))
+            .collect();
+        Self {
+            cluster,
+            needs,
+            movable,
+            suits,
+        }
+    }
+
+    fn next_move(&mut self, spread: &[String]) -> Option<(&'a Arc<Task>, NodeId)> {
+        let all = Vec::from_iter(0..self.cluster.nodes.len());
+        let (source, target) = self.branch(&all, spread).best_move?;
+        let task = self.movable[source].pop()?;
+        self.cluster.leave(task.node_id?, false);
+        Some((task, self.cluster.take(target, &self.needs)))
+    }
+
+    fn branch(&self, members: &[usize], spread: &[String]) -> Branch {
+        let Some((descriptor, rest)) = spread.split_first() else {
+            return self.join(&Vec::from_iter(
+                members.iter().map(|index| self.leaf(*index)),
+            ));
+        };
+        let mut by_value: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        for index in members {
+            let value = spread_value(descriptor, &self.cluster.nodes[*index].node);
+            by_value.entry(value).or_default().push(*index);
+        }
+        self.join(&Vec::from_iter(
+            by_value.values().map(|part| self.branch(part, rest)),
+        ))
+    }
+
+    fn leaf(&self, index: usize) -> Branch {
+        let node = &self.cluster.nodes[index];
+        Branch {
+            tasks: node.staying(),
+            source: (!self.movable[index].is_empty()).then_some(index),
+            target: (self.suits[index] && node.has_room(&self.needs)).then_some(index),
+            best_move: None,
+        }
+    }
+
+    fn join(&self, parts: &[Branch]) -> Branch {
+        let load = |(tasks, index): &(u32, usize)| (*tasks, self.cluster.nodes[*index].rank());
+        let sources = parts
+            .iter()
+            .filter_map(|part| Some((part.tasks, part.source?)));
+        let targets = parts
+            .iter()
+            .filter_map(|part| Some((part.tasks, part.target?)));
+        let fullest = sources.max_by_key(load);
+        let emptiest = targets.min_by_key(load);
+        let best_move = match fullest.zip(emptiest) {
+            Some(((most, source), (fewest, target))) if most >= fewest + 2 => {
+                Some((source, target))
+            }
+            _ => parts.iter().find_map(|part| part.best_move),
+        };
+        Branch {
+            tasks: parts.iter().map(|part| part.tasks).sum(),
+            source: fullest.map(|(_, index)| index),
+            target: emptiest.map(|(_, index)| index),
+            best_move,
+        }
+    }
+}
