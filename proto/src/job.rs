@@ -49,6 +49,8 @@ pub enum Missed {
 pub struct JobStatus {
     /// The last runs, oldest first. Empty while a scheduled job waits for its first time.
     pub runs: Vec<Run>,
+    /// Whether the last creation or update has begun no run because of a schedule, so that its client must not wait.
+    pub is_deferred: bool,
     pub schedule: ScheduleStatus,
 }
 

@@ -4,7 +4,7 @@ use shoal_proto::object::{Config, Secret};
 
 use crate::context::Context;
 use crate::router::{Router, route};
-use crate::swarm::{cluster, logs, nodes, payloads, services, tasks};
+use crate::swarm::{cluster, jobs, logs, nodes, payloads, services, tasks};
 
 type Route = crate::router::Route<Context>;
 
@@ -179,6 +179,7 @@ fn object_routes() -> Vec<Route> {
         route!(GET "/services/{id}" => services::inspect),
         route!(DELETE "/services/{id}" => services::remove),
         route!(POST "/services/{id}/update" => services::update),
+        route!(POST "/shoal/v1/services/{id}/run" => jobs::run),
         route!(GET "/services/{id}/logs" => logs::of_service),
         route!(GET "/tasks" => tasks::list),
         route!(GET "/tasks/{id}" => tasks::inspect),

@@ -7,6 +7,7 @@ pub(crate) mod events;
 mod find;
 mod gate;
 pub(crate) mod info;
+pub(crate) mod jobs;
 pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;

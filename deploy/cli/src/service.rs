@@ -8,6 +8,7 @@ mod pretty;
 pub(crate) mod progress;
 mod references;
 mod rollback;
+mod run;
 mod scale;
 mod settings;
 pub(crate) mod spec;
@@ -49,6 +50,7 @@ enum ServiceCommand {
     #[command(alias = "remove")]
     Rm(RmArgs),
     Rollback(rollback::RollbackArgs),
+    Run(run::RunArgs),
     Scale(scale::ScaleArgs),
     Update(Box<update::UpdateArgs>),
 }
@@ -102,6 +104,7 @@ impl ServiceArgs {
             ServiceCommand::Ps(args) => args.run(context).await,
             ServiceCommand::Rm(args) => args.run(context).await,
             ServiceCommand::Rollback(args) => args.run(context).await,
+            ServiceCommand::Run(args) => args.run(context).await,
             ServiceCommand::Scale(args) => args.run(context).await,
             ServiceCommand::Update(args) => args.run(context).await,
         }

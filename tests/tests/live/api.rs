@@ -229,7 +229,7 @@ fn bad_requests_get_clear_answers() -> anyhow::Result<()> {
     contains(
         &post(
             "/services/create",
-            r#"{"Mode":{"ReplicatedJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
+            r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[{"Type":"npipe","Target":"/a"}]}}}"#,
         )?,
         "501",
     )?;

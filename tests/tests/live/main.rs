@@ -28,6 +28,7 @@ mod grpc;
 mod host_networks;
 mod hostile;
 mod inspect;
+mod jobs;
 mod killed;
 mod logs;
 mod manual;

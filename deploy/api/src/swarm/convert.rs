@@ -27,7 +27,7 @@ pub(crate) use self::node::{node, node_spec};
 pub(crate) use self::payload::{config, payload_spec, secret};
 #[cfg(test)]
 pub(crate) use self::service::service_spec_json;
-pub(crate) use self::service::{insert_defaults, service, service_spec};
+pub(crate) use self::service::{insert_defaults, job_status, service, service_spec};
 pub(crate) use self::task::{task, volume_names};
 use crate::error::ApiError;
 

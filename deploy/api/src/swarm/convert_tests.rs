@@ -224,14 +224,9 @@ const REFUSED: &[(&str, u16, &str)] = &[
         "volume driver \"rexray\"",
     ),
     (
-        r#"{"Mode":{"ReplicatedJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
-        501,
-        "Mode.ReplicatedJob",
-    ),
-    (
-        r#"{"Mode":{"GlobalJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
-        501,
-        "Mode.GlobalJob",
+        r#"{"Mode":{"ReplicatedJob":{},"GlobalJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
+        400,
+        "only one service mode",
     ),
     (
         r#"{"Mode":{"Global":{},"Replicated":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,

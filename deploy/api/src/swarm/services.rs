@@ -8,6 +8,7 @@ use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::is_up_to_date;
+use shoal_manager_core::job::Progress;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -16,7 +17,7 @@ use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
-use super::{convert, find, gate, model};
+use super::{convert, find, gate, jobs, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -62,9 +63,13 @@ fn status(store: &Store, service: &Service) -> model::ServiceStatus {
             nodes.insert(task.node_id);
         }
     }
+    let progress = Progress::of(store, service);
+    status.completed_tasks = progress.completed;
     status.desired_tasks = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => nodes.len() as u64,
+        ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
+        ServiceMode::GlobalJob => progress.total() - progress.completed,
     };
     status
 }
@@ -73,6 +78,8 @@ fn passes(service: &Service, filters: &Filters) -> bool {
     let mode = match service.spec.mode {
         ServiceMode::Replicated { .. } => "replicated",
         ServiceMode::Global => "global",
+        ServiceMode::ReplicatedJob { .. } => "replicated-job",
+        ServiceMode::GlobalJob => "global-job",
     };
     !service.pending_delete
         && filters.matches_prefix("id", &service.id.to_string())
@@ -106,6 +113,7 @@ pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
         convert::insert_defaults(&mut shown.spec);
     } else if request.is_of_docker_cli() {
         tell_failure(service, &mut shown);
+        jobs::end_wait(service, &mut shown);
     }
     json(&shown)
 }

@@ -13,7 +13,7 @@ use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
-use super::{convert, find, model};
+use super::{convert, find, jobs, model};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -35,6 +35,8 @@ const FILTERS: &[&str] = &[
 fn shown(store: &Store, task: &Task) -> model::Task {
     model::Task {
         volume_affinity: store.home_of(task).map(|(_, affinity)| affinity),
+        job_iteration: jobs::iteration(store, task),
+        desired_state: jobs::desired_state(store, task).to_string(),
         ..convert::task(task, |network| {
             store.network(network).map(|network| &**network)
         })
@@ -66,6 +68,9 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         let services = wanted.services.iter().flatten();
         let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
         list.extend(coming.map(|task| shown(&cluster, &task)));
+    }
+    if wanted.up_to_date == Some(true) && request.is_of_docker_cli() {
+        jobs::fit_progress(&mut list);
     }
     json(&list)
 }
@@ -191,7 +196,7 @@ impl<'a> Wanted<'a> {
             && self
                 .states
                 .as_ref()
-                .is_none_or(|states| states.contains(&task.desired_state))
+                .is_none_or(|states| states.contains(&jobs::desired_state(store, task)))
             && filters.matches_prefix("id", &task.id.to_string())
             && (!filters.contains("name") || filters.matches_prefix("name", &task.name()))
             && (!filters.contains("label") || has_label())

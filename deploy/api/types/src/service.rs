@@ -1,6 +1,7 @@
 //! Types of services.
 
 use serde::{Deserialize, Serialize};
+use shoal_proto::job::RunState;
 
 use super::{ContainerSpec, Labels, ObjectMeta, TaskSpec, Version, is_default};
 
@@ -225,4 +226,32 @@ pub struct JobStatus {
     pub job_iteration: Version,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_execution: Option<String>,
+    /// The next time of the schedule. This member and the following ones are Shoal's own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_execution: Option<String>,
+    /// A time that waits for the end of the present run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queued: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_skipped: Option<String>,
+    /// Whether the last creation or update has begun no run because of a schedule.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deferred: bool,
+    /// The last runs, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<JobRun>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct JobRun {
+    pub iteration: u64,
+    pub state: RunState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled_for: Option<String>,
+    pub started_at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
 }

@@ -1,8 +1,8 @@
 //! The output of `service inspect --pretty`.
 
 use shoal_api_types::{
-    ContainerSpec, Driver, FileTarget, HealthConfig, Placement, ResourceRequirements, Service,
-    UpdateConfig, UpdateStatus,
+    ContainerSpec, Driver, FileTarget, HealthConfig, JobStatus, Placement, ResourceRequirements,
+    Service, UpdateConfig, UpdateStatus,
 };
 
 use super::list::mode;
@@ -38,7 +38,15 @@ pub(super) fn show(service: &Service, networks: &[String]) -> String {
     if let Some(replicas) = spec.mode.replicas() {
         text.push_str(&format!(" Replicas:\t{replicas}\n"));
     }
+    if let Some(job) = &spec.mode.replicated_job {
+        text.push_str(&format!(
+            " Completions:\t{}\n Concurrent:\t{}\n",
+            job.total_completions.unwrap_or(1),
+            job.max_concurrent.unwrap_or(1)
+        ));
+    }
 
+    job_status(&mut text, service.job_status.as_ref());
     update_status(&mut text, service.update_status.as_ref());
     placement(&mut text, &task.placement.unwrap_or_default());
     rolling(&mut text, "Update", spec.update_config.as_ref());
@@ -54,6 +62,32 @@ pub(super) fn show(service: &Service, networks: &[String]) -> String {
     health(&mut text, container_spec.healthcheck.as_ref());
     text.push('\n');
     text
+}
+
+fn job_status(text: &mut String, status: Option<&JobStatus>) {
+    let Some(status) = status else { return };
+
+    text.push_str("JobStatus:\n");
+    for (label, time) in [
+        ("Next run", &status.next_execution),
+        ("Queued", &status.queued),
+        ("Last skipped", &status.last_skipped),
+    ] {
+        if let Some(time) = time {
+            text.push_str(&format!(" {label}:\t{time}\n"));
+        }
+    }
+    for run in status.runs.iter().rev() {
+        let line = format!(
+            " Iteration {}:\t{} {} {}",
+            run.iteration,
+            run.started_at,
+            run.state.as_str(),
+            run.error
+        );
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
 }
 
 fn update_status(text: &mut String, status: Option<&UpdateStatus>) {

@@ -6,11 +6,12 @@
 //! was rolled back.
 
 mod bars;
+pub(super) mod job;
 mod judge;
 
 use std::time::Duration;
 
-use shoal_api_types::Service;
+use shoal_api_types::{Service, Task};
 use tokio::time::Instant;
 
 use super::spec::DEFAULT_MONITOR_NS;
@@ -44,6 +45,10 @@ async fn follow(
     quiet: bool,
     rolling_back: bool,
 ) -> anyhow::Result<()> {
+    if let Some(status) = &context.service(id).await?.job_status {
+        return job::wait(context, id, status, quiet).await;
+    }
+
     let mut screen = bars::Screen::new(quiet);
     let mut warnings = Vec::new();
     let watch = async {
@@ -62,13 +67,10 @@ async fn follow(
                 screen.verify(&format!("Service {id} converged"));
                 return Ok(service);
             }
-            let state;
-            (state, warnings) = observe(context, &service).await?;
+            let (state, tasks) = observe(context, &service).await?;
+            warnings = left_behind(&service, &tasks);
             screen.show(&state.lines());
             if state.converged() {
-                if state.is_job() {
-                    return Ok(service);
-                }
                 // Return at once if an update is complete, because the update itself has already
                 // watched its tasks for the monitor period.
                 if verdict == Verdict::Done && converged_at.is_none() {
@@ -131,16 +133,16 @@ fn monitor_ns(service: &Service) -> i64 {
     }
 }
 
-/// Returns the progress, and the warnings for its end.
+/// Returns the progress, and the up-to-date tasks.
 async fn observe(
     context: &Context,
     service: &Service,
-) -> anyhow::Result<(judge::State, Vec<String>)> {
+) -> anyhow::Result<(judge::State, Vec<Task>)> {
     let filters = Filters::default()
         .with("service", &service.id)
         .with("_up-to-date", "true");
     let tasks = crate::tasks::fetch(context, &filters).await?;
     let nodes = context.nodes().await?;
     let state = judge::State::new(service, &tasks, &nodes);
-    Ok((state, left_behind(service, &tasks)))
+    Ok((state, tasks))
 }

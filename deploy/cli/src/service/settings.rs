@@ -10,6 +10,18 @@ pub(crate) struct SettingFlags {
     /// Keep tasks on the nodes that have their volumes (default preferred)
     #[arg(long, value_parser = ["preferred", "required", "none"], value_name = "AFFINITY")]
     volume_affinity: Option<String>,
+    /// Run a job at the times of a cron expression (e.g., '0 3 * * *'; '' removes it)
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<String>,
+    /// Time zone of the schedule (e.g., Europe/Berlin; default UTC)
+    #[arg(long, value_name = "ZONE")]
+    schedule_time_zone: Option<String>,
+    /// Rule for a time that comes while the job runs (default skip)
+    #[arg(long, value_parser = ["skip", "queue", "replace"], value_name = "RULE")]
+    schedule_overlap: Option<String>,
+    /// Rule for times at which the cluster had no leader (default run)
+    #[arg(long, value_parser = ["run", "skip"], value_name = "RULE")]
+    schedule_missed: Option<String>,
 }
 
 impl SettingFlags {
@@ -22,5 +34,15 @@ impl SettingFlags {
         };
 
         set(extension::VOLUME_AFFINITY, self.volume_affinity.as_deref());
+        set(extension::SCHEDULE, self.schedule.as_deref());
+        set(
+            extension::SCHEDULE_TIME_ZONE,
+            self.schedule_time_zone.as_deref(),
+        );
+        set(
+            extension::SCHEDULE_OVERLAP,
+            self.schedule_overlap.as_deref(),
+        );
+        set(extension::SCHEDULE_MISSED, self.schedule_missed.as_deref());
     }
 }

@@ -14,7 +14,8 @@ use crate::output;
 pub(crate) fn left_behind(service: &Service, tasks: &[Task]) -> Vec<String> {
     let name = &service.spec.name;
     let mut warnings = Vec::new();
-    for task in tasks.iter().filter(|task| task.desired_state == "running") {
+    let is_wanted = |task: &&Task| matches!(task.desired_state.as_str(), "running" | "complete");
+    for task in tasks.iter().filter(is_wanted) {
         let slot = task.slot;
         if let Some(node) = &task.data_left_on {
             warnings.push(format!(

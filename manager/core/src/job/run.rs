@@ -32,7 +32,8 @@ pub(crate) fn accept_spec(old: Option<&Service>, service: &mut Service, now: Tim
         status.queued = None;
     }
 
-    if schedule.cron.is_none() && before.cron.is_none() {
+    service.job.is_deferred = schedule.cron.is_some() || before.cron.is_some();
+    if !service.job.is_deferred {
         // The run takes the next version, whether or not the request has changed the tasks.
         service.spec_version = old.map_or(0, |old| old.spec_version);
         begin(service, None, now);

@@ -1,7 +1,7 @@
 //! Validates the settings of jobs.
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::SCHEDULE;
+use shoal_proto::extension::{REBALANCE, SCHEDULE, UPDATE_CANARY};
 use shoal_proto::level::Feature;
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
@@ -34,6 +34,11 @@ fn job(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
         return Err(Failure::invalid(
             "jobs may not have an update config: remove the update settings",
         ));
+    }
+    if spec.canaries.is_some() || spec.rebalances {
+        return Err(Failure::invalid(format!(
+            "jobs support neither {UPDATE_CANARY} nor {REBALANCE}"
+        )));
     }
     if let ServiceMode::ReplicatedJob {
         completions,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::extension::Extended;
+use shoal_proto::job::{JobStatus, Run};
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
     EndpointMode, EndpointSpec, FailureAction, NetworkAttachmentSpec, PortConfig, Protocol,
@@ -11,7 +12,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::time::Timestamp;
 
-use super::{Resolve, duration, nanoseconds, replaced, task, unsupported};
+use super::{Resolve, duration, nanoseconds, task, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -45,20 +46,30 @@ pub(crate) fn service_spec(
 }
 
 fn mode(mode: &model::ServiceMode) -> Result<ServiceMode, ApiError> {
-    let instead = "use a service with the restart condition none or on-failure";
-    if mode.replicated_job.is_some() {
-        return Err(replaced("Mode.ReplicatedJob", instead));
-    }
-    if mode.global_job.is_some() {
-        return Err(replaced("Mode.GlobalJob", instead));
-    }
-    match (&mode.replicated, &mode.global) {
-        (Some(_), Some(_)) => Err(ApiError::invalid("must specify only one service mode")),
-        (None, Some(_)) => Ok(ServiceMode::Global),
-        (Some(replicated), None) => Ok(ServiceMode::Replicated {
+    let replicated = mode
+        .replicated
+        .as_ref()
+        .map(|replicated| ServiceMode::Replicated {
             replicas: replicated.replicas.unwrap_or(1),
-        }),
-        (None, None) => Ok(ServiceMode::Replicated { replicas: 1 }),
+        });
+    let given = [
+        replicated,
+        mode.global.as_ref().map(|_| ServiceMode::Global),
+        mode.replicated_job.as_ref().map(replicated_job),
+        mode.global_job.as_ref().map(|_| ServiceMode::GlobalJob),
+    ];
+    let mut given = given.into_iter().flatten();
+    match (given.next(), given.next()) {
+        (mode, None) => Ok(mode.unwrap_or_default()),
+        (_, Some(_)) => Err(ApiError::invalid("must specify only one service mode")),
+    }
+}
+
+fn replicated_job(job: &model::ReplicatedJob) -> ServiceMode {
+    let max_concurrent = job.max_concurrent.unwrap_or(1);
+    ServiceMode::ReplicatedJob {
+        completions: job.total_completions.unwrap_or(max_concurrent),
+        max_concurrent,
     }
 }
 
@@ -207,7 +218,32 @@ pub(crate) fn service(
                 message: status.message.clone(),
             }),
         service_status: None,
-        job_status: None,
+        job_status: service.spec.mode.is_job().then(|| job_status(&service.job)),
+    }
+}
+
+pub(crate) fn job_status(job: &JobStatus) -> model::JobStatus {
+    model::JobStatus {
+        job_iteration: model::Version {
+            index: job.run().map_or(0, |run| run.iteration),
+        },
+        last_execution: job.run().and_then(|run| when(run.started_at)),
+        next_execution: job.schedule.next_at.and_then(when),
+        queued: job.schedule.queued.and_then(when),
+        last_skipped: job.schedule.skipped.and_then(when),
+        deferred: job.is_deferred,
+        runs: job.runs.iter().map(job_run).collect(),
+    }
+}
+
+fn job_run(run: &Run) -> model::JobRun {
+    model::JobRun {
+        iteration: run.iteration,
+        state: run.state,
+        scheduled_for: run.scheduled_for.and_then(when),
+        started_at: run.started_at.to_string(),
+        ended_at: when(run.ended_at),
+        error: run.error.clone(),
     }
 }
 
@@ -235,6 +271,20 @@ pub(crate) fn service_spec_json(spec: &ServiceSpec) -> model::ServiceSpec {
             },
             ServiceMode::Global => model::ServiceMode {
                 global: Some(model::Global {}),
+                ..model::ServiceMode::default()
+            },
+            ServiceMode::ReplicatedJob {
+                completions,
+                max_concurrent,
+            } => model::ServiceMode {
+                replicated_job: Some(model::ReplicatedJob {
+                    max_concurrent: Some(max_concurrent),
+                    total_completions: Some(completions),
+                }),
+                ..model::ServiceMode::default()
+            },
+            ServiceMode::GlobalJob => model::ServiceMode {
+                global_job: Some(model::Global {}),
                 ..model::ServiceMode::default()
             },
         },
@@ -283,7 +333,9 @@ pub(super) fn port_json(port: &PortConfig) -> model::PortConfig {
 
 /// Adds the defaults of settings that the user left out, for `inspect?insertDefaults`.
 pub(crate) fn insert_defaults(spec: &mut model::ServiceSpec) {
-    let update = || Some(update_config_json(&UpdateConfig::default()));
+    // A client may send the spec back, and a job with these settings would be refused.
+    let is_job = spec.mode.is_job();
+    let update = || (!is_job).then(|| update_config_json(&UpdateConfig::default()));
     spec.update_config = spec.update_config.take().or_else(update);
     spec.rollback_config = spec.rollback_config.take().or_else(update);
     let template = &mut spec.task_template;

@@ -203,11 +203,6 @@ impl State {
         self.running == self.wanted && !self.begins
     }
 
-    /// Returns whether the service is a job. A completed job needs no verification.
-    pub(super) fn is_job(&self) -> bool {
-        self.job
-    }
-
     /// Returns the lines to display: the total, then one line for each slot or node.
     pub(super) fn lines(&self) -> Vec<Line> {
         let verb = if self.rollback {
