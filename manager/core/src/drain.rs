@@ -3,7 +3,8 @@
 //! ## Design notes
 //! Until the deadline, a running task of a replicated service stays, and `rollout` moves it. Afterwards it counts
 //! as lost, like the task of a failed node. Global services often serve the other tasks of their node, for example
-//! by shipping logs, so their tasks stay until the others have ended.
+//! by shipping logs, so their tasks stay until the others have ended. The task of a job would lose its work by
+//! a move, so it may finish until the deadline.
 
 mod progress;
 
@@ -43,6 +44,11 @@ pub(crate) fn of_node(store: &Store, id: NodeId) -> Option<Drain> {
 /// Returns whether the node of `task` is drained, and lets the task run on for now.
 pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     let drain = task.node_id.and_then(|id| of_node(store, id));
+    if let Some(drain) = drain
+        && is_of_job(store, task)
+    {
+        return task.desired_state == TaskState::Running && now < drain.end();
+    }
     let Some(drain) = drain.filter(|_| is_serving(task)) else {
         return false;
     };
@@ -55,6 +61,12 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     let starts_first =
         service.is_some_and(|service| move_order(service) == UpdateOrder::StartFirst);
     now < drain.end() && should_restart(task, now) && (starts_first || !is_total(store))
+}
+
+fn is_of_job(store: &Store, task: &Task) -> bool {
+    store
+        .service(task.service_id)
+        .is_some_and(|service| service.spec.mode.is_job())
 }
 
 /// Returns whether all nodes are drained.
@@ -72,10 +84,11 @@ fn present(store: &Store, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         .filter(move |task| states.contains(&task.status.state))
 }
 
-/// Returns the time by which the replicated tasks of a node must have ended; `None` if they all have.
+/// Returns the time by which the replicated tasks and the jobs of a node must have ended; `None` if they all have.
 fn last_stop(store: &Store, node: NodeId, drain: Drain) -> Option<Timestamp> {
-    let replicated = present(store, node).filter(|task| task.slot().node().is_none());
-    let longest = replicated.map(|task| grace(task)).max()?;
+    let first =
+        present(store, node).filter(|task| task.slot().node().is_none() || is_of_job(store, task));
+    let longest = first.map(|task| grace(task)).max()?;
     Some(drain.end().after(longest).after(STOP_TIMEOUT))
 }
 

@@ -12,9 +12,9 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
     let create = |flags: &str, command: &str| {
         format!("service create --no-resolve-image {flags} {NAME} {command}")
     };
+    let format = "{{range .JobStatus.Runs}}{{.State}},{{end}}";
     let runs = |name: &str| {
-        let format = "{{range(.JobStatus.Runs)}}{{.State}},{{end}}";
-        lab.own_cli("m1", &format!("service inspect -f {format} {name}"))?
+        lab.docker("m1", &["service", "inspect", "-f", format, name])?
             .ok()
     };
 
@@ -34,7 +34,7 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
     let flags = "--name timed --mode global-job --label shoal.schedule=@yearly";
     lab.ok("m1", &create(flags, "true"))?;
     lab.own_cli("m1", "service run timed")?.ok()?;
-    ensure!(runs("timed")?.trim() == "completed,");
+    ensure!(runs("timed")? == "completed,");
 
     let label = "shoal.schedule=* * * * * *";
     lab.docker("m1", &["service", "update", "--label-add", label, "timed"])?

@@ -300,6 +300,14 @@ fn service_changes(before: &Service, after: &Service) -> Option<Attributes> {
     if after.update_status.is_some() {
         differ(&mut attributes, "updatestate", state(before), state(after));
     }
+    let run = |service: &Service| {
+        service
+            .job
+            .run()
+            .map_or((0, ""), |run| (run.iteration, run.state.as_str()))
+    };
+    differ(&mut attributes, "jobiteration", run(before).0, run(after).0);
+    differ(&mut attributes, "jobstate", run(before).1, run(after).1);
     let is_changed = !attributes.is_empty() || old != new;
     attributes.retain(|_, value| !value.is_empty());
     is_changed.then_some(attributes)

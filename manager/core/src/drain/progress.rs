@@ -7,7 +7,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use shoal_proto::task_state::TaskState;
 
-use super::present;
+use super::{is_of_job, present};
 use crate::restart::is_gone;
 use crate::slot::is_runnable;
 use crate::store::Store;
@@ -19,6 +19,8 @@ pub enum Step {
     Queued,
     /// The task is global.
     Last,
+    /// The task belongs to a job.
+    Finishing,
     /// No node fits the replacement, for this reason.
     Unplaced(String),
     /// The replacement has ended with this error.
@@ -33,6 +35,7 @@ impl fmt::Display for Step {
         match self {
             Self::Queued => f.write_str("waiting for its turn"),
             Self::Last => f.write_str("waiting for the other tasks of the node"),
+            Self::Finishing => f.write_str("running until it completes, or until the deadline"),
             Self::Unplaced(reason) => write!(
                 f,
                 "running until the deadline, because no node fits its replacement ({reason})"
@@ -64,6 +67,9 @@ pub fn progress(store: &Store, node: NodeId) -> Vec<(&Arc<Task>, Step)> {
 fn step(store: &Store, task: &Task) -> Step {
     if !is_runnable(task) {
         return Step::Stopping;
+    }
+    if is_of_job(store, task) {
+        return Step::Finishing;
     }
     if task.slot().node().is_some() {
         return Step::Last;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::codec;
+use shoal_proto::job::RunState;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task, UpdateState};
 use shoal_proto::rollout::{FormerSpec, Outcome, Revision};
@@ -47,6 +48,11 @@ pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revisio
         ..Revision::default()
     });
 
+    if service.spec.mode.is_job() {
+        judge_job(store, service, &mut revision);
+        return revision;
+    }
+
     // A rollback that replaces no task says nothing about its spec.
     let status = service.update_status.as_ref();
     if let Some(status) = status.filter(|status| status.total_slots > 0) {
@@ -70,13 +76,34 @@ pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revisio
     revision
 }
 
+/// Takes the outcome from the last run that has ended, if all its tasks had the current spec.
+fn judge_job(store: &Store, service: &Service, revision: &mut Revision) {
+    let mut runs = service.job.runs.iter();
+    let Some(run) = runs.rfind(|run| matches!(run.state, RunState::Completed | RunState::Failed))
+    else {
+        return;
+    };
+    let mut tasks = store
+        .tasks_of_service(service.id)
+        .filter(|task| service.job.iteration_of(task.spec_version) == run.iteration)
+        .peekable();
+    if tasks.peek().is_some() && tasks.all(|task| task.spec == service.spec.task) {
+        revision.outcome = if run.state == RunState::Completed {
+            Outcome::Good
+        } else {
+            Outcome::Failed
+        };
+        revision.message.clone_from(&run.error);
+    }
+}
+
 /// Judges a spec that no update has monitored, such as the first one. It works if no older task is left, and a task
 /// has done its work, has outlived the monitoring period, or runs without a restart.
 fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
     let monitor = service.spec.update.clone().unwrap_or_default().monitor;
     let is_proof = |task: &Task| match task.status.state {
         TaskState::Running => task.restart.attempts == 0 || now.since(task.running_since) > monitor,
-        TaskState::Complete if service.spec.mode.is_job() || !should_restart(task, now) => true,
+        TaskState::Complete if !should_restart(task, now) => true,
         _ => !task.running_since.is_zero() && task.ended_at.since(task.running_since) > monitor,
     };
 

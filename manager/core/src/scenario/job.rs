@@ -9,6 +9,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::ServiceId;
 use shoal_proto::job::RunState::{self, Completed, Failed, Replaced, Running};
+use shoal_proto::rollout::Outcome;
 use shoal_proto::spec::{
     Availability, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, UpdateConfig,
 };
@@ -152,6 +153,32 @@ fn a_job_fails_when_its_attempts_are_used_up() {
             assert_eq!(Vec::from_iter(tasks.map(|task| task.restart.attempts)), [2]);
         }
     }
+}
+
+#[test]
+fn the_runs_decide_which_spec_was_good() {
+    let (mut world, id) = started(1, restarting(job(1, 1), RestartCondition::None, 0));
+    for (end, next) in [
+        (TaskState::Complete, "web:2"),
+        (TaskState::Failed, "web:3"),
+        (TaskState::Running, "web:4"),
+    ] {
+        wait(&mut world, 600);
+        world.report(world.running(id)[0].id, end);
+        world.run();
+        world.update(id, |spec| image(spec, next));
+    }
+    let outcomes = Vec::from_iter(
+        world
+            .service(id)
+            .history
+            .iter()
+            .map(|former| former.revision.outcome),
+    );
+    assert_eq!(
+        outcomes,
+        [Outcome::Good, Outcome::Failed, Outcome::Unproven]
+    );
 }
 
 #[test]
