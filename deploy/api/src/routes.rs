@@ -4,7 +4,7 @@ use shoal_proto::object::{Config, Secret};
 
 use crate::context::Context;
 use crate::router::{Router, route};
-use crate::swarm::{cluster, jobs, logs, nodes, payloads, services, tasks};
+use crate::swarm::{cluster, jobs, logs, nodes, payloads, rollouts, services, tasks};
 
 type Route = crate::router::Route<Context>;
 
@@ -168,6 +168,8 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/nodes" => nodes::list),
         route!(GET "/nodes/{id}" => nodes::inspect),
         route!(POST "/nodes/{id}/update" => nodes::update),
+        route!(GET "/shoal/v1/nodes/{id}/drain" => rollouts::drain_status),
+        route!(POST "/shoal/v1/nodes/{id}/drain" => rollouts::drain),
         route!(DELETE "/nodes/{id}" => nodes::remove),
     ]
 }
@@ -180,6 +182,13 @@ fn object_routes() -> Vec<Route> {
         route!(DELETE "/services/{id}" => services::remove),
         route!(POST "/services/{id}/update" => services::update),
         route!(POST "/shoal/v1/services/{id}/run" => jobs::run),
+        route!(POST "/shoal/v1/services/{id}/pause" => rollouts::pause),
+        route!(POST "/shoal/v1/services/{id}/resume" => rollouts::resume),
+        route!(POST "/shoal/v1/services/{id}/promote" => rollouts::promote),
+        route!(POST "/shoal/v1/services/{id}/rollback" => rollouts::roll_back),
+        route!(GET "/shoal/v1/services/{id}/history" => rollouts::history),
+        route!(POST "/shoal/v1/services/{id}/rebalance" => rollouts::rebalance),
+        route!(GET "/shoal/v1/services/{id}/rebalance" => rollouts::rebalance_status),
         route!(GET "/services/{id}/logs" => logs::of_service),
         route!(GET "/tasks" => tasks::list),
         route!(GET "/tasks/{id}" => tasks::inspect),

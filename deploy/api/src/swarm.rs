@@ -12,6 +12,7 @@ pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;
 pub(crate) mod payloads;
+pub(crate) mod rollouts;
 pub(crate) mod services;
 pub(crate) mod tasks;
 

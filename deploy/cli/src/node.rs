@@ -1,5 +1,7 @@
 //! The `node` command: shows and changes the nodes of the cluster.
 
+mod drain;
+
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -37,7 +39,7 @@ const LISTING: Listing = Listing {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   shoal node ls
-  shoal node update --availability drain w1")]
+  shoal node drain w1")]
 pub(crate) struct NodeArgs {
     #[command(subcommand)]
     command: NodeCommand,
@@ -46,6 +48,7 @@ pub(crate) struct NodeArgs {
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
     Demote(RoleArgs),
+    Drain(drain::DrainArgs),
     Inspect(InspectArgs),
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -164,6 +167,7 @@ impl NodeArgs {
         match self.command {
             NodeCommand::Demote(args) => set_role(context, &args.nodes, "worker").await,
             NodeCommand::Promote(args) => set_role(context, &args.nodes, "manager").await,
+            NodeCommand::Drain(args) => args.run(context).await,
             NodeCommand::Inspect(args) => args.run(context).await,
             NodeCommand::Ls(args) => args.run(context).await,
             NodeCommand::Ps(args) => args.run(context).await,

@@ -2,16 +2,19 @@
 
 mod create;
 pub(crate) mod flags;
+mod history;
 mod list;
 mod logs;
 mod pretty;
 pub(crate) mod progress;
+mod rebalance;
 mod references;
 mod rollback;
 mod run;
 mod scale;
 mod settings;
 pub(crate) mod spec;
+mod steer;
 #[cfg(test)]
 mod tests;
 mod update;
@@ -42,11 +45,16 @@ pub(crate) struct ServiceArgs {
 #[derive(Debug, Subcommand)]
 enum ServiceCommand {
     Create(Box<create::CreateArgs>),
+    History(history::HistoryArgs),
     Inspect(InspectArgs),
     Logs(logs::LogsArgs),
     #[command(alias = "list")]
     Ls(list::ListArgs),
+    Pause(steer::PauseArgs),
+    Promote(steer::PromoteArgs),
     Ps(PsArgs),
+    Rebalance(rebalance::RebalanceArgs),
+    Resume(steer::ResumeArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
     Rollback(rollback::RollbackArgs),
@@ -98,10 +106,15 @@ impl ServiceArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
             ServiceCommand::Create(args) => args.run(context).await,
+            ServiceCommand::History(args) => args.run(context).await,
             ServiceCommand::Inspect(args) => args.run(context).await,
             ServiceCommand::Logs(args) => args.run(context).await,
             ServiceCommand::Ls(args) => args.run(context).await,
+            ServiceCommand::Pause(args) => args.run(context).await,
+            ServiceCommand::Promote(args) => args.run(context).await,
             ServiceCommand::Ps(args) => args.run(context).await,
+            ServiceCommand::Rebalance(args) => args.run(context).await,
+            ServiceCommand::Resume(args) => args.run(context).await,
             ServiceCommand::Rm(args) => args.run(context).await,
             ServiceCommand::Rollback(args) => args.run(context).await,
             ServiceCommand::Run(args) => args.run(context).await,

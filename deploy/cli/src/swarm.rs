@@ -7,7 +7,7 @@ use std::io::BufRead as _;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use shoal_proto::extension::NODE_DOWN_AFTER;
+use shoal_proto::extension::{DRAIN_DEADLINE, NODE_DOWN_AFTER};
 
 use super::context::Context;
 use super::exit::fail;
@@ -61,6 +61,9 @@ struct SpecFlags {
     /// Dispatcher heartbeat period (default 1s)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     dispatcher_heartbeat: Option<i64>,
+    /// Time after which a drain stops the tasks that have not moved (default 10m)
+    #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
+    drain_deadline: Option<i64>,
     /// Specifications of one or more certificate signing endpoints (e.g.,
     /// protocol=cfssl,url=https://…)
     #[arg(long, value_name = "SPEC")]
@@ -92,6 +95,11 @@ impl SpecFlags {
             spec,
             NODE_DOWN_AFTER,
             self.node_down_after.map(duration::show),
+        );
+        super::look::set_label(
+            spec,
+            DRAIN_DEADLINE,
+            self.drain_deadline.map(duration::show),
         );
         set_some(spec, "Raft.KeepOldSnapshots", self.max_snapshots);
         set_some(spec, "Raft.SnapshotInterval", self.snapshot_interval);

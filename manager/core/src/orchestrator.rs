@@ -242,7 +242,9 @@ fn settle(
     slot: &[Arc<Task>],
     is_missing: &mut Option<bool>,
 ) {
-    reaper::reap_slot(draft, service, key, slot);
+    reaper::reap_slot(draft, key, slot, &|now| {
+        update::evidence(service, slot, now)
+    });
     let waits = moves::keeps_old_task(service, slot)
         .unwrap_or_else(|| update::keeps_old_task(draft, service, slot, is_missing));
     if !waits {

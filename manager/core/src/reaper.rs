@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{NetworkId, ServiceId};
-use shoal_proto::object::{Service, Task};
+use shoal_proto::id::{NetworkId, ServiceId, TaskId};
+use shoal_proto::object::Task;
 use shoal_proto::spec::ClusterSpec;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -16,7 +16,6 @@ use crate::plan::{Due, SlotKey};
 use crate::restart::has_ended_by_itself;
 use crate::slot::{began, is_finished, newest};
 use crate::store::Store;
-use crate::update;
 
 /// Time for which the last task of a slot stays after its start, however short the history is.
 const READING: Duration = Duration::from_secs(3);
@@ -47,12 +46,12 @@ pub(crate) fn delete(draft: &mut Draft<'_>, task: &Task) {
 
 /// Deletes old tasks of a slot: tasks with the desired state `REMOVE`, tasks that never reached a
 /// node, and the oldest tasks beyond the history limit. As in Swarm, the limit counts all tasks of
-/// the slot.
+/// the slot. `needed` names the tasks that have to stay at a time, whatever the limit is.
 pub(crate) fn reap_slot(
     draft: &mut Draft<'_>,
-    service: &Service,
     key: SlotKey,
     slot: &[Arc<Task>],
+    needed: &dyn Fn(Timestamp) -> Vec<TaskId>,
 ) {
     let limit = history_limit(&draft.store);
     let node_is_gone = key
@@ -78,7 +77,7 @@ pub(crate) fn reap_slot(
         return;
     }
 
-    let mut evidence = update::evidence(service, slot, draft.now);
+    let mut evidence = needed(draft.now);
     // Without its last task, a finished slot would look new and be filled again.
     let last = newest(slot).filter(|_| is_finished(slot, draft.now));
     evidence.extend(last.map(|task| task.id));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use shoal_proto::error::Failure;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
-use shoal_proto::rollout::{FormerSpec, Outcome, Rebalance};
+use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::ServiceSpec;
 use shoal_proto::time::Timestamp;
 
@@ -64,9 +64,11 @@ pub(crate) fn update(
 
     // A running update goes on if it is only requested again, and scaling takes no decision of the operator back.
     // Clearing the status also ends a failed update. The updater starts again if tasks have to change.
+    let keeps_canaries = updated.spec.canaries == service.spec.canaries;
     let goes_on = |status: &UpdateStatus| match status.state {
         UpdateState::Updating => is_repeated || service.spec.canaries.is_some(),
         UpdateState::RollbackStarted => service.spec.canaries.is_some(),
+        _ if status.hold == Some(Hold::Canary) => keeps_canaries,
         _ => status.hold.is_some(),
     };
     updated

@@ -25,9 +25,9 @@ pub(crate) use self::cluster::{cluster_info, cluster_spec, init_request, join_re
 pub(crate) use self::network::{network_inspect, network_spec, vni_option};
 pub(crate) use self::node::{node, node_spec};
 pub(crate) use self::payload::{config, payload_spec, secret};
-#[cfg(test)]
-pub(crate) use self::service::service_spec_json;
-pub(crate) use self::service::{insert_defaults, job_status, service, service_spec};
+pub(crate) use self::service::{
+    insert_defaults, job_status, service, service_spec, service_spec_json,
+};
 pub(crate) use self::task::{task, volume_names};
 use crate::error::ApiError;
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::job::RunState;
+use shoal_proto::rollout::Hold;
 
 use super::{ContainerSpec, Labels, ObjectMeta, TaskSpec, Version, is_default};
 
@@ -204,6 +205,9 @@ pub struct VirtualIp {
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateStatus {
     pub state: String,
+    /// The reason of a pause without a failure. Docker lacks this member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

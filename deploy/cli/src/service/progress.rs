@@ -23,7 +23,7 @@ use crate::tasks::data::left_behind;
 
 use judge::Verdict;
 
-const POLL: Duration = Duration::from_millis(200);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
 
 /// Waits until a created or updated service has converged.
 pub(crate) async fn wait(context: &Context, service: &str, quiet: bool) -> anyhow::Result<()> {
@@ -58,6 +58,10 @@ async fn follow(
             let verdict = judge::status(&service, rolling_back);
             if let Verdict::Failed(reason) = verdict {
                 return Err(fail(1, reason));
+            }
+            if let Verdict::Canaries(advice) = &verdict {
+                screen.verify(advice);
+                return Ok(service);
             }
             let monitor =
                 Duration::from_nanos(u64::try_from(monitor_ns(&service)).unwrap_or_default());

@@ -7,6 +7,12 @@ use shoal_proto::extension;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SettingFlags {
+    /// Move tasks to nodes that join or return (default manual)
+    #[arg(long, value_parser = ["auto", "manual"], value_name = "MODE")]
+    rebalance: Option<String>,
+    /// Number of tasks that an update replaces before it waits for `service promote` (0 for none)
+    #[arg(long, value_name = "N")]
+    update_canary: Option<String>,
     /// Keep tasks on the nodes that have their volumes (default preferred)
     #[arg(long, value_parser = ["preferred", "required", "none"], value_name = "AFFINITY")]
     volume_affinity: Option<String>,
@@ -33,6 +39,8 @@ impl SettingFlags {
             Some(value) => drop(labels.insert(label.to_owned(), value.to_owned())),
         };
 
+        set(extension::REBALANCE, self.rebalance.as_deref());
+        set(extension::UPDATE_CANARY, self.update_canary.as_deref());
         set(extension::VOLUME_AFFINITY, self.volume_affinity.as_deref());
         set(extension::SCHEDULE, self.schedule.as_deref());
         set(

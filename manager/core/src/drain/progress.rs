@@ -21,6 +21,8 @@ pub enum Step {
     Last,
     /// The task belongs to a job.
     Finishing,
+    /// The task belongs to a job.
+    Finishing,
     /// No node fits the replacement, for this reason.
     Unplaced(String),
     /// The replacement has ended with this error.
@@ -45,6 +47,7 @@ impl fmt::Display for Step {
                 "trying again, because its replacement has ended ({error})"
             ),
             Self::Moving(node) => write!(f, "moving to {node}"),
+            Self::Finishing => f.write_str("finishing its job"),
             Self::Stopping => f.write_str("stopping"),
         }
     }
@@ -71,7 +74,10 @@ fn step(store: &Store, task: &Task) -> Step {
     if is_of_job(store, task) {
         return Step::Finishing;
     }
-    if task.slot().node().is_some() {
+    if is_of_job(store, task) {
+        return Step::Finishing;
+    }
+    if stops_last(store, task) {
         return Step::Last;
     }
 

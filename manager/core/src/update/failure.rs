@@ -96,7 +96,10 @@ pub(crate) fn evidence(service: &Service, slot: &[Arc<Task>], now: Timestamp) ->
         needed.extend(failed.max_by_key(age));
         needed.extend(first_new(service, slot).filter(|_| !config(service).delay.is_zero()));
         needed.extend(displaced(service, slot).filter(|_| may_exit(&service.spec.task)));
-    } else if slot.iter().any(|task| is_alive(task) && !is_current(task)) {
+    } else if slot
+        .iter()
+        .any(|task| is_runnable(task) && !is_current(task))
+    {
         // Without the task that failed to replace it, the old task would start the same update again.
         needed.extend(ended.filter(|task| is_current(task)).max_by_key(age));
     }

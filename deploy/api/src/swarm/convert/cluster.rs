@@ -91,6 +91,7 @@ pub(crate) fn cluster_spec(
             options: driver.options,
         }),
         node_down_after: None,
+        drain_deadline: None,
     };
     // The API's answer has no place for warnings.
     for warning in converted.unknown_extensions() {

@@ -213,6 +213,7 @@ pub(crate) fn service(
             .as_ref()
             .map(|status| model::UpdateStatus {
                 state: status.state.as_str().to_owned(),
+                hold: status.hold,
                 started_at: when(status.started_at),
                 completed_at: when(status.completed_at),
                 message: status.message.clone(),

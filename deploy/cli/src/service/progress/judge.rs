@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{Node, Service, Task};
+use shoal_proto::rollout::Hold;
 
 /// States of a task in order, up to `running`. A task's progress bar has one step for each state.
 const STEPS: [&str; 9] = [
@@ -24,6 +25,8 @@ pub(super) enum Verdict {
     Wait,
     /// The update succeeded.
     Done,
+    /// The update waits for its promotion, with advice for the user.
+    Canaries(String),
     /// The update failed and is being rolled back.
     RollingBack,
     /// The update failed, with the reason.
@@ -34,8 +37,10 @@ pub(super) enum Verdict {
 pub(super) fn status(service: &Service, rolling_back: bool) -> Verdict {
     let update = service.update_status.as_ref();
     let message = update.map_or("", |update| &update.message);
+    let hold = update.and_then(|update| update.hold);
     match service.update_state() {
         "completed" => Verdict::Done,
+        "paused" if hold == Some(Hold::Canary) => Verdict::Canaries(message.to_owned()),
         "paused" => Verdict::Failed(format!("service update paused: {message}")),
         "rollback_paused" => Verdict::Failed(format!("service rollback paused: {message}")),
         "rollback_completed" if rolling_back => Verdict::Done,

@@ -1,0 +1,143 @@
+//! Routes that steer updates, drains and rebalancing. Docker has no such routes; `docs/rollouts.md` lists them.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use shoal_manager_core::control::check_rollouts;
+use shoal_manager_core::drain::{Step, progress};
+use shoal_manager_core::revision;
+use shoal_proto::control::ControlRequest;
+use shoal_proto::duration;
+use shoal_proto::object::{Slot, Task};
+use shoal_proto::rollout::{Revision, Steering};
+use shoal_proto::spec::{Availability, ServiceSpec};
+
+use super::access::Cluster;
+use super::{convert, find, model};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::request::Request;
+use crate::response::{Response, empty, json};
+
+type Answer = Result<Response, ApiError>;
+
+/// Checks the level here, because an older leader could not even decode the request.
+async fn open(context: &Context) -> Result<Cluster, ApiError> {
+    let cluster = Cluster::open(context).await?;
+    check_rollouts(&cluster)?;
+    Ok(cluster)
+}
+
+async fn steer(context: &Context, request: Request, steering: Steering) -> Answer {
+    let cluster = open(context).await?;
+    let id = find::service(&cluster, request.id())?.id;
+    cluster
+        .control(ControlRequest::SteerService { id, steering })
+        .await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(crate) async fn pause(context: Arc<Context>, request: Request) -> Answer {
+    steer(&context, request, Steering::Pause).await
+}
+
+pub(crate) async fn resume(context: Arc<Context>, request: Request) -> Answer {
+    steer(&context, request, Steering::Resume).await
+}
+
+pub(crate) async fn promote(context: Arc<Context>, request: Request) -> Answer {
+    steer(&context, request, Steering::Promote).await
+}
+
+pub(crate) async fn rebalance(context: Arc<Context>, request: Request) -> Answer {
+    steer(&context, request, Steering::Rebalance).await
+}
+
+pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer {
+    let steering = match request.query.text("to") {
+        "last-good" => Steering::RollBackToLastGood,
+        text => Steering::RollBackTo(text.parse().map_err(|_| {
+            ApiError::invalid(format!(
+                "invalid revision {text:?}: expected a number or last-good"
+            ))
+        })?),
+    };
+    steer(&context, request, steering).await
+}
+
+pub(crate) async fn rebalance_status(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let service = find::service(&cluster, request.id())?;
+    let last = service.rebalance.clone().unwrap_or_default();
+    json(&model::RebalanceStatus {
+        is_running: last.is_running,
+        moved_tasks: last.moved,
+        error: last.error,
+    })
+}
+
+pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let service = find::service(&cluster, request.id())?;
+    let shown = |record: &Revision, spec: &ServiceSpec| model::Revision {
+        number: record.number,
+        created_at: record.created_at.to_string(),
+        outcome: record.outcome.as_str().to_owned(),
+        message: record.message.clone(),
+        spec: convert::service_spec_json(&revision::scaled_like(spec, &service.spec)),
+    };
+
+    let mut all = Vec::from_iter(
+        service
+            .history
+            .iter()
+            .map(|former| shown(&former.revision, &former.spec)),
+    );
+    let current = revision::current(&cluster, service, cluster.manager().now());
+    all.push(shown(&current, &service.spec));
+    json(&all)
+}
+
+pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
+    let parse = |text: &str| {
+        let nanoseconds = duration::nanoseconds(text)
+            .map_err(|error| ApiError::invalid(format!("invalid deadline: {error}")))?;
+        convert::duration("deadline", nanoseconds)
+    };
+    let deadline = request.query.get("deadline").map(parse).transpose()?;
+    let cluster = open(&context).await?;
+    let id = find::node(&cluster, request.id())?.id;
+    cluster
+        .control(ControlRequest::DrainNode { id, deadline })
+        .await?;
+    Ok(empty(StatusCode::OK))
+}
+
+pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let node = find::node(&cluster, request.id())?;
+    if node.spec.availability != Availability::Drain {
+        return json(&model::DrainStatus::default());
+    }
+
+    let remaining = progress(&cluster, node.id);
+    json(&model::DrainStatus {
+        is_drained: true,
+        deadline: node.drain.map(|drain| drain.end().to_string()),
+        tasks: remaining
+            .iter()
+            .map(|(task, step)| drained_task(task, step))
+            .collect(),
+    })
+}
+
+fn drained_task(task: &Task, step: &Step) -> model::DrainedTask {
+    model::DrainedTask {
+        id: task.id.to_string(),
+        name: match task.slot() {
+            Slot::OnNode(_) => task.service_name.to_string(),
+            Slot::Numbered(number) => format!("{}.{number}", task.service_name),
+        },
+        message: step.to_string(),
+    }
+}

@@ -1,0 +1,50 @@
+//! Types of drains, rebalancing and the history of a service. Docker has none of them.
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceSpec;
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DrainStatus {
+    /// Whether the node's availability is `drain`.
+    pub is_drained: bool,
+    /// Time at which the remaining tasks stop; `None` if they stop at once.
+    pub deadline: Option<String>,
+    /// The tasks that are still on the node.
+    pub tasks: Vec<DrainedTask>,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DrainedTask {
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// Name of the service, with the number of the slot if it has one.
+    pub name: String,
+    /// The reason why the task is still on the node.
+    pub message: String,
+}
+
+/// The last rebalancing of a service.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RebalanceStatus {
+    pub is_running: bool,
+    pub moved_tasks: u64,
+    /// Reason for an early end; empty if there was none.
+    pub error: String,
+}
+
+/// One spec in the history of a service.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Revision {
+    pub number: u64,
+    pub created_at: String,
+    pub outcome: String,
+    /// Reason of a failure.
+    pub message: String,
+    /// The spec as a rollback would restore it: with the present number of replicas.
+    pub spec: ServiceSpec,
+}
