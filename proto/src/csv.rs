@@ -11,7 +11,7 @@ fn split(line: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the fields of a line. Fails if quotes do not enclose a whole field.
-fn fields(line: &str) -> Result<Vec<String>, String> {
+pub fn fields(line: &str) -> Result<Vec<String>, String> {
     let fields: Result<_, _> = split(line).map(unquote).collect();
     fields.map_err(|reason| format!("{reason} in '{line}'"))
 }
@@ -23,6 +23,15 @@ pub fn lenient_fields(line: &str) -> Vec<String> {
         return Vec::new();
     }
     split(line).map(|field| field.replace('"', "")).collect()
+}
+
+/// Joins fields to a line that [`fields`] reads.
+pub fn line(fields: &[String]) -> String {
+    let quote = |field: &String| match field.contains([',', '"']) {
+        true => format!("\"{}\"", field.replace('"', "\"\"")),
+        false => field.clone(),
+    };
+    Vec::from_iter(fields.iter().map(quote)).join(",")
 }
 
 fn unquote(field: &str) -> Result<String, &'static str> {

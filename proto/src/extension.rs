@@ -5,6 +5,8 @@
 //! `shoal.NAME`, which the flag `--NAME` sets. The API parses the labels into typed fields, and planners read
 //! only these.
 
+pub mod host;
+
 use std::time::Duration;
 
 use crate::duration;
@@ -101,6 +103,61 @@ impl Extended for ServiceSpec {
             values: "run or skip",
             set: set_schedule_missed,
         },
+        Extension {
+            label: host::PRIVILEGED,
+            values: "true or false",
+            set: host::set_privileged,
+        },
+        Extension {
+            label: host::SECURITY_OPT,
+            values: "a list of security options, as for run",
+            set: host::set_security,
+        },
+        Extension {
+            label: host::DEVICE,
+            values: "a list of /PATH[:/TARGET][:rwm] or VENDOR/CLASS=NAME",
+            set: host::set_devices,
+        },
+        Extension {
+            label: host::GPUS,
+            values: "all, reserved, a number or device=ID,ID",
+            set: host::set_gpus,
+        },
+        Extension {
+            label: host::SHM_SIZE,
+            values: "a size such as 256m",
+            set: host::set_shm_size,
+        },
+        Extension {
+            label: host::BLKIO_WEIGHT,
+            values: "a weight from 10 to 1000",
+            set: host::set_io_weight,
+        },
+        Extension {
+            label: host::BLKIO_WEIGHT_DEVICE,
+            values: "a list of /dev/NAME:WEIGHT, from 10 to 1000",
+            set: host::set_io_weights,
+        },
+        Extension {
+            label: host::DEVICE_READ_BPS,
+            values: "a list of /dev/NAME:SIZE",
+            set: host::set_read_bps,
+        },
+        Extension {
+            label: host::DEVICE_WRITE_BPS,
+            values: "a list of /dev/NAME:SIZE",
+            set: host::set_write_bps,
+        },
+        Extension {
+            label: host::DEVICE_READ_IOPS,
+            values: "a list of /dev/NAME:NUMBER",
+            set: host::set_read_iops,
+        },
+        Extension {
+            label: host::DEVICE_WRITE_IOPS,
+            values: "a list of /dev/NAME:NUMBER",
+            set: host::set_write_iops,
+        },
     ];
 
     fn labels(&self) -> &Labels {
@@ -119,6 +176,11 @@ impl Extended for ClusterSpec {
             label: DRAIN_DEADLINE,
             values: "a duration from 0s to 24h",
             set: set_drain_deadline,
+        },
+        Extension {
+            label: host::SERVICE_PRIVILEGES,
+            values: "none, devices or all",
+            set: host::set_service_privileges,
         },
     ];
 

@@ -34,6 +34,10 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// Nodes offer generic resources by name, and tasks store the names that they got.
+    NamedResources,
+    /// Services can have devices, privileges, limits of disks, volume plugins, and all options of mounts.
+    HostOptions,
     /// Drains move tasks in order, and services have canaries, pauses, rebalancing and a history.
     Rollouts,
     /// Services can be jobs, and jobs can have schedules. Agents need not know this.
@@ -57,6 +61,8 @@ impl Feature {
             | Self::SuspectNodes
             | Self::VolumeAffinity
             | Self::ClusterImages
+            | Self::NamedResources
+            | Self::HostOptions
             | Self::Jobs
             | Self::Autolock
             | Self::HostNetworks

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod container;
+mod host;
 mod network;
 mod node;
 mod service;
@@ -14,6 +15,7 @@ mod volume;
 
 pub use cluster::*;
 pub use container::*;
+pub use host::*;
 pub use network::*;
 pub use node::*;
 pub use service::*;

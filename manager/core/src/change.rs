@@ -23,7 +23,7 @@ use shoal_proto::object::{
     NodeDescription, NodeStatus, RestartTrack, Secret, Service, Task, TaskStatus, UpdateStatus,
 };
 use shoal_proto::rollout::{Move, Rebalance};
-use shoal_proto::spec::{NodeRole, NodeSpec, Protocol};
+use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -253,6 +253,9 @@ pub struct NewTask {
     /// A task whose older spec the new one gets; `None` selects the current spec.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spec_of: Option<TaskId>,
+    /// Set together with the state `ASSIGNED`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named_resources: Option<Arc<NamedResources>>,
 }
 
 /// Changes of one task. `None` leaves a field unchanged. States never move backwards: an older
@@ -268,6 +271,9 @@ pub struct TaskPatch {
     pub status: Option<TaskStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub networks: Option<Vec<NetworkAttachment>>,
+    /// Set together with the state `ASSIGNED`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named_resources: Option<Arc<NamedResources>>,
 }
 
 /// Changes of the fields of a service that the planners maintain. `None` leaves a field unchanged.

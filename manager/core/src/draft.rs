@@ -304,6 +304,9 @@ impl<'a> Draft<'a> {
 }
 
 fn fold_into_new(new: &mut NewTask, patch: &TaskPatch) {
+    if patch.named_resources.is_some() {
+        new.named_resources.clone_from(&patch.named_resources);
+    }
     if let Some(node) = patch.node_id {
         new.node_id = Some(node);
     }
@@ -321,6 +324,9 @@ fn fold_into_new(new: &mut NewTask, patch: &TaskPatch) {
 }
 
 fn fold_into_patch(known: &mut TaskPatch, patch: &TaskPatch) {
+    if patch.named_resources.is_some() {
+        known.named_resources.clone_from(&patch.named_resources);
+    }
     known.node_id = patch.node_id.or(known.node_id);
     known.desired_state = patch.desired_state.max(known.desired_state);
     if let Some(status) = &patch.status

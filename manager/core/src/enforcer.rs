@@ -92,11 +92,22 @@ fn enforce_on(
     // tasks, the newest ones are stopped.
     tasks.sort_unstable_by_key(|task| (task.meta.created_at, task.id));
     let mut free = description.resources.clone();
+    let offered = &description.named_resources;
+    free.generic.extend(
+        offered
+            .keys()
+            .map(|kind| (kind.clone(), description.generic_amount(kind))),
+    );
+    let is_offered = |(kind, name): (&String, &String)| {
+        offered.get(kind).is_some_and(|names| names.contains(name))
+    };
     for task in tasks {
         let may_begin = changed.contains(&task.service_id);
         let reason = if !is_welcome(draft, constraints, &node, &task, may_begin) {
             Some("assigned node no longer meets constraints")
-        } else if !take(&mut free, &task.spec.resources.reservations) {
+        } else if !task.resource_names().all(is_offered)
+            || !take(&mut free, &task.spec.resources.reservations)
+        {
             Some("assigned node no longer has the resources that the task reserves")
         } else {
             None

@@ -32,6 +32,7 @@ pub mod images;
 pub mod job;
 mod orchestrator;
 pub mod plan;
+pub mod privileges;
 mod reaper;
 pub mod reconcile;
 pub mod recovery;

@@ -247,6 +247,7 @@ pub(crate) fn restart(
             .clone()
             .filter(|_| is_arriving(task) && !by_update),
         spec_of,
+        named_resources: None,
     });
 }
 

@@ -23,6 +23,7 @@
 mod balance;
 mod explain;
 mod home;
+mod named;
 mod node;
 mod tree;
 
@@ -108,6 +109,13 @@ fn place_group(
     tasks: &[&Arc<Task>],
 ) {
     let Some(first) = tasks.first() else { return };
+    if let Err(refusal) = crate::privileges::check_task(&first.spec, &draft.store) {
+        for task in tasks {
+            explain_to(draft, task, &refusal.message);
+        }
+        return;
+    }
+
     let needs = needs_of(&draft.store, first);
     cluster.enter_group(&draft.store, service, first.spec_version, draft.now);
     let (bound, unbound): (Vec<&Arc<Task>>, Vec<_>) = tasks
@@ -237,9 +245,15 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
     let patch = TaskPatch {
         node_id: Some(node),
         status: Some(status),
+        named_resources: named::choose(&draft.store, task, node),
         ..TaskPatch::default()
     };
-    draft.patch_task_unseen(task.id, patch);
+    if patch.named_resources.is_some() {
+        // The next task of this pass must see that the names are taken.
+        draft.patch_task(task.id, patch);
+    } else {
+        draft.patch_task_unseen(task.id, patch);
+    }
 }
 
 /// Writes the reason for waiting into the status of the task if the reason changed.

@@ -2,6 +2,7 @@
 //! web.
 
 mod container;
+mod host;
 mod network;
 mod service;
 

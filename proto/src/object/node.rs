@@ -11,7 +11,7 @@ use crate::host_network::HostNetwork;
 use crate::id::NodeId;
 use crate::level::Feature;
 use crate::rollout::Drain;
-use crate::spec::{NodeRole, NodeSpec, Platform, ResourceAmount};
+use crate::spec::{NamedResources, NodeRole, NodeSpec, Platform, ResourceAmount};
 use crate::time::Timestamp;
 
 /// Reachability of a node, as its managers see it.
@@ -103,6 +103,26 @@ pub struct NodeDescription {
     /// Highest level that the node supports; 0 for release 485eb5d. The agent sets it.
     #[serde(skip_serializing_if = "is_zero")]
     pub level: u32,
+    /// Generic resources with names. They are not counted in `resources`, because older managers would place
+    /// tasks without giving them names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub named_resources: NamedResources,
+}
+
+impl NodeDescription {
+    /// Returns the number of generic resources of a kind, with or without names.
+    pub fn generic_amount(&self, kind: &str) -> i64 {
+        match self.named_resources.get(kind) {
+            Some(names) => i64::try_from(names.len()).unwrap_or(i64::MAX),
+            None => self.resources.generic.get(kind).copied().unwrap_or(0),
+        }
+    }
+
+    pub fn has_volume_plugin(&self, plugin: &str) -> bool {
+        self.plugins
+            .iter()
+            .any(|(kind, name)| kind == "Volume" && name == plugin)
+    }
 }
 
 /// A member of the raft group.

@@ -9,7 +9,7 @@ use super::Meta;
 use crate::cause::Cause;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::rollout::Move;
-use crate::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
+use crate::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use crate::task_state::TaskState;
 use crate::time::Timestamp;
 
@@ -128,6 +128,9 @@ pub struct Task {
     /// `None` unless a drain or a rebalancing has created the task, or a predecessor that never ran.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by_move: Option<Box<Move>>,
+    /// The node's named resources that the scheduler has given the task; `None` if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named_resources: Option<Arc<NamedResources>>,
 }
 
 /// A place in a service for one task at a time.
@@ -158,6 +161,12 @@ impl Slot {
 }
 
 impl Task {
+    /// Returns the kind and the name of each named resource of the task.
+    pub fn resource_names(&self) -> impl Iterator<Item = (&String, &String)> {
+        let kinds = self.named_resources.as_deref().into_iter().flatten();
+        kinds.flat_map(|(kind, names)| names.iter().map(move |name| (kind, name)))
+    }
+
     pub const fn slot(&self) -> Slot {
         match (self.slot, self.node_id) {
             (0, Some(node)) => Slot::OnNode(node),

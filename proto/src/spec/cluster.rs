@@ -36,6 +36,9 @@ pub struct ClusterSpec {
     /// Deadline of drains that name none; `None` selects ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<Duration>,
+    /// `None` if the operator has not chosen, which allows no devices and no privileges.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_privileges: Option<super::ServicePrivileges>,
 }
 
 impl Default for ClusterSpec {
@@ -51,6 +54,7 @@ impl Default for ClusterSpec {
             auto_lock_managers: false,
             default_log_driver: None,
             node_down_after: None,
+            service_privileges: None,
             drain_deadline: None,
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Labels;
+use super::{HostOptions, Labels};
 use crate::id::{ConfigId, SecretId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -66,6 +66,9 @@ pub struct ContainerSpec {
     /// Credentials for the image's registry. Older versions of Shoal drop this field.
     #[serde(skip_serializing_if = "RegistryAuth::is_empty")]
     pub registry_auth: RegistryAuth,
+    /// Options that Swarm lacks, from the labels of the service; `None` if all have their defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<Box<HostOptions>>,
 }
 
 impl ContainerSpec {
@@ -177,6 +180,24 @@ pub struct Mount {
     pub tmpfs_size_bytes: u64,
     /// Tmpfs: mode of the root directory; 0 selects 1777.
     pub tmpfs_mode: u32,
+    /// Tmpfs: further mount options, each `name` or `name=value`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tmpfs_options: Vec<String>,
+    /// Bind mounts: whether the node creates a missing source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub create_source: bool,
+    /// Read-only bind mounts: `None` if the user has not chosen, which has the effect of `All`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_only_depth: Option<ReadOnlyDepth>,
+}
+
+/// The file systems of a bind mount that are read-only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ReadOnlyDepth {
+    /// The mounts below the source stay writable.
+    Top,
+    All,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -130,8 +130,8 @@ pub struct ResourceAmount {
     pub memory_bytes: i64,
     /// Number of processes, for limits only; 0 means no limit.
     pub pids: i64,
-    /// Number of generic resources by kind, for reservations only. A named resource is stored with
-    /// the kind `kind=name`, which no node offers.
+    /// Number of generic resources by kind, for reservations only. A request for one name is stored
+    /// with the kind `kind=name`, which no node offers: as in Swarm, the scheduler chooses names.
     pub generic: BTreeMap<String, i64>,
 }
 

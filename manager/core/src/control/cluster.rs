@@ -4,7 +4,6 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
 use shoal_proto::id::{IdSource, NodeId, TaskId};
 use shoal_proto::object::Cluster;
-use shoal_proto::spec::ClusterSpec;
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, one};
@@ -34,6 +33,7 @@ pub(super) fn update(
         .ok_or_else(|| Failure::unavailable("the cluster is not initialized yet"))?;
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
+    crate::privileges::check_cluster(spec, store)?;
     let mut updated = Cluster::clone(cluster);
     updated.spec = (**spec).clone();
     updated.longest_cert_expiry = cluster

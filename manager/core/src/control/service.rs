@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::{Extended, VOLUME_AFFINITY};
+use shoal_proto::extension::{Extended, VOLUME_AFFINITY, host};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
@@ -28,9 +28,10 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec));
     warnings.extend(spec.unknown_extensions());
-    if spec.task.container.labels.contains_key(VOLUME_AFFINITY) {
+    let settings = host::LABELS.into_iter().chain([VOLUME_AFFINITY]);
+    for label in settings.filter(|label| spec.task.container.labels.contains_key(*label)) {
         warnings.push(format!(
-            "{VOLUME_AFFINITY} has no effect on a container: make it a label of the service \
+            "{label} has no effect on a container: make it a label of the service \
              (deploy.labels in a stack file)"
         ));
     }
@@ -38,6 +39,10 @@ fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
         warnings.push(format!(
             "{VOLUME_AFFINITY} has no effect until all managers are upgraded"
         ));
+    }
+    // These options come from labels that an older release has stored. New ones were refused.
+    if !store.allows(Feature::HostOptions) && spec.task.container.host.is_some() {
+        Arc::make_mut(&mut spec.task).container.host = None;
     }
     if !store.allows(Feature::RegistryAuth) && !spec.task.container.registry_auth.is_empty() {
         Arc::make_mut(&mut spec.task).container.registry_auth = RegistryAuth::default();

@@ -13,6 +13,10 @@ const MAX_BYTES: usize = 3 << 19;
 /// estimate for other changes.
 fn size(change: &Change) -> usize {
     match change {
+        Change::NewTask(task) if task.named_resources.is_some() => codec::encode(change).len(),
+        Change::Task { patch, .. } if patch.named_resources.is_some() => {
+            codec::encode(change).len()
+        }
         Change::NewTask(task) => {
             let origin = 150 * usize::from(task.by_move.is_some() || task.spec_of.is_some());
             450 + origin
@@ -126,6 +130,7 @@ mod tests {
             desired_state: Some(TaskState::Shutdown),
             status: Some(status),
             networks: Some(networks),
+            named_resources: None,
         };
         let patch = Change::Task {
             id: TaskId::from_bits(1),

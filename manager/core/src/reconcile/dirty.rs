@@ -244,6 +244,11 @@ fn matters(old: &Node, new: &Node) -> bool {
             .as_ref()
             .map(|d| (d.hostname.clone(), d.engine_labels.clone()))
     };
+    let offers = |node: &Node| {
+        node.description
+            .as_ref()
+            .map(|d| (d.named_resources.clone(), d.plugins.clone()))
+    };
     old.status.state != new.status.state
         || old.status.silent != new.status.silent
         || old.spec != new.spec
@@ -252,6 +257,7 @@ fn matters(old: &Node, new: &Node) -> bool {
         || old.certificate_role != new.certificate_role
         || resources(old) != resources(new)
         || words(old) != words(new)
+        || offers(old) != offers(new)
         || (old.ingress_address.is_some() && new.ingress_address.is_none())
 }
 

@@ -15,6 +15,7 @@ enum Obstacle {
     Constraint(String),
     Platform(String),
     Release,
+    Plugin(String),
     Image,
     Port(String),
     MaxReplicas,
@@ -119,6 +120,9 @@ fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
     if candidate.is_too_old(needs) {
         return Some((Obstacle::Release, 0));
     }
+    if let Some(plugin) = candidate.missing_plugin(needs) {
+        return Some((Obstacle::Plugin(plugin.clone()), 0));
+    }
     if candidate.lacks_image {
         return Some((Obstacle::Image, 0));
     }
@@ -176,8 +180,14 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
                 "{nodes} {have} an unsupported platform ({platform}; the image is for {wanted})"
             )
         }
+        Obstacle::Plugin(plugin) => format!("{nodes} {have} no volume plugin {plugin}"),
         Obstacle::Release => {
-            format!("{nodes} {have} a release that is too old for the templates of the service")
+            let part = if needs.has_host_options {
+                "options"
+            } else {
+                "templates"
+            };
+            format!("{nodes} {have} a release that is too old for the {part} of the service")
         }
         Obstacle::Image => {
             let lack = if many { "lack" } else { "lacks" };

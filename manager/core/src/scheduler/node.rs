@@ -37,12 +37,16 @@ pub(super) struct Needs {
     pub(super) image: String,
     /// A feature without which a node would refuse the task.
     pub(super) feature: Option<Feature>,
+    /// Whether the task has options that a node without `Feature::HostOptions` would ignore.
+    pub(super) has_host_options: bool,
+    pub(super) volume_plugins: Vec<String>,
 }
 
 impl Needs {
     pub(super) fn of(task: &Task) -> Self {
         let reserved = &task.spec.resources.reservations;
         let placement = &task.spec.placement;
+        let container = &task.spec.container;
         Self {
             nano_cpus: reserved.nano_cpus,
             memory_bytes: reserved.memory_bytes,
@@ -53,6 +57,8 @@ impl Needs {
             max_replicas: placement.max_replicas,
             image: with_short_digest(&task.spec.container.image).to_owned(),
             feature: None,
+            has_host_options: container.host.is_some() || container.newer_mount_option().is_some(),
+            volume_plugins: container.volume_plugins().map(str::to_owned).collect(),
         }
     }
 }
@@ -90,7 +96,7 @@ impl Candidate {
             .node
             .description
             .as_ref()
-            .map_or(0, |description| amount(&description.resources.generic));
+            .map_or(0, |description| description.generic_amount(kind));
         have - self
             .usage
             .as_ref()
@@ -115,11 +121,23 @@ impl Candidate {
         self.of_service.saturating_sub(self.leaving)
     }
 
-    /// Returns whether the node's release would refuse the task.
+    /// Returns whether the node's release would refuse the task, or ignore some of its options.
     pub(super) fn is_too_old(&self, needs: &Needs) -> bool {
         needs
             .feature
             .is_some_and(|feature| !self.node.supports(feature))
+            || needs.has_host_options && !self.node.supports(Feature::HostOptions)
+    }
+
+    /// Returns a volume plugin of the task that the node lacks.
+    pub(super) fn missing_plugin<'a>(&self, needs: &'a Needs) -> Option<&'a String> {
+        let has = |plugin: &str| {
+            self.node
+                .description
+                .as_ref()
+                .is_some_and(|known| known.has_volume_plugin(plugin))
+        };
+        needs.volume_plugins.iter().find(|plugin| !has(plugin))
     }
 
     /// Returns whether the node is ready and satisfies the constraints and the platform. The result
@@ -128,6 +146,7 @@ impl Candidate {
         self.ready
             && !self.lacks_image
             && !self.is_too_old(needs)
+            && self.missing_plugin(needs).is_none()
             && needs
                 .constraints
                 .as_ref()

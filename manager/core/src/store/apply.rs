@@ -394,6 +394,7 @@ impl Store {
             default_log_driver: self.default_log_driver(service),
             service_labels: self.service_labels(service),
             data_left_on: None,
+            named_resources: new.named_resources.clone(),
             by_move: new.by_move.clone(),
         };
         if let Some(id) = new.spec_of {
@@ -460,6 +461,9 @@ impl Store {
         }
         if let Some(networks) = networks {
             after.networks.clone_from(networks);
+        }
+        if patch.named_resources.is_some() {
+            after.named_resources.clone_from(&patch.named_resources);
         }
 
         self.set_task(now, after)

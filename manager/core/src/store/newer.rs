@@ -12,6 +12,7 @@
 //! version an object gets. The entry that raises the level writes them again, so that all stores are equal.
 
 mod fields;
+mod inert;
 
 use std::sync::Arc;
 
@@ -111,13 +112,14 @@ fn extended<S: Extended + Clone>(spec: &S) -> S {
         .unwrap_or_else(|_| spec.clone())
 }
 
-fn raise_service(service: &Service) -> Option<Change> {
+fn raise_service(stored: &Service, level: u32) -> Option<Change> {
+    let service = &inert::service(stored, level);
     let raised = Service {
         spec: extended(&service.spec),
         previous_spec: service.previous_spec.as_deref().map(extended).map(Arc::new),
         ..service.clone()
     };
-    (has_newer_fields(service) || raised != *service).then(|| Change::update(raised))
+    (has_newer_fields(service) || raised != *stored).then(|| Change::update(raised))
 }
 
 /// Returns the changes that raise the level of the cluster. They have to be applied in one entry.
@@ -128,7 +130,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     };
     let raised = Cluster {
         level,
-        spec: extended(&cluster.spec),
+        spec: extended(&inert::cluster(&cluster.spec, store.level())),
         ..Cluster::clone(cluster)
     };
 
@@ -144,7 +146,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     });
     let services = store
         .services()
-        .filter_map(|service| raise_service(service));
+        .filter_map(|service| raise_service(service, store.level()));
     std::iter::once(Change::update(raised))
         .chain(nodes)
         .chain(services)

@@ -15,7 +15,7 @@ use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
 use shoal_proto::rollout::Move;
-use shoal_proto::spec::{EndpointMode, Labels, LogDriver, PortConfig, TaskSpec};
+use shoal_proto::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -88,6 +88,8 @@ struct TaskRecord {
     data_left_on: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     by_move: Option<Box<Move>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    named_resources: Option<Arc<NamedResources>>,
 }
 
 impl TaskRecord {
@@ -114,6 +116,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            named_resources,
             by_move,
         } = task.clone();
         let service_name = service_name.to_string();
@@ -139,6 +142,7 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            named_resources,
             by_move,
         }
     }
@@ -166,6 +170,7 @@ impl TaskRecord {
             default_log_driver: self.default_log_driver,
             service_labels: self.service_labels,
             data_left_on: self.data_left_on,
+            named_resources: self.named_resources,
             by_move: self.by_move,
         }
     }

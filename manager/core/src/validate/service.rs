@@ -55,6 +55,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
 
     job::validate(spec, store)?;
     task(spec, store)?;
+    super::host::check(spec, own, store)?;
     if own.is_none_or(|own| own.spec.task != spec.task) {
         level(&spec.task, store)?;
     }

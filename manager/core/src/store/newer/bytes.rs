@@ -25,6 +25,7 @@ fn cluster() -> Object {
     let mut cluster = Cluster::default();
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
+    cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
     cluster.recovery = Some(Recovery::default());
     cluster.into()
 }
@@ -35,6 +36,7 @@ fn node() -> Object {
     node.description = Some(NodeDescription {
         exchanges_images: true,
         level: 2,
+        named_resources: [("gpu".into(), ["a".into()].into())].into(),
         host_network: Some(Arc::default()),
         ..NodeDescription::default()
     });
@@ -47,6 +49,7 @@ fn service() -> Object {
     let mut service = Service::default();
     service.spec.volume_affinity = Some(VolumeAffinity::Required);
     service.spec.digest_source = DigestSource::ClusterTag;
+    Arc::make_mut(&mut service.spec.task).container.host = Some(Box::default());
     service.spec.lone_amount = true;
     service.spec.schedule.cron = Some("@daily".into());
     service.job.runs.push(Run::default());
@@ -72,6 +75,7 @@ fn task() -> Object {
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;
+    task.named_resources = Some(Arc::default());
     task.data_left_on = Some("n1".into());
     task.by_move = Some(Box::new(Move {
         from: task.id,

@@ -66,6 +66,9 @@ impl Restrict for Object {
 
 impl Restrict for Cluster {
     fn restrict(&mut self, level: u32) {
+        if !Feature::HostOptions.is_in(level) {
+            self.spec.service_privileges = None;
+        }
         if !Feature::SuspectNodes.is_in(level) {
             self.spec.node_down_after = None;
         }
@@ -91,6 +94,9 @@ impl Restrict for Node {
 
 impl Restrict for NodeDescription {
     fn restrict(&mut self, level: u32) {
+        if !Feature::NamedResources.is_in(level) {
+            self.named_resources.clear();
+        }
         if !Feature::NodeLevels.is_in(level) {
             self.exchanges_images = false;
             self.level = 0;
@@ -124,6 +130,10 @@ impl Restrict for Service {
 
 impl Restrict for ServiceSpec {
     fn restrict(&mut self, level: u32) {
+        // The newer options of mounts are refused below their level.
+        if !Feature::HostOptions.is_in(level) && self.task.container.host.is_some() {
+            Arc::make_mut(&mut self.task).container.host = None;
+        }
         if !Feature::VolumeAffinity.is_in(level) {
             self.volume_affinity = None;
         }
@@ -153,6 +163,9 @@ impl Restrict for NodeStatus {
 
 impl Restrict for Task {
     fn restrict(&mut self, level: u32) {
+        if !Feature::NamedResources.is_in(level) {
+            self.named_resources = None;
+        }
         self.status.restrict(level);
         if !Feature::VolumeAffinity.is_in(level) {
             self.data_left_on = None;
