@@ -3,8 +3,7 @@
 //! ## Design notes
 //! Until the deadline, a running task of a replicated service stays, and `rollout` moves it. Afterwards it counts
 //! as lost, like the task of a failed node. Global services often serve the other tasks of their node, for example
-//! by shipping logs, so their tasks stay until the others have ended. The task of a job is not moved: it may
-//! finish its work until the deadline. The task of a job would lose its work by
+//! by shipping logs, so their tasks stay until the others have ended. The task of a job would lose its work by
 //! a move, so it may finish until the deadline.
 
 mod progress;
@@ -53,12 +52,8 @@ pub(crate) fn may_stay(store: &Store, task: &Task, now: Timestamp) -> bool {
     let Some(drain) = drain.filter(|_| is_serving(task)) else {
         return false;
     };
-    if let Some(node) = task.node_id.filter(|_| stops_last(store, task)) {
+    if let Some(node) = task.slot().node() {
         return last_stop(store, node, drain).is_some_and(|end| now < end);
-    }
-
-    if is_of_job(store, task) {
-        return now < drain.end();
     }
 
     // An operator who drains all nodes shuts the cluster down. Only start-first asks for a wait even then.
@@ -72,16 +67,6 @@ fn is_of_job(store: &Store, task: &Task) -> bool {
     store
         .service(task.service_id)
         .is_some_and(|service| service.spec.mode.is_job())
-}
-
-fn is_of_job(store: &Store, task: &Task) -> bool {
-    store
-        .service(task.service_id)
-        .is_some_and(|service| service.spec.mode.is_job())
-}
-
-fn stops_last(store: &Store, task: &Task) -> bool {
-    task.slot().node().is_some() && !is_of_job(store, task)
 }
 
 /// Returns whether all nodes are drained.

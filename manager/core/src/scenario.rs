@@ -15,6 +15,7 @@ mod removal;
 mod replicated;
 mod requests;
 mod restart;
+mod rollout;
 mod silence;
 mod update;
 mod volumes;

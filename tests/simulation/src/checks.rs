@@ -4,6 +4,7 @@
 //! without faults has reached the state that its users want.
 
 mod containers;
+mod drains;
 mod jobs;
 mod locks;
 mod memory;
@@ -44,6 +45,7 @@ pub(crate) struct Checks {
     /// By the version of the last recovery, because each recovery starts a history of its own.
     replicas: BTreeMap<u64, replicas::Replicas>,
     volumes: BTreeMap<u64, volumes::Volumes>,
+    drains: BTreeMap<u64, drains::Drains>,
     jobs: BTreeMap<u64, jobs::Jobs>,
 }
 
@@ -66,6 +68,7 @@ impl Checks {
             unique::check(store)?;
             self.volumes.entry(recovery).or_default().check(store)?;
             self.jobs.entry(recovery).or_default().check(store)?;
+            self.drains.entry(recovery).or_default().check(store)?;
             memory::check(store)?;
         }
 

@@ -1,6 +1,7 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
 mod jobs;
+mod rollouts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,7 +137,7 @@ impl Workload {
     }
 
     async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
-        match random.random_range(0..23) {
+        match random.random_range(0..24) {
             0..7 => {
                 let _ = self.read(manager).await;
             }
@@ -149,6 +150,11 @@ impl Workload {
             22 => {
                 let request = jobs::request(&manager.local(), random);
                 let _ = manager.control(request).await;
+            }
+            23 => {
+                if let Some(request) = rollouts::request(&manager.local(), random) {
+                    let _ = manager.control(request).await;
+                }
             }
             _ => self.change_node(manager, random).await,
         }
@@ -332,14 +338,19 @@ impl Workload {
                     UpdateState::Paused | UpdateState::RollbackPaused
                 )
             });
+            // The node with the required data may be lost for good, and nobody promotes canaries any more.
+            let mut wanted = ServiceSpec {
+                volume_affinity: None,
+                canaries: None,
+                rebalances: false,
+                ..service.spec.clone()
+            };
             if is_paused || Fate::of(&service.spec.task.container.image) != Fate::Runs {
-                let image = format!("web:{}", store.version());
-                let request = update(service, |spec| set_image(spec, &image));
-                manager.control(request).await?;
-            } else if service.spec.volume_affinity.is_some() {
-                // The node with the required data may be lost for good.
+                set_image(&mut wanted, &format!("web:{}", store.version()));
+            }
+            if wanted != service.spec {
                 manager
-                    .control(update(service, |spec| spec.volume_affinity = None))
+                    .control(update(service, |spec| *spec = wanted))
                     .await?;
             }
         }
@@ -425,6 +436,7 @@ fn service(store: &Store, random: &mut StdRng) -> ServiceSpec {
         update: Some(config),
         ..ServiceSpec::default()
     };
+    rollouts::add_settings(store, &mut spec, random);
     if number >= 3 {
         let mount = Mount {
             kind: MountKind::Volume,

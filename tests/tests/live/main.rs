@@ -42,6 +42,7 @@ mod refuse;
 mod registry;
 mod remap;
 mod repair;
+mod rollouts;
 mod service;
 mod stopped;
 mod survive;

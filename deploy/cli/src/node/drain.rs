@@ -32,7 +32,7 @@ pub(super) struct DrainArgs {
 
 impl DrainArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let node = context.object("nodes", &self.node).await?;
+        let node = super::node(context, &self.node).await?;
         warn_of_drain(context, &node).await?;
         let path = format!("/shoal/v1/nodes/{}/drain", node.text("ID"));
         let deadline = self.deadline.map(duration::show);

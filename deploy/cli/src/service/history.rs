@@ -60,7 +60,10 @@ impl HistoryArgs {
             before = Some(spec);
             rows.push(row([
                 ("Revision", revision.number.to_string()),
-                ("CreatedSince", since(&revision.created_at, context.now())),
+                (
+                    "CreatedSince",
+                    since(&revision.created_at, context.now()) + " ago",
+                ),
                 ("CreatedAt", revision.created_at),
                 (
                     "Image",

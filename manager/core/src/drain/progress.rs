@@ -21,8 +21,6 @@ pub enum Step {
     Last,
     /// The task belongs to a job.
     Finishing,
-    /// The task belongs to a job.
-    Finishing,
     /// No node fits the replacement, for this reason.
     Unplaced(String),
     /// The replacement has ended with this error.
@@ -47,7 +45,6 @@ impl fmt::Display for Step {
                 "trying again, because its replacement has ended ({error})"
             ),
             Self::Moving(node) => write!(f, "moving to {node}"),
-            Self::Finishing => f.write_str("finishing its job"),
             Self::Stopping => f.write_str("stopping"),
         }
     }
@@ -74,10 +71,7 @@ fn step(store: &Store, task: &Task) -> Step {
     if is_of_job(store, task) {
         return Step::Finishing;
     }
-    if is_of_job(store, task) {
-        return Step::Finishing;
-    }
-    if stops_last(store, task) {
+    if task.slot().node().is_some() {
         return Step::Last;
     }
 

@@ -116,7 +116,7 @@ pub(crate) fn keeps_old_task(service: &Service, slot: &[Arc<Task>]) -> Option<bo
 
 /// Stops the old task of a move when the new one can take over, or the new task when the move cannot go on. Returns
 /// false if the slot does not have both tasks of a move.
-pub(crate) fn tend(draft: &mut Draft<'_>, service: &Service, slot: &[Arc<Task>]) -> bool {
+pub(crate) fn tend(draft: &mut Draft<'_>, service: &Arc<Service>, slot: &[Arc<Task>]) -> bool {
     if service.is_rebalancing() {
         rebalance::monitor(draft, slot);
     }
@@ -133,6 +133,10 @@ pub(crate) fn tend(draft: &mut Draft<'_>, service: &Service, slot: &[Arc<Task>])
             .is_some(),
         MoveReason::Rebalance { .. } => service.is_rebalancing() && !is_unplaced(new),
     };
+    // After a change of the placement alone, the old task may still be up to date, and the new one is not.
+    let mut freshness = Freshness::new(service);
+    let is_wanted =
+        is_wanted && (freshness.is_dirty(store, old) || !freshness.is_dirty(store, new));
     let takes_over = if pair.stops_first(service) {
         is_wanted && new.status.state == TaskState::Ready
     } else {

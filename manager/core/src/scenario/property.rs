@@ -10,6 +10,7 @@ use proptest::sample::select;
 use shoal_proto::control::{AttachmentSpec, ControlRequest};
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
 use shoal_proto::object::NodeState;
+use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{
     Availability, FailureAction, IpamConfig, NetworkSpec, RestartCondition, RestartPolicy,
     ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
@@ -19,7 +20,7 @@ use shoal_proto::task_state::TaskState;
 use crate::testing::{
     Fate, World, attachable, global, image, joining, on, overlay, port, replicated, with_task,
 };
-use crate::update::is_running;
+use crate::update::is_advancing;
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -43,6 +44,9 @@ enum Event {
     Settle,
     Pass(u16),
     FailOver,
+    Steer(Steering),
+    /// The number of canaries, and whether the replicated service rebalances by itself.
+    Rollout(Option<u64>, bool),
 }
 
 fn fate() -> impl Strategy<Value = Fate> {
@@ -71,6 +75,17 @@ fn event() -> impl Strategy<Value = Event> {
         4 => Just(Event::Plan),
         2 => (0..100u16).prop_map(Event::Pass),
         1 => Just(Event::FailOver),
+    ]
+}
+
+fn steered_event() -> impl Strategy<Value = Event> {
+    use Steering::{Pause, Promote, Rebalance, Resume, RollBackToLastGood};
+    prop_oneof![
+        10 => event(),
+        2 => select(vec![Pause, Promote, Rebalance, Resume, RollBackToLastGood]).prop_map(Event::Steer),
+        1 => (prop::option::of(1..3u64), any::<bool>()).prop_map(|(count, auto)| Event::Rollout(count, auto)),
+        1 => (0..4u8).prop_map(Event::Image),
+        1 => (0..5u8).prop_map(Event::Drain),
     ]
 }
 
@@ -224,6 +239,17 @@ impl Story {
             }
             Event::Pass(seconds) => world.pass(u64::from(*seconds)),
             Event::FailOver => world.fail_over(),
+            Event::Steer(steering) => {
+                for id in [self.replicated, self.global] {
+                    // The command may not suit the state of the service.
+                    let steering = *steering;
+                    let _ = world.request(ControlRequest::SteerService { id, steering });
+                }
+            }
+            Event::Rollout(canaries, rebalances) => world.update(self.replicated, |spec| {
+                spec.canaries = *canaries;
+                spec.rebalances = *rebalances;
+            }),
         }
     }
 
@@ -364,7 +390,7 @@ impl Story {
                 .world
                 .store
                 .services()
-                .any(|service| is_running(service) && !service.pending_delete)
+                .any(|service| is_advancing(service) && !service.pending_delete)
             {
                 return;
             }
@@ -392,7 +418,10 @@ impl Story {
                 .service(id)
                 .is_some_and(|service| !service.pending_delete)
             {
-                self.world.update(id, |spec| image(spec, "web:final"));
+                self.world.update(id, |spec| {
+                    spec.canaries = None;
+                    image(spec, "web:final");
+                });
             }
         }
 
@@ -496,6 +525,22 @@ proptest! {
 
         story.heal();
         story.check();
+    }
+
+    #[test]
+    fn accidents_while_an_operator_steers(
+        events in prop::collection::vec(steered_event(), 0..60),
+        settings in settings(),
+    ) {
+        let mut story = story(settings);
+        story.world.run();
+        for event in &events {
+            story.happen(event);
+            story.check();
+        }
+
+        story.heal();
+        prop_assert!(!story.world.service(story.replicated).is_rebalancing());
     }
 }
 

@@ -66,6 +66,10 @@ fn check_service(store: &Store, service: &Service, nodes: &[Expected]) -> Result
         return Err(format!("service {name} is {}", state.as_str()));
     }
 
+    if service.is_rebalancing() {
+        return Err(format!("service {name} is being rebalanced"));
+    }
+
     let wanted = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => nodes.len() as u64,

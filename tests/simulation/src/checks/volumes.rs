@@ -15,7 +15,7 @@ use crate::checks::Violation;
 
 const WAIT: Duration = Duration::from_secs(120);
 /// Number of entries that may be committed between a plan and its own entry.
-const PLAN_AGE: u64 = 20;
+pub(super) const PLAN_AGE: u64 = 20;
 
 /// Follows the changes of one history, without the store's own record of homes.
 #[derive(Debug, Default)]

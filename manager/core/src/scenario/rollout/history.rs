@@ -1,0 +1,98 @@
+//! The history of a service, and rollbacks into it.
+
+use shoal_proto::rollout::Steering;
+use shoal_proto::spec::{FailureAction, UpdateOrder};
+
+use super::{Web, spec};
+use crate::images::in_use;
+use crate::revision::current;
+use crate::testing::Fate;
+
+fn started() -> Web {
+    Web::crowded(spec(2, UpdateOrder::StopFirst), 1)
+}
+
+fn history(web: &Web) -> Vec<String> {
+    let service = web.world.service(web.id);
+    let last = current(&web.world.store, &service, web.world.now);
+    let former = service.history.iter().map(|former| &former.revision);
+    former
+        .chain([&last])
+        .map(|one| format!("{} {}", one.number, one.outcome.as_str()))
+        .collect()
+}
+
+fn deploy_broken(web: &mut Web, number: u64) {
+    let name = format!("web:{number}");
+    web.world.fates.insert(name.clone(), Fate::Rejected);
+    web.deploy(&name);
+}
+
+#[test]
+fn the_last_good_spec_and_its_image_outlast_many_bad_ones() {
+    let mut web = started();
+    (2..=13).for_each(|number| deploy_broken(&mut web, number));
+    web.world.fail_over();
+    let listed = history(&web);
+    assert_eq!(listed.len(), 10);
+    assert_eq!(listed[..2], ["1 good", "5 failed"]);
+    assert!(in_use(&web.world.store).contains_key("web:1"));
+
+    web.steer(Steering::RollBackToLastGood);
+    assert_eq!(web.state(), "rollback_completed 1 1");
+    assert_eq!(history(&web)[9], "14 good");
+}
+
+#[test]
+fn scaling_is_no_revision_and_survives_a_rollback_to_one() {
+    let mut web = started();
+    web.deploy("web:2");
+    web.world.scale(web.id, 3);
+    web.deploy("web:2");
+    web.deploy("web:3");
+    web.steer(Steering::RollBackTo(1));
+    assert_eq!(web.state(), "rollback_completed 1 1 1");
+    assert_eq!(
+        history(&web),
+        ["1 good", "2 good", "3 rolled back", "4 good"]
+    );
+}
+
+#[test]
+fn an_automatic_rollback_records_the_failure() {
+    let mut web = started();
+    web.world.update(web.id, |spec| {
+        spec.update.as_mut().unwrap().failure_action = FailureAction::Rollback
+    });
+    deploy_broken(&mut web, 2);
+    assert_eq!(history(&web), ["1 good", "2 good", "3 failed", "4 good"]);
+    let service = web.world.service(web.id);
+    assert!(
+        service.history[2]
+            .revision
+            .message
+            .contains("web.1 on node n1")
+    );
+}
+
+#[test]
+fn a_spec_that_never_ran_is_not_good() {
+    let mut web = Web::crowded(spec(0, UpdateOrder::StopFirst), 1);
+    web.world.fates.insert("web:1".into(), Fate::Fails);
+    web.world.scale(web.id, 1);
+    web.after(5);
+    web.deploy("web:2");
+    assert_eq!(history(&web), ["1 unproven", "2 good"]);
+    assert!(web.ask(Steering::RollBackToLastGood).is_err());
+}
+
+#[test]
+fn large_specs_shorten_the_history() {
+    let mut web = started();
+    for letter in ["a", "b", "c", "d"] {
+        web.world.update(web.id, |spec| {
+            drop(spec.labels.insert("text".into(), letter.repeat(200 << 10)))
+        });
+    }
+    assert_eq!(history(&web), ["3 good", "4 good", "5 good"]);
+}
