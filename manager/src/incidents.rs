@@ -87,8 +87,19 @@ fn log_node(earlier: &Node, node: &Node, store: &Store) {
     }
 }
 
-/// Logs an update that has been paused or rolled back.
+/// Logs an update or a rebalancing that has failed.
 fn log_update(earlier: &Service, service: &Service) {
+    if let Some(last) = &service.rebalance
+        && !last.error.is_empty()
+        && earlier.rebalance != service.rebalance
+    {
+        tracing::warn!(
+            service = service.spec.name,
+            reason = last.error,
+            "a rebalancing has failed"
+        );
+    }
+
     // A rollback is named once, in whichever of its states it is first seen.
     let failure = |service: &Service| {
         let status = service.update_status.as_ref()?;

@@ -71,7 +71,7 @@ fn update_drain_and_rebalance(lab: &Lab, round: usize) -> anyhow::Result<()> {
         &format!("service update --env-add ROUND={round} web"),
         "converged",
     )?;
-    says(lab, "node drain w1", "left the node")?;
+    says(lab, "node drain w1", "Node w1 is drained")?;
     ensure!(lab.ok("w1", "ps -q")?.is_empty(), "w1 still runs a task");
     lab.ok("m1", "node update --availability active w1")?;
     says(lab, "service rebalance web", "rebalanced: 1 task moved")

@@ -12,6 +12,7 @@ use shoal_proto::control::ControlRequest;
 use shoal_proto::id::ServiceId;
 use shoal_proto::rollout::Steering;
 use shoal_proto::spec::{Availability, ServiceSpec, UpdateConfig, UpdateOrder};
+use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, global, image, replicated};
 
@@ -62,6 +63,16 @@ impl Web {
 
     fn drain(&mut self, node: u128) {
         self.world.availability(node, Availability::Drain);
+        self.world.run();
+    }
+
+    /// Lets the next task that the leader places fail on its node.
+    fn reject_next(&mut self) {
+        self.world.settle();
+        let mut tasks = self.world.runnable(self.id).into_iter();
+        let placed = tasks.find(|task| task.status.state == TaskState::Assigned);
+        self.world
+            .report_error(placed.unwrap().id, TaskState::Rejected, "a full disk");
         self.world.run();
     }
 

@@ -14,6 +14,7 @@ use shoal_proto::time::Timestamp;
 
 use super::node::{Cluster, Needs};
 use super::{needs_of, spread_value};
+use crate::privileges;
 use crate::slot::{Freshness, old_spec};
 use crate::store::Store;
 
@@ -42,6 +43,10 @@ pub(crate) fn balance<'a>(
         if version == service.spec_version {
             successor.spec = Arc::clone(&service.spec.task);
             successor.ports.clone_from(&service.endpoint.ports);
+        }
+        // The scheduler would refuse the new task, and the same move would be chosen again.
+        if privileges::check_task(&successor.spec, store).is_err() {
+            continue;
         }
         cluster.enter_group(store, service.id, version, now);
         let mut balancer = Balancer::new(&mut cluster, needs_of(store, &successor), &tasks);

@@ -10,7 +10,7 @@ use shoal_proto::time::Timestamp;
 
 use super::{ORDERS, Web, spec};
 use crate::drain::{Step, progress};
-use crate::testing::{Fate, global, image, with_task};
+use crate::testing::{global, image, with_task};
 use crate::timeline::corrections;
 
 const N1: NodeId = NodeId::from_bits(1);
@@ -110,12 +110,14 @@ fn a_stalled_drain_does_not_block_the_update_that_cures_it() {
 fn a_replacement_that_fails_stops_nothing_and_is_tried_again() {
     for order in ORDERS {
         let mut web = Web::crowded(spec(2, order), 2);
-        web.world.fates.insert("web:1".into(), Fate::Rejected);
-        web.drain(1);
-        web.after(20);
-        assert!(matches!(steps(&web)[..], [Step::Retrying(_), Step::Queued]));
-        web.world.fates.clear();
-        web.after(5);
+        web.world.availability(1, Availability::Drain);
+        web.reject_next();
+        web.after(4);
+        assert_eq!(
+            steps(&web),
+            [Step::Retrying("a full disk".into()), Step::Queued]
+        );
+        web.after(1);
         assert_eq!(web.spread(), [0, 2]);
     }
 }

@@ -7,7 +7,7 @@ use shoal_proto::rollout::{Rebalance, Steering};
 use shoal_proto::spec::{Availability, Mount, MountKind, UpdateOrder, VolumeAffinity};
 
 use super::{ORDERS, Web, spec};
-use crate::testing::{Fate, with_task};
+use crate::testing::with_task;
 
 fn rebalance(web: &mut Web) -> Rebalance {
     web.steer(Steering::Rebalance);
@@ -57,10 +57,11 @@ fn no_task_leaves_its_volume_or_a_paused_node() {
 fn the_first_failure_ends_a_rebalancing() {
     for order in ORDERS {
         let mut web = Web::crowded(spec(4, order), 2);
-        web.world.fates.insert("web:1".into(), Fate::NoImage);
-        let end = rebalance(&mut web);
+        web.ask(Steering::Rebalance).unwrap();
+        web.reject_next();
+        let end = web.world.service(web.id).rebalance.clone().unwrap();
         assert!(
-            !end.is_running && end.error.contains("No such image"),
+            !end.is_running && end.error.contains("a full disk"),
             "{end:?}"
         );
         assert_eq!(web.world.on_nodes(web.id), [(1, 4)].into());
@@ -109,7 +110,7 @@ proptest! {
         let mut before = web.spread();
         before.sort_by(|a, b| b.cmp(a));
         let nodes = before.len() as u64;
-        let share = |rank| replicas / nodes + u64::from(rank < replicas % nodes);
+        let share = |rank: u64| replicas / nodes + u64::from(rank < replicas % nodes);
         let surplus = (0..).zip(before).map(|(rank, tasks)| (tasks as u64).saturating_sub(share(rank)));
         prop_assert_eq!(rebalance(&mut web).moved, surplus.sum::<u64>());
         let after = web.spread();
