@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use shoal_kit::ca_client::CaError;
 use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
+use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::wire;
@@ -29,6 +30,7 @@ pub type Dialer = Arc<dyn Fn(&str) -> Result<Channel, Failure> + Send + Sync>;
 #[derive(Clone)]
 pub struct AgentOptions {
     pub dialer: Dialer,
+    pub identity: Arc<NodeIdentity>,
     /// Addresses of managers for the first session. Later sessions use the list that the previous
     /// session provided.
     pub managers: Vec<String>,
@@ -57,6 +59,8 @@ pub struct SessionInfo {
     pub desired_role: String,
     /// Trusted root certificates in PEM format; empty before the first session.
     pub root_pem: String,
+    /// Time over which the workers spread their renewals during a rotation of the root.
+    pub renewal_spread: Duration,
     /// Validity period of certificates in the cluster; zero before the first session.
     pub certificate_expiry: Duration,
     /// Interval between heartbeats; zero before the first session.
@@ -84,6 +88,7 @@ impl SessionInfo {
             manager_ids: state.manager_ids,
             desired_role: state.desired_role,
             root_pem: state.root_pem,
+            renewal_spread: Duration::from_millis(state.renewal_spread_ms),
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
             heartbeat_period: Duration::from_millis(state.heartbeat_period_ms),
             level: state.level,
@@ -180,7 +185,7 @@ impl<E: Executor> Agent<E> {
             let manager = self.choose_manager(&mut failed);
             let context = Context {
                 manager: &manager,
-                level: self.options.level,
+                options: &self.options,
                 executor: &self.executor,
                 worker: &mut worker,
                 slack: &mut retry.slack,

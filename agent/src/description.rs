@@ -9,15 +9,23 @@ use shoal_proto::wire::agent_message::Message;
 use shoal_proto::wire::{AgentMessage, Hello};
 use tokio::sync::mpsc;
 
+use crate::agent::AgentOptions;
 use crate::executor::Executor;
 
 /// Interval between two checks, as in Swarm. The host name, memory and processors change without a notice.
 const INTERVAL: Duration = Duration::from_secs(20);
 
-/// Returns the message that describes this node. `level` is the highest level that the node supports.
-pub(crate) async fn hello(executor: &impl Executor, level: u32) -> Result<Hello, Failure> {
+/// Returns the message that describes this node.
+pub(crate) async fn hello(
+    executor: &impl Executor,
+    options: &AgentOptions,
+) -> Result<Hello, Failure> {
     let mut description = executor.describe().await?;
-    description.level = level;
+    let credentials = options.identity.current();
+    description.level = options.level;
+    description.trust_root_pem = credentials.material.trust_pem.clone();
+    description.issuer_subject = credentials.issuer.subject.clone();
+    description.issuer_public_key = credentials.issuer.public_key.clone();
     Ok(Hello {
         description: codec::encode(&description).into(),
         reads_packed: true,
@@ -29,13 +37,22 @@ pub(crate) async fn hello(executor: &impl Executor, level: u32) -> Result<Hello,
 /// Sends the description whenever it differs from the one that was `sent`, until the stream ends.
 pub(crate) async fn follow(
     executor: Arc<impl Executor>,
-    level: u32,
+    options: AgentOptions,
     mut sent: Hello,
     sender: mpsc::Sender<AgentMessage>,
 ) {
+    // Credentials that were ever replaced may be newer than the first description.
+    let mut generations = options.identity.generations();
+    if *generations.borrow() > 0 {
+        generations.mark_changed();
+    }
     loop {
-        let _ = tokio::time::timeout(INTERVAL, executor.description_changed()).await;
-        match hello(&*executor, level).await {
+        tokio::select! {
+            biased;
+            _ = generations.changed() => {}
+            _ = tokio::time::timeout(INTERVAL, executor.description_changed()) => {}
+        }
+        match hello(&*executor, &options).await {
             Ok(present) if present != sent => sent = present,
             Ok(_) => continue,
             Err(failure) => {

@@ -24,9 +24,11 @@ mod networks;
 mod questions;
 pub mod reporter;
 mod retry;
+mod roots;
 mod session;
 mod task;
 mod worker;
 
 pub use agent::{Agent, AgentHandle, AgentOptions, SessionInfo};
 pub use images::ImageSender;
+pub use roots::RootFollower;

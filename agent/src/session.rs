@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::agent::SessionInfo;
+use crate::agent::{AgentOptions, SessionInfo};
 use crate::assignments::Unusable;
 use crate::attachments::{Client, CurrentManager};
 use crate::description;
@@ -76,8 +76,7 @@ pub(crate) enum SessionError {
 pub(crate) struct Context<'a, E: Executor> {
     /// Address of the manager.
     pub(crate) manager: &'a str,
-    /// Highest level that this node supports.
-    pub(crate) level: u32,
+    pub(crate) options: &'a AgentOptions,
     pub(crate) executor: &'a Arc<E>,
     pub(crate) worker: &'a mut Worker<E>,
     /// The manager's last `HeartbeatAnswer::slack_ms`.
@@ -133,9 +132,9 @@ pub(crate) async fn run<E: Executor>(
     channel: Channel,
     context: Context<'_, E>,
 ) -> Result<(), SessionError> {
-    let described = description::hello(&**context.executor, context.level).await;
+    let described = description::hello(&**context.executor, context.options).await;
     let hello = described.map_err(SessionError::Describe)?;
-    let mut client = DispatcherClient::new(CallFormat::first(context.level).on(channel))
+    let mut client = DispatcherClient::new(CallFormat::first(context.options.level).on(channel))
         .max_decoding_message_size(64 * 1024 * 1024);
     let (sender, receiver) = mpsc::channel::<wire::AgentMessage>(16);
     send(&sender, context.first_message(&hello)).await?;
@@ -154,7 +153,7 @@ pub(crate) async fn run<E: Executor>(
     heartbeats.watch(&client);
     let mut parts = Parts::default();
     let executor = Arc::clone(context.executor);
-    let following = description::follow(executor, context.level, hello, sender.clone());
+    let following = description::follow(executor, context.options.clone(), hello, sender.clone());
     let _description = AbortOnDropHandle::new(tokio::spawn(following));
     let mut outbox = Outbox::new(&sender, context.reporter);
     loop {

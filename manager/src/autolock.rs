@@ -103,6 +103,7 @@ impl ManagerHandle {
             rotate_worker_token: false,
             rotate_manager_token: false,
             rotate_unlock_key: rotates,
+            root: None,
         };
         self.control(request).await.map(drop)
     }

@@ -21,22 +21,20 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use prost::bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
-use shoal_kit::identity::{Material, NodeIdentity, generate_request};
+use shoal_kit::identity::NodeIdentity;
 use shoal_manager_core::images::{self, NeededImage};
 use shoal_manager_core::store::{Restore, RestoreError, Store};
 use shoal_proto::codec::{self, DecodeError};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::{ClusterId, NodeId};
-use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 use zeroize::Zeroizing;
 
 use crate::autolock;
 use crate::backup::pipe::{PipeReader, pipe};
 use crate::backup::sealed::{Opening, Sealing};
-use crate::ca::{Authority, CaError, Grant, Request};
+use crate::ca::Signer;
 use crate::handle::ManagerHandle;
 
 /// The text that encrypts a backup. It is removed from memory after use.
@@ -204,35 +202,23 @@ impl Backup {
     }
 
     /// Creates the identity of a new manager of this cluster and stores it in `directory`.
-    pub fn create_identity(
+    pub async fn create_identity(
         &self,
         directory: &Path,
-        clock: &Arc<dyn Clock>,
-        entropy: &Entropy,
+        signer: &Signer,
     ) -> Result<Arc<NodeIdentity>, Failure> {
         let cluster = self
             .store
             .cluster()
             .ok_or_else(|| Failure::invalid("the backup contains no cluster"))?;
-        let issue = || {
-            let (key_pem, csr_pem) = generate_request()?;
-            let request = Request::parse(&csr_pem)?;
-            let grant = Grant {
-                node: request.node_id(cluster.id),
-                role: NodeRole::Manager,
-                cluster: cluster.id,
-                life: cluster.spec.node_cert_expiry,
-            };
-            let authority = Authority::new(&cluster.root_ca)?;
-            let chain_pem = authority.issue(&request, &grant, clock.now(), entropy)?;
-            let material = Material {
-                key_pem,
-                chain_pem,
-                trust_pem: cluster.root_ca.certificate_pem.clone(),
-            };
-            let identity = NodeIdentity::create(directory, Arc::clone(clock), material)?;
-            Ok::<_, CaError>(Arc::new(identity))
-        };
-        issue().map_err(|error| Failure::internal(&error))
+        let root = cluster.root_ca.signer();
+        let material = signer
+            .own_material(&root, cluster.id, None, cluster.spec.node_cert_expiry)
+            .await;
+        let mut material = material.map_err(|error| Failure::internal(&error))?;
+        material.trust_pem = cluster.root_ca.trust_pem();
+        NodeIdentity::create(directory, Arc::clone(&signer.clock), material)
+            .map(Arc::new)
+            .map_err(|error| Failure::internal(&error))
     }
 }

@@ -6,33 +6,38 @@
 //! repeated, the cluster still gets one node, not two.
 
 mod call_back;
+mod config;
+mod external;
+mod issue;
 mod own;
+pub mod rotation;
 pub(crate) mod service;
+mod signer;
+pub(crate) mod tokens;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
     SerialNumber,
 };
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
-use shoal_kit::clock::Clock;
 use shoal_kit::entropy::Entropy;
-use shoal_kit::identity::{
-    IdentityError, LastCertificate, Material, NodeIdentity, generate_request, role_name,
-};
-use shoal_kit::join_token::JoinToken;
+use shoal_kit::identity::{self, IdentityError, LastCertificate, NodeIdentity, role_name};
+use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::{ClusterId, NodeId};
-use shoal_proto::object::RootCa;
+use shoal_proto::object::{Root, RootCa};
 use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
+
+pub use self::config::CaConfig;
+pub use self::signer::Signer;
 
 const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// Certificates become valid this long before their creation, because the clocks of nodes differ. A
@@ -54,6 +59,23 @@ pub enum CaError {
     Identity(#[from] IdentityError),
     #[error("the time is outside the range that certificates support")]
     Time,
+    #[error(
+        "the root's key must be an RSA key of 2048 to 8192 bits or an ECDSA key, in PEM format and without a password"
+    )]
+    Key,
+    #[error("the key does not belong to the root certificate")]
+    OtherKey,
+    /// The text has the URL of each server with its reason.
+    #[error("the external CA has failed: {0}")]
+    External(String),
+    #[error(
+        "the signed certificate is not valid now, under the root, for both server auth and client auth"
+    )]
+    Unusable(#[source] IdentityError),
+    #[error("the signed certificate has another subject or key than the requested one")]
+    OtherSubject,
+    #[error("the state of this manager lacks the root of its certificate")]
+    UnknownRoot,
 }
 
 fn date(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
@@ -74,8 +96,8 @@ fn serial(entropy: &Entropy) -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
-/// Creates a root certificate and new join tokens.
-pub fn create_root(now: Timestamp, entropy: &Entropy) -> Result<RootCa, CaError> {
+/// Creates a root certificate with its key.
+pub fn create_root(now: Timestamp, entropy: &Entropy) -> Result<Root, CaError> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(CaError::Issue)?;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -88,23 +110,40 @@ pub fn create_root(now: Timestamp, entropy: &Entropy) -> Result<RootCa, CaError>
     params.not_after = date(now.after(ROOT_LIFE))?;
     params.serial_number = Some(serial(entropy));
     let certificate = params.self_signed(&key).map_err(CaError::Issue)?;
-    Ok(RootCa {
+    Ok(Root {
         certificate_pem: certificate.pem(),
         key_pem: key.serialize_pem(),
-        worker_token: new_token(certificate.der(), entropy),
-        manager_token: new_token(certificate.der(), entropy),
+        external_cas: Vec::new(),
+    })
+}
+
+/// Makes a root the signing one, with new join tokens.
+fn with_tokens(root: Root, entropy: &Entropy) -> Result<RootCa, CaError> {
+    Ok(RootCa {
+        worker_token: tokens::new_token(&root.certificate_pem, entropy)?,
+        manager_token: tokens::new_token(&root.certificate_pem, entropy)?,
+        certificate_pem: root.certificate_pem,
+        key_pem: root.key_pem,
+        external_cas: root.external_cas,
         ..RootCa::default()
     })
 }
 
-fn new_token(root_der: &[u8], entropy: &Entropy) -> String {
-    let mut secret = [0; 16];
-    entropy.fill(&mut secret);
-    JoinToken::new(root_der, secret).to_string()
+fn root_der(pem: &str) -> Result<CertificateDer<'static>, CaError> {
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(CaError::RootPem)
+}
+
+/// Returns the root that has signed a node's certificate; `None` if the cluster does not have it.
+pub(crate) fn root_of(node: &NodeIdentity, ca: &RootCa) -> Option<Root> {
+    let own = node.current();
+    let has_signed = |root: &Root| {
+        LastCertificate::verify(&own.material.chain_pem, &root.certificate_pem).is_ok()
+    };
+    ca.roots().into_iter().find(has_signed)
 }
 
 /// Contents of a new certificate.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     /// Common name of the certificate.
     pub node: NodeId,
@@ -118,26 +157,31 @@ pub struct Grant {
 
 /// A certificate request with a valid signature, which proves that the sender holds the private
 /// key.
-pub struct Request(CertificateSigningRequestParams);
+pub struct Request {
+    key: rcgen::PublicKey,
+    pem: String,
+}
 
 impl Request {
     /// Parses a request. Fails if it is malformed or not signed with its own key.
     pub fn parse(pem: &str) -> Result<Self, CaError> {
-        CertificateSigningRequestParams::from_pem(pem)
-            .map(Self)
-            .map_err(CaError::Request)
+        let parsed = CertificateSigningRequestParams::from_pem(pem).map_err(CaError::Request)?;
+        Ok(Self {
+            key: parsed.public_key,
+            pem: pem.to_owned(),
+        })
     }
 
     /// Returns whether the request is for the key of this certificate.
     pub fn is_for(&self, certificate: &LastCertificate) -> bool {
-        self.0.public_key.subject_public_key_info() == certificate.public_key
+        self.key.subject_public_key_info() == certificate.public_key
     }
 
     /// Returns the id for a new node with this key in this cluster.
     pub fn node_id(&self, cluster: ClusterId) -> NodeId {
         let mut hash = Sha256::new();
         hash.update(cluster.bits().to_be_bytes());
-        hash.update(self.0.public_key.subject_public_key_info());
+        hash.update(self.key.subject_public_key_info());
         let digest: [u8; 32] = hash.finalize().into();
         let (half, _) = digest.split_at(16);
         NodeId::from_bits(
@@ -149,20 +193,22 @@ impl Request {
 
 /// Issues certificates, signed with the key of one root certificate.
 pub struct Authority {
-    certificate_pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    pub fn new(root: &RootCa) -> Result<Self, CaError> {
-        let key = KeyPair::from_pem(&root.key_pem).map_err(CaError::Root)?;
-        let der = CertificateDer::from_pem_slice(root.certificate_pem.as_bytes())
-            .map_err(CaError::RootPem)?;
-        let issuer = Issuer::from_ca_cert_der(&der, key).map_err(CaError::Root)?;
-        Ok(Self {
-            certificate_pem: root.certificate_pem.clone(),
-            issuer,
-        })
+    pub fn new(root: &Root) -> Result<Self, CaError> {
+        let key =
+            PrivateKeyDer::from_pem_slice(root.key_pem.as_bytes()).map_err(|_| CaError::Key)?;
+        let key = KeyPair::try_from(&key).map_err(|_| CaError::Key)?;
+        if key.subject_public_key_info() != identity::Issuer::of(&root.certificate_pem)?.public_key
+        {
+            return Err(CaError::OtherKey);
+        }
+
+        let issuer = Issuer::from_ca_cert_der(&root_der(&root.certificate_pem)?, key)
+            .map_err(CaError::Root)?;
+        Ok(Self { issuer })
     }
 
     /// Issues a certificate for the request's public key, in PEM format.
@@ -203,29 +249,9 @@ impl Authority {
         }
         params.not_after = date(now.after(grant.life))?;
         let certificate = params
-            .signed_by(&request.0.public_key, &self.issuer)
+            .signed_by(&request.key, &self.issuer)
             .map_err(CaError::Issue)?;
         Ok(certificate.pem())
-    }
-}
-
-/// Caches the authority of the current root, because parsing its key takes longer than signing.
-#[derive(Default)]
-pub(crate) struct AuthorityCache(Mutex<Option<Arc<Authority>>>);
-
-impl AuthorityCache {
-    pub(crate) fn get(&self, root: &RootCa) -> Result<Arc<Authority>, CaError> {
-        let mut cached = self.0.lock();
-        if let Some(authority) = cached
-            .as_ref()
-            .filter(|known| known.certificate_pem == root.certificate_pem)
-        {
-            return Ok(Arc::clone(authority));
-        }
-
-        let authority = Arc::new(Authority::new(root)?);
-        *cached = Some(Arc::clone(&authority));
-        Ok(authority)
     }
 }
 
@@ -239,47 +265,46 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// Creates a cluster id, a root certificate, and a manager certificate for this node.
-    pub fn new(
+    /// Creates a cluster id, the root that `config` asks for, and a manager certificate for this node.
+    pub async fn new(
         directory: &Path,
-        clock: &Arc<dyn Clock>,
-        mut entropy: Entropy,
+        signer: &Signer,
+        config: &CaConfig,
         life: Duration,
-    ) -> Result<Self, CaError> {
-        let now = clock.now();
-        let cluster = ClusterId::generate(&mut entropy);
-        let root = create_root(now, &entropy)?;
-        let (key_pem, csr_pem) = generate_request()?;
-        let request = Request::parse(&csr_pem)?;
-        let grant = Grant {
-            node: request.node_id(cluster),
-            role: NodeRole::Manager,
-            cluster,
-            life,
-        };
-        let chain_pem = Authority::new(&root)?.issue(&request, &grant, now, &entropy)?;
-        let material = Material {
-            key_pem,
-            chain_pem,
-            trust_pem: root.certificate_pem.clone(),
-        };
-        let identity = Arc::new(NodeIdentity::create(
-            directory,
-            Arc::clone(clock),
-            material,
-        )?);
-        Ok(Self { identity, root })
+    ) -> Result<Self, Failure> {
+        let internal = |error: CaError| Failure::internal(&error);
+        let cluster = ClusterId::generate(&mut signer.entropy.clone());
+        let root = config.first_root(signer, cluster).await?;
+        let material = signer
+            .own_material(&root, cluster, None, life)
+            .await
+            .map_err(internal)?;
+        let identity = NodeIdentity::create(directory, Arc::clone(&signer.clock), material);
+        Ok(Self {
+            identity: Arc::new(identity.map_err(|error| Failure::internal(&error))?),
+            root: with_tokens(root, &signer.entropy).map_err(internal)?,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use shoal_kit::clock::ManualClock;
-    use shoal_kit::identity::CertificateSubject;
+    use shoal_kit::identity::{CertificateSubject, generate_request};
+    use shoal_kit::join_token::JoinToken;
+    use shoal_kit::transport::Transport;
 
     use super::*;
 
-    const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+    pub(super) const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+
+    pub(super) fn signer() -> Signer {
+        Signer::new(
+            Arc::new(ManualClock::at(NOW)),
+            Entropy::from_seed(2),
+            Transport::Tcp,
+        )
+    }
 
     #[test]
     fn a_certificate_says_what_was_granted_and_not_what_was_asked_for() {
@@ -330,16 +355,16 @@ mod tests {
         );
     }
 
-    #[test]
-    fn a_founding_manager_trusts_itself() {
+    #[tokio::test]
+    async fn a_founding_manager_trusts_itself() {
         let directory = tempfile::tempdir().unwrap();
-        let clock: Arc<dyn Clock> = Arc::new(ManualClock::at(NOW));
         let founding = Founding::new(
             directory.path(),
-            &clock,
-            Entropy::from_seed(2),
+            &signer(),
+            &CaConfig::default(),
             Duration::from_secs(60),
         )
+        .await
         .unwrap();
         assert_eq!(founding.identity.role(), NodeRole::Manager);
         let token: JoinToken = founding.root.worker_token.parse().unwrap();

@@ -7,14 +7,12 @@
 //! sent again, and the new leader finds that it was already executed. So every request can be
 //! repeated safely, even one that creates an object.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_kit::reason::describe;
-use shoal_manager_core::change::{Change, Object, ObjectKey};
+use shoal_manager_core::change::ObjectKey;
 use shoal_manager_core::control::{Context, Planned, Reply, plan_request};
-use shoal_manager_core::store::Store;
 use shoal_proto::codec;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -23,7 +21,7 @@ use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;
 
-use crate::ca::service::token_digest;
+use crate::ca::tokens::retire_tokens;
 use crate::inner::Inner;
 use crate::peers::Lane;
 use crate::raft::node::{FULL_DISK, ProposeError};
@@ -39,8 +37,6 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 /// Largest number of attempts to plan a request. A new attempt is necessary if the store changed
 /// before the plan was applied.
 const CONFLICTS: usize = 20;
-/// Number of rotated tokens to remember.
-const RETIRED_TOKENS: usize = 64;
 
 const NOT_LEADER: &str = "this manager is not the leader";
 
@@ -104,39 +100,6 @@ fn mark_to_reply(mark: &RequestMark) -> Reply {
         Some(ObjectKey::Config(id)) => Reply::Config(id),
         Some(ObjectKey::Node(id)) => Reply::Node(id),
         Some(ObjectKey::Cluster(id)) => Reply::Cluster(id),
-    }
-}
-
-/// Remembers replaced tokens, so that a node that uses one gets a message that the token was
-/// rotated.
-fn retire_tokens(store: &Store, changes: &mut [Change]) {
-    let Some(old) = store.cluster().map(|cluster| &cluster.root_ca) else {
-        return;
-    };
-    for change in changes {
-        let Change::Put {
-            object: Object::Cluster(cluster),
-            ..
-        } = change
-        else {
-            continue;
-        };
-        let new = &cluster.root_ca;
-        let mut retired = new.retired_tokens.clone();
-        for (before, after) in [
-            (&old.worker_token, &new.worker_token),
-            (&old.manager_token, &new.manager_token),
-        ] {
-            if before != after {
-                retired.push(token_digest(before));
-            }
-        }
-
-        if retired.len() > new.retired_tokens.len() {
-            let excess = retired.len().saturating_sub(RETIRED_TOKENS);
-            retired.drain(..excess);
-            Arc::make_mut(cluster).root_ca.retired_tokens = retired;
-        }
     }
 }
 

@@ -19,6 +19,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::LEVEL;
+use shoal_proto::object::Cluster;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::time::Timestamp;
 use tokio::sync::{Notify, watch};
@@ -27,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use crate::autolock::LockState;
-use crate::ca::AuthorityCache;
+use crate::ca::Signer;
 use crate::ca::service::removed;
 use crate::confirm::Confirmations;
 use crate::copies::Copies;
@@ -125,7 +126,9 @@ pub(crate) struct Inner {
     pub(crate) options: ManagerOptions,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) authorities: AuthorityCache,
+    pub(crate) signer: Signer,
+    /// Held while the leader stores the use of a limited join token.
+    pub(crate) counting_tokens: tokio::sync::Mutex<()>,
     pub(crate) dispatcher: Dispatcher,
     pub(crate) spread: Spread,
     pub(crate) copies: Copies,
@@ -150,11 +153,12 @@ pub(crate) struct Inner {
 impl Inner {
     pub(crate) fn new(options: ManagerOptions, raft: Arc<RaftNode>, peers: Arc<Peers>) -> Self {
         Self {
+            signer: Signer::of_manager(&options),
             advertised: watch::Sender::new(options.advertise_addr),
             options,
             raft,
             peers,
-            authorities: AuthorityCache::default(),
+            counting_tokens: tokio::sync::Mutex::default(),
             dispatcher: Dispatcher::default(),
             spread: Spread::default(),
             copies: Copies::default(),
@@ -203,6 +207,24 @@ impl Inner {
     /// Returns the latest store of this manager, which may lag behind the leader.
     pub(crate) fn store(&self) -> Store {
         self.raft.cell().store()
+    }
+
+    /// Waits until `find` finds a value in the cluster. Returns `None` if the manager has stopped.
+    pub(crate) async fn until_cluster<T>(&self, find: fn(&Cluster) -> Option<T>) -> Option<T> {
+        let mut states = self.raft.cell().subscribe();
+        loop {
+            if let Some(found) = self
+                .raft
+                .cell()
+                .load()
+                .store
+                .cluster()
+                .and_then(|cluster| find(cluster))
+            {
+                return Some(found);
+            }
+            states.changed().await.ok()?;
+        }
     }
 
     pub(crate) fn heartbeat_period(&self) -> Duration {

@@ -21,8 +21,10 @@ use shoal_proto::time::Timestamp;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
+use crate::ca::rotation;
 use crate::dispatcher::orphans;
 use crate::inner::Inner;
+use crate::lost_nodes;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
 
@@ -83,6 +85,8 @@ impl Inner {
             loops.spawn(Arc::clone(&self).run_membership(term));
             loops.spawn(orphans::run(Arc::clone(&self), term));
             loops.spawn(Arc::clone(&self).run_levels(term));
+            loops.spawn(rotation::run(Arc::clone(&self), term));
+            loops.spawn(lost_nodes::run(Arc::clone(&self)));
             let mut ended = self.raft.views();
             let panic = tokio::select! {
                 () = self.stop.cancelled() => return,

@@ -25,6 +25,7 @@ mod leader;
 mod level;
 mod log_relay;
 mod logins;
+mod lost_nodes;
 mod manager;
 mod member_file;
 mod membership;

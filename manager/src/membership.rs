@@ -547,7 +547,7 @@ mod tests {
     use shoal_proto::spec::{Availability, ClusterSpec};
 
     use super::*;
-    use crate::ca::Founding;
+    use crate::ca::{CaConfig, Founding, Signer};
     use crate::inner::ManagerOptions;
     use crate::manager::{self, BootstrapSpec};
 
@@ -564,12 +564,18 @@ mod tests {
         let root = folder.path().join("first");
         let spec = ClusterSpec::default();
         let directory = NodeIdentity::directory(&root);
+        let signer = Signer::new(
+            Arc::clone(&clock),
+            Entropy::from_system(),
+            Default::default(),
+        );
         let founding = Founding::new(
             &directory,
-            &clock,
-            Entropy::from_system(),
+            &signer,
+            &CaConfig::default(),
             spec.node_cert_expiry,
         )
+        .await
         .unwrap();
         let addr = free();
         let options = ManagerOptions::new(root.join("cluster"), founding.identity, addr, addr);

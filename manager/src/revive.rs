@@ -17,6 +17,7 @@
 
 pub(crate) mod dropped;
 pub(crate) mod fence;
+mod roots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -289,7 +290,11 @@ fn write_group(
     if let Some(key) = options.unlock_key().filter(|_| replaces.is_some()) {
         autolock::keep_key(&mut changes, &key);
     }
+    if replaces.is_some() {
+        roots::adapt_backup(&mut changes, present);
+    }
     state.store.apply(version, now, &changes)?;
+    roots::check(&options.identity, &state.store)?;
 
     // Terms begin again, too, because no member of the old group belongs to the new one.
     let log_id = LogId {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use crate::image::{ImageReport, Tag};
 use crate::object::{
-    Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Secret, Service,
-    TaskStatus,
+    Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
+    TaskStatus, TokenSpec,
 };
 use crate::rollout::Steering;
 use crate::spec::{
@@ -92,7 +92,17 @@ pub enum ControlRequest {
         rotate_worker_token: bool,
         rotate_manager_token: bool,
         rotate_unlock_key: bool,
+        /// The root that the cluster should have in the end; `None` changes nothing. Needs `Feature::RootRotation`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        root: Option<Box<Root>>,
     },
+    /// Stores a limited join token by its digest. Needs `Feature::LimitedTokens`.
+    CreateJoinToken {
+        digest: String,
+        spec: TokenSpec,
+    },
+    /// Removes the limited join token with this id. Needs `Feature::LimitedTokens`.
+    RemoveJoinToken(String),
     /// Connects a container to a network. Only the container's own node sends this request; it is
     /// not part of the user API. A repeated request returns the existing attachment with the new
     /// names.

@@ -17,6 +17,7 @@ use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
 
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
+pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const SCHEDULE: &str = "shoal.schedule";
 pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
 pub const SCHEDULE_OVERLAP: &str = "shoal.schedule-overlap";
@@ -173,6 +174,11 @@ impl Extended for ClusterSpec {
             set: set_node_down_after,
         },
         Extension {
+            label: NODE_REMOVE_AFTER,
+            values: "a duration of at least 1m, or never",
+            set: set_node_remove_after,
+        },
+        Extension {
             label: DRAIN_DEADLINE,
             values: "a duration from 0s to 24h",
             set: set_drain_deadline,
@@ -255,6 +261,16 @@ fn set_node_down_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {
         .then(|| spec.node_down_after = Some(time))
 }
 
+fn set_node_remove_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    if text.eq_ignore_ascii_case("never") {
+        spec.node_remove_after = None;
+        return Some(());
+    }
+
+    let time = Duration::from_nanos(duration::nanoseconds(text).ok()?.try_into().ok()?);
+    (time >= Duration::from_secs(60)).then(|| spec.node_remove_after = Some(time))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -276,6 +292,18 @@ mod tests {
             let refusal = cluster(NODE_DOWN_AFTER, bad).with_extensions().unwrap_err();
             assert!(refusal.message.contains(NODE_DOWN_AFTER), "{refusal}");
         }
+    }
+
+    #[test]
+    fn nodes_are_never_removed_at_once() {
+        let time = |text| {
+            cluster(NODE_REMOVE_AFTER, text)
+                .with_extensions()
+                .map(|spec| spec.node_remove_after)
+        };
+        assert_eq!(time("24h"), Ok(Some(Duration::from_hours(24))));
+        assert_eq!(time("never"), Ok(None));
+        assert!(time("0").is_err() && time("59s").is_err());
     }
 
     #[test]

@@ -34,6 +34,12 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// The root certificate can be replaced, and external CAs can sign for it.
+    RootRotation,
+    /// The cluster stores join tokens with limits and labels.
+    LimitedTokens,
+    /// The leader removes workers that stay down.
+    NodeRemoval,
     /// Nodes offer generic resources by name, and tasks store the names that they got.
     NamedResources,
     /// Services can have devices, privileges, limits of disks, volume plugins, and all options of mounts.
@@ -61,6 +67,9 @@ impl Feature {
             | Self::SuspectNodes
             | Self::VolumeAffinity
             | Self::ClusterImages
+            | Self::RootRotation
+            | Self::LimitedTokens
+            | Self::NodeRemoval
             | Self::NamedResources
             | Self::HostOptions
             | Self::Jobs

@@ -4,6 +4,7 @@
 mod cluster;
 mod network;
 mod node;
+mod root;
 mod service;
 mod task;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use self::cluster::*;
 pub use self::network::*;
 pub use self::node::*;
+pub use self::root::*;
 pub use self::service::*;
 pub use self::task::*;
 use crate::id::{ConfigId, SecretId};

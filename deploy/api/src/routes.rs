@@ -4,7 +4,7 @@ use shoal_proto::object::{Config, Secret};
 
 use crate::context::Context;
 use crate::router::{Router, route};
-use crate::swarm::{cluster, jobs, logs, nodes, payloads, rollouts, services, tasks};
+use crate::swarm::{admission, cluster, jobs, logs, nodes, payloads, rollouts, services, tasks};
 
 type Route = crate::router::Route<Context>;
 
@@ -165,6 +165,10 @@ fn cluster_routes() -> Vec<Route> {
         route!(POST "/swarm/backup" => swarm::back_up),
         route!(GET "/shoal/v1/images" => swarm::needed_images),
         route!(POST "/swarm/restore" => swarm::restore),
+        route!(GET "/shoal/v1/root-rotation" => admission::rotation),
+        route!(GET "/shoal/v1/join-tokens" => admission::list_tokens),
+        route!(POST "/shoal/v1/join-tokens" => admission::create_token),
+        route!(DELETE "/shoal/v1/join-tokens/{id}" => admission::remove_token),
         route!(GET "/nodes" => nodes::list),
         route!(GET "/nodes/{id}" => nodes::inspect),
         route!(POST "/nodes/{id}/update" => nodes::update),

@@ -240,6 +240,8 @@ mod tests {
             "swarm init --advertise-addr eth0 --task-history-limit 1",
             "swarm join --token T 10.0.0.1:2377",
             "swarm join-token -q worker",
+            "swarm join-token create --ttl 1h --uses 1 --label zone=a worker",
+            "swarm ca --rotate -d --ca-cert root.pem --ca-key key.pem",
             "node update --availability drain n1",
             "exec -it web sh -c ls",
             "container ls -a",

@@ -1,19 +1,21 @@
 //! The `swarm` command: creates, joins and changes a cluster.
 
 mod backup;
+mod ca;
+mod token;
 
 use std::io::BufRead as _;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use shoal_proto::extension::{DRAIN_DEADLINE, NODE_DOWN_AFTER};
+use shoal_proto::extension::{DRAIN_DEADLINE, NODE_DOWN_AFTER, NODE_REMOVE_AFTER};
 
 use super::context::Context;
 use super::exit::fail;
 use super::look::{Look as _, set, set_some};
 use super::output;
-use super::parse::{csv, duration};
+use super::parse::duration;
 
 /// Manage the cluster
 #[derive(Debug, Args)]
@@ -32,10 +34,10 @@ pub(crate) struct SwarmArgs {
 #[derive(Debug, Subcommand)]
 enum SwarmCommand {
     Backup(backup::BackupArgs),
-    Ca(CaArgs),
+    Ca(ca::CaArgs),
     Init(Box<InitArgs>),
     Join(JoinArgs),
-    JoinToken(JoinTokenArgs),
+    JoinToken(token::JoinTokenArgs),
     Leave(LeaveArgs),
     Restore(backup::RestoreArgs),
     Unlock(UnlockArgs),
@@ -74,6 +76,9 @@ struct SpecFlags {
     /// Time after which the tasks of a silent node are replaced (default 12s)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     node_down_after: Option<i64>,
+    /// Time after which a worker that is down is removed (default never)
+    #[arg(long, value_name = "DURATION|never")]
+    node_remove_after: Option<String>,
     /// Number of log entries between Raft snapshots (default 10000)
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -108,41 +113,9 @@ impl SpecFlags {
             "Orchestration.TaskHistoryRetentionLimit",
             self.task_history_limit,
         );
-        let authorities = self
-            .external_ca
-            .iter()
-            .map(|flag| external_ca(flag))
-            .collect::<anyhow::Result<Vec<_>>>()?;
-        super::look::set_list(spec, "CAConfig.ExternalCAs", authorities);
-        Ok(())
+        super::look::set_label(spec, NODE_REMOVE_AFTER, self.node_remove_after.clone());
+        ca::set_external(spec, &self.external_ca)
     }
-}
-
-fn external_ca(flag: &str) -> anyhow::Result<Value> {
-    let mut authority = json!({"Options": {}});
-    for (key, value) in csv::pairs(flag).map_err(anyhow::Error::msg)? {
-        let value =
-            value.with_context(|| format!("invalid field '{key}' must be a key=value pair"))?;
-        match key.as_str() {
-            "protocol" => set(&mut authority, "Protocol", value),
-            "url" => set(&mut authority, "URL", value),
-            "cacert" => set(
-                &mut authority,
-                "CACert",
-                shoal_proto::text::read(&value)
-                    .with_context(|| format!("unable to read the CA cert file {value}"))?,
-            ),
-            _ => super::look::object_at(&mut authority, "Options")
-                .insert(key, Value::from(value))
-                .map_or((), drop),
-        }
-    }
-
-    if authority.text("Protocol").is_empty() || authority.text("URL").is_empty() {
-        anyhow::bail!("the external-ca option needs a protocol= and a url= parameter");
-    }
-
-    Ok(authority)
 }
 
 /// Initialize a swarm
@@ -219,7 +192,12 @@ impl InitArgs {
         output::line(format!(
             "Swarm initialized: current node ({node}) is now a manager.\n"
         ))?;
-        print_join_command(context, node, "worker").await?;
+        token::print_join_command(
+            context,
+            "worker",
+            &token::standing(context, "worker").await?,
+        )
+        .await?;
         output::line(
             "To add a manager to this swarm, run 'shoal swarm join-token manager' and follow the \
              instructions.\n",
@@ -231,25 +209,6 @@ impl InitArgs {
 
         Ok(())
     }
-}
-
-async fn print_join_command(context: &Context, node: &str, role: &str) -> anyhow::Result<()> {
-    let node = context.object("nodes", node).await?;
-    let swarm = context.client.fetch("/swarm").await?;
-    let token = join_token(&swarm, role);
-    let address = node.text("ManagerStatus.Addr");
-    output::line(format!(
-        "To add a {role} to this swarm, run the following command:\n\n    shoal swarm join \
-         --token {token} {address}\n"
-    ))
-}
-
-fn join_token<'a>(swarm: &'a Value, role: &str) -> &'a str {
-    swarm.text(if role == "manager" {
-        "JoinTokens.Manager"
-    } else {
-        "JoinTokens.Worker"
-    })
 }
 
 fn print_unlock(key: &str) -> anyhow::Result<()> {
@@ -318,60 +277,6 @@ impl JoinArgs {
         };
 
         output::line(format!("This node joined a swarm as a {role}."))
-    }
-}
-
-/// Manage join tokens
-#[derive(Debug, Args)]
-#[command(after_help = "Example:
-  shoal swarm join-token worker
-  shoal swarm join-token --rotate -q manager     replace the token; the old one becomes invalid")]
-struct JoinTokenArgs {
-    /// Only display token
-    #[arg(short, long)]
-    quiet: bool,
-    /// Rotate join token
-    #[arg(long)]
-    rotate: bool,
-    /// Role of the joining node
-    #[arg(value_name = "worker|manager")]
-    role: String,
-}
-
-impl JoinTokenArgs {
-    async fn run(self, context: &Context) -> anyhow::Result<()> {
-        if !["worker", "manager"].contains(&self.role.as_str()) {
-            return Err(fail(
-                1,
-                format!("unknown role {} (worker or manager)", self.role),
-            ));
-        }
-
-        if self.rotate {
-            let swarm = context.client.fetch("/swarm").await?;
-            let flag = if self.role == "manager" {
-                "rotateManagerToken"
-            } else {
-                "rotateWorkerToken"
-            };
-            let request = context
-                .client
-                .post("/swarm/update")
-                .query("version", swarm.number("Version.Index"))
-                .query(flag, "true");
-            request.body(swarm.at("Spec").clone()).done().await?;
-            if !self.quiet {
-                output::line(format!("Successfully rotated {} join token.\n", self.role))?;
-            }
-        }
-
-        if self.quiet {
-            let swarm = context.client.fetch("/swarm").await?;
-            return output::line(join_token(&swarm, &self.role));
-        }
-
-        let info = context.client.fetch("/info").await?;
-        print_join_command(context, info.text("Swarm.NodeID"), &self.role).await
     }
 }
 
@@ -497,19 +402,10 @@ impl UnlockKeyArgs {
     }
 }
 
-/// Display the root CA certificate
-#[derive(Debug, Args)]
-#[command(after_help = "Example:
-  shoal swarm ca > root.pem")]
-struct CaArgs {}
-
 impl SwarmArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
-            SwarmCommand::Ca(CaArgs {}) => {
-                let swarm = context.client.fetch("/swarm").await?;
-                output::line(swarm.text("TLSInfo.TrustRoot").trim_end())
-            }
+            SwarmCommand::Ca(args) => args.run(context).await,
             SwarmCommand::Init(args) => args.run(context).await,
             SwarmCommand::Join(args) => args.run(context).await,
             SwarmCommand::JoinToken(args) => args.run(context).await,
@@ -562,14 +458,5 @@ mod tests {
             "Spec": {"Labels": {}, "EncryptionConfig": {"AutoLockManagers": true}, "CAConfig": {"NodeCertExpiry": 3_600_000_000_000_i64}}
         });
         assert_eq!(body, want);
-    }
-
-    #[test]
-    fn external_authorities() {
-        assert_eq!(
-            external_ca("protocol=cfssl,url=https://ca,profile=node").unwrap(),
-            json!({"Protocol": "cfssl", "URL": "https://ca", "Options": {"profile": "node"}})
-        );
-        assert!(external_ca("protocol=cfssl").is_err());
     }
 }

@@ -12,7 +12,7 @@ use shoal_agent::assignments::NetworkView;
 use shoal_agent::executor::{
     Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
 };
-use shoal_agent::{Agent, AgentOptions};
+use shoal_agent::{Agent, AgentOptions, RootFollower};
 use shoal_kit::ca_client::{self, JoinRequest};
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
@@ -84,20 +84,25 @@ pub(crate) async fn run(
                 lazy_channel(&dialer_identity, addr, DialOptions::for_sessions())
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
+            identity: Arc::clone(&identity),
             managers: options.remotes.clone(),
             own_manager: Arc::new(|| None),
             clock: Arc::clone(&clock),
             entropy: entropy.clone(),
             level: LEVEL,
         };
-        let (agent, _handle) = Agent::new(
+        let (agent, handle) = Agent::new(
             agent_options,
-            Arc::new(FakeExecutor::new(
-                number,
-                &identity,
-                number < options.readers,
-            )),
+            Arc::new(FakeExecutor::new(number, number < options.readers)),
         );
+        let remotes = options.remotes.clone();
+        let roots = RootFollower {
+            identity,
+            agent: handle,
+            remotes: Box::new(move || remotes.clone()),
+            entropy: entropy.clone(),
+        };
+        tracker.spawn(shutdown.clone().run_until_cancelled_owned(roots.run()));
         tracker.spawn(agent.run(shutdown.clone()));
     }
     joined(begin.elapsed())?;
@@ -113,17 +118,15 @@ type Containers = Arc<Mutex<HashMap<TaskId, bool>>>;
 /// Executor that only records which containers it would run.
 struct FakeExecutor {
     hostname: String,
-    trust_root_pem: String,
     containers: Containers,
     is_reader: bool,
 }
 
 impl FakeExecutor {
-    fn new(number: usize, identity: &NodeIdentity, is_reader: bool) -> Self {
+    fn new(number: usize, is_reader: bool) -> Self {
         Self {
             is_reader,
             hostname: format!("fake-{number}"),
-            trust_root_pem: identity.current().material.trust_pem.clone(),
             containers: Containers::default(),
         }
     }
@@ -145,7 +148,6 @@ impl Executor for FakeExecutor {
                 ..ResourceAmount::default()
             },
             engine_version: env!("CARGO_PKG_VERSION").to_owned(),
-            trust_root_pem: self.trust_root_pem.clone(),
             ..NodeDescription::default()
         })
     }

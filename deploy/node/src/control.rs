@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use futures::future::BoxFuture;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::Backup;
+use shoal_manager::ca::CaConfig;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec};
@@ -83,6 +84,7 @@ pub struct InitRequest {
     /// Address pools for the subnets of cluster networks, and the port for overlay traffic.
     pub pools: AddressPools,
     pub spec: ClusterSpec,
+    pub ca: CaConfig,
 }
 
 /// A request to join a cluster (`swarm join`). Addresses have the same form as in [`InitRequest`].

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_agent::{AgentHandle, AgentOptions, SessionInfo};
+use shoal_agent::{AgentHandle, AgentOptions, RootFollower, SessionInfo};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::ca_client;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{DialOptions, lazy_channel};
-use shoal_manager::ca::Founding;
+use shoal_manager::ca::{CaConfig, Founding};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -73,13 +73,13 @@ impl Member {
     pub(crate) async fn first(
         options: NodeOptions,
         bootstrap: BootstrapSpec,
+        ca: &CaConfig,
         file: NodeFile,
     ) -> Result<Self, Failure> {
         file.write(&options.data_dir)?;
         let directory = NodeIdentity::directory(&options.data_dir);
         let life = bootstrap.cluster.node_cert_expiry;
-        let founding = Founding::new(&directory, &options.clock, options.entropy.clone(), life)
-            .map_err(|error| Failure::internal(&error))?;
+        let founding = Founding::new(&directory, &options.signer(), ca, life).await?;
         let identity = founding.identity;
         let manager_options = manager_options(&options, Arc::clone(&identity), &file);
         let spec = BootstrapSpec {
@@ -169,6 +169,7 @@ impl Member {
                 lazy_channel(&dialling.identity, &path, DialOptions::for_sessions())
                     .map_err(|error| Failure::unavailable(chain(&error)))
             }),
+            identity: Arc::clone(&identity),
             managers: file.managers.clone(),
             level: core.manager_options().level,
             clock: Arc::clone(&options.clock),
@@ -193,6 +194,14 @@ impl Member {
             handle.clone(),
             Arc::clone(&overlays),
         ));
+        let remotes = Arc::clone(&core);
+        let roots = RootFollower {
+            identity: Arc::clone(&identity),
+            agent: handle.clone(),
+            remotes: Box::new(move || remotes.paths()),
+            entropy: options.entropy.clone(),
+        };
+        tracker.spawn(stop.clone().run_until_cancelled_owned(roots.run()));
         let remotes = Arc::clone(&core);
         let renewal = ca_client::keep_renewed(
             identity,
@@ -563,8 +572,7 @@ impl Core {
     }
 }
 
-/// Applies the information from the agent's session: addresses of managers, trusted CA certificates
-/// and the desired role of this node.
+/// Applies the information from the agent's session: addresses of managers and the desired role of this node.
 async fn supervise(core: Arc<Core>, agent: AgentHandle) {
     let mut session = agent.session();
     let mut backoff = Backoff::new(
@@ -586,7 +594,7 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
         if failure.is_some() && failure != logged {
             tracing::warn!(
                 reason = failure,
-                "cannot apply the role or the CA certificates that the cluster sent; retrying"
+                "cannot apply the role that the cluster sent; retrying"
             );
         }
         let pause = if failure.is_some() {
@@ -606,11 +614,6 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
 }
 
 async fn follow(core: &Core, agent: &AgentHandle, info: &SessionInfo) -> Result<(), String> {
-    if !info.root_pem.is_empty() && info.root_pem != core.identity.current().material.trust_pem {
-        core.identity
-            .set_trust(&info.root_pem)
-            .map_err(|error| chain(&error))?;
-    }
     let wanted = match info.desired_role.as_str() {
         "manager" => NodeRole::Manager,
         "worker" => NodeRole::Worker,

@@ -31,6 +31,7 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_kit::transport::Transport;
 use shoal_kit::unlock_key::UnlockKey;
 use shoal_manager::backup::Backup;
+use shoal_manager::ca::Signer;
 use shoal_manager::seal::KEPT;
 use shoal_manager::{BootstrapSpec, ManagerHandle};
 use shoal_proto::error::{ErrorKind, Failure, chain};
@@ -64,6 +65,17 @@ pub struct NodeOptions {
     pub transport: Transport,
     pub clock: Arc<dyn Clock>,
     pub entropy: Entropy,
+}
+
+impl NodeOptions {
+    /// Returns the signer for the first certificate of a new or restored cluster.
+    pub(crate) fn signer(&self) -> Signer {
+        Signer::new(
+            Arc::clone(&self.clock),
+            self.entropy.clone(),
+            self.transport.clone(),
+        )
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -335,7 +347,7 @@ impl Node {
             availability: request.availability,
             ..BootstrapSpec::default()
         };
-        Member::first(self.shared.options.clone(), bootstrap, file).await
+        Member::first(self.shared.options.clone(), bootstrap, &request.ca, file).await
     }
 
     async fn do_join(&self, request: JoinRequest) -> Result<(), Failure> {

@@ -190,9 +190,6 @@ impl Executor for EngineExecutor {
 
         let host_network = self.shared.host.describe(self.data_path_addr()).await;
         let options = self.shared.engine.options();
-        let credentials = self.shared.identity.current();
-        let issuer = credentials.material.issuer();
-        let issuer = issuer.map_err(|error| Failure::internal(&error))?;
         let plugins = ["bridge", "host", "none", "overlay"]
             .map(|driver| ("Network".to_owned(), driver.to_owned()));
         let logs = ["journald", "json-file", "local", "none", "syslog"]
@@ -220,9 +217,6 @@ impl Executor for EngineExecutor {
                 .collect(),
             data_path_addr: Some(self.data_path_addr()),
             host_network: Some(host_network),
-            trust_root_pem: credentials.material.trust_pem.clone(),
-            issuer_subject: issuer.subject,
-            issuer_public_key: issuer.public_key,
             exchanges_images: true,
             ..NodeDescription::default()
         })

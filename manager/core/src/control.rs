@@ -17,8 +17,10 @@ mod node;
 mod outage;
 mod report;
 mod resource;
+mod root;
 mod service;
 mod steering;
+mod token;
 mod version;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
@@ -30,6 +32,7 @@ use shoal_proto::time::Timestamp;
 
 pub use resource::initial_networks;
 pub use steering::check_rollouts;
+pub use token::use_token;
 
 pub use self::outage::Outage;
 use crate::change::Change;
@@ -167,6 +170,10 @@ pub fn plan_request(
         }
         ControlRequest::RemoveNode { id, force } => node::remove(store, *id, *force, context.now),
         ControlRequest::UpdateCluster { .. } => cluster::update(store, request, ids),
+        ControlRequest::CreateJoinToken { digest, spec } => {
+            token::create(store, digest, spec, context.now)
+        }
+        ControlRequest::RemoveJoinToken(id) => token::remove(store, id),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
         ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),

@@ -30,6 +30,7 @@ mod enforcer;
 pub mod hosts;
 pub mod images;
 pub mod job;
+pub mod lost_nodes;
 mod orchestrator;
 pub mod plan;
 pub mod privileges;

@@ -2,7 +2,7 @@
 //! manager was there to renew it.
 //!
 //! ## Design notes
-//! All managers hold the key of the CA, so a manager that issues its own certificate gains no right
+//! All managers can use the CA, so a manager that issues its own certificate gains no right
 //! that it does not have already. It does so only outside of the validity period of the old one: all
 //! other certificates come from the leader, which knows the newest roles. A manager that was removed
 //! in the meantime does not know this, but the others refuse it by its node id.
@@ -10,13 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_kit::identity::{Material, generate_request};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::spec::NodeRole;
 
 use super::service::due_role;
-use super::{CaError, Grant, Request};
+use super::{CaError, root_of};
 use crate::inner::Inner;
 
 /// Interval of the checks. The machine may have slept, so no timer can wait for the end of the validity
@@ -32,7 +31,7 @@ impl Inner {
             states.borrow_and_update();
             let is_valid = self.identity().is_valid();
             if !is_valid && !Flaw::ExpiredManager.is_planted() {
-                let renewed = self.renew_own_certificate();
+                let renewed = self.renew_own_certificate().await;
                 let error = renewed.err().map(|error| chain(&error));
                 if let Some(error) = error.filter(|error| *error != problem) {
                     tracing::error!(error, "cannot renew the certificate of this manager");
@@ -50,29 +49,23 @@ impl Inner {
     }
 
     /// Issues a new certificate if the store knows this node as a manager.
-    fn renew_own_certificate(&self) -> Result<(), CaError> {
+    async fn renew_own_certificate(&self) -> Result<(), CaError> {
         let store = self.store();
         let node = store.node(self.node_id());
         let is_manager = node.is_some_and(|node| due_role(node) == NodeRole::Manager);
         let Some(cluster) = store.cluster().filter(|_| is_manager) else {
             return Ok(());
         };
-        let (key_pem, csr_pem) = generate_request()?;
-        let grant = Grant {
-            node: self.node_id(),
-            role: NodeRole::Manager,
-            cluster: cluster.id,
-            life: cluster.spec.node_cert_expiry,
-        };
-        let authority = self.authorities.get(&cluster.root_ca)?;
-        let now = self.options.clock.now();
-        let request = Request::parse(&csr_pem)?;
-        let chain_pem = authority.issue(&request, &grant, now, &self.options.entropy)?;
-        self.identity().replace(Material {
-            key_pem,
-            chain_pem,
-            trust_pem: cluster.root_ca.certificate_pem.clone(),
-        })?;
+
+        // This store may be behind, and its signing root may have been dropped. The root of the last certificate is
+        // still trusted, because a rotation waits for this node.
+        let root = root_of(self.identity(), &cluster.root_ca).ok_or(CaError::UnknownRoot)?;
+        let life = cluster.spec.node_cert_expiry;
+        let material = self
+            .signer
+            .own_material(&root, cluster.id, Some(self.node_id()), life)
+            .await?;
+        self.identity().replace(material)?;
         tracing::info!("renewed the certificate of this manager, which had run out");
         Ok(())
     }

@@ -32,6 +32,8 @@ const QUEUE: usize = 4096;
 const GAP: Duration = Duration::from_millis(3);
 /// Time that an agent with a full queue has to read it.
 const CATCH_UP: Duration = Duration::from_secs(600);
+/// Mean time between two renewals in a rotation of the root. Each costs two handshakes and a new session.
+const RENEWAL_GAP_MS: u64 = 20;
 
 /// Commands of the sessions to the hub.
 #[derive(Debug)]
@@ -68,6 +70,7 @@ struct Common {
     heartbeat_period_ms: u64,
     managers: Vec<RaftMember>,
     root_pem: String,
+    renewal_spread_ms: u64,
     certificate_expiry_ms: u64,
     level: u32,
 }
@@ -84,13 +87,18 @@ impl Common {
                 heartbeat_period_ms: 1000,
                 managers,
                 root_pem: String::new(),
+                renewal_spread_ms: 0,
                 certificate_expiry_ms: 0,
                 level: store.level(),
             },
             Some(cluster) => Self {
                 heartbeat_period_ms: millis(cluster.spec.heartbeat_period),
                 managers,
-                root_pem: cluster.root_ca.certificate_pem.clone(),
+                root_pem: cluster.root_ca.trust_pem(),
+                renewal_spread_ms: match cluster.root_ca.rotation {
+                    Some(_) => RENEWAL_GAP_MS * store.nodes().len() as u64,
+                    None => 0,
+                },
                 certificate_expiry_ms: millis(cluster.spec.node_cert_expiry),
                 level: store.level(),
             },
@@ -106,6 +114,7 @@ impl Common {
             manager_ids: managers().map(|one| one.node_id.to_string()).collect(),
             desired_role: role.as_str().to_owned(),
             root_pem: self.root_pem.clone(),
+            renewal_spread_ms: self.renewal_spread_ms,
             certificate_expiry_ms: self.certificate_expiry_ms,
             level: self.level,
             answers_heartbeats: true,

@@ -237,6 +237,7 @@ async fn an_old_key_opens_nothing_that_the_cluster_has_closed() {
         rotate_worker_token: false,
         rotate_manager_token: false,
         rotate_unlock_key: false,
+        root: None,
     };
     cluster.any().control(shorten).await.unwrap();
     let worker = cluster.worker().await;

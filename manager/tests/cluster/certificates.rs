@@ -10,13 +10,14 @@ use shoal_kit::join_token::JoinToken;
 use shoal_kit::tls::{self, DialOptions};
 use shoal_proto::control::ControlRequest;
 use shoal_proto::level::LEVEL;
-use shoal_proto::object::NodeState;
+use shoal_proto::object::{NodeState, TokenSpec};
 use shoal_proto::spec::{ClusterSpec, NodeRole, NodeSpec};
+use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::ca_client::CaClient;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
 use shoal_proto::wire::manager_peer_client::ManagerPeerClient;
 use shoal_proto::wire::{
-    ControlMessage, IssueCertificateRequest, JoinRaftRequest, MembersRequest, RaftMessage,
+    ControlMessage, Goodbye, IssueCertificateRequest, JoinRaftRequest, MembersRequest, RaftMessage,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -63,6 +64,7 @@ async fn each_bad_token_is_refused_with_its_reason() {
         rotate_worker_token: true,
         rotate_manager_token: false,
         rotate_unlock_key: false,
+        root: None,
     };
     ours.any().control(rotate).await.unwrap();
     let refused = join_with(&token, follower.clone()).await.unwrap_err();
@@ -334,5 +336,61 @@ async fn managers_renew_without_losing_touch() {
             .all(|member| !member.options.identity.expired())
     );
     stop.cancel();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_joins_do_not_exceed_the_uses_of_a_token() {
+    let cluster = Cluster::new(1).await;
+    let spec = TokenSpec {
+        uses: Some(3),
+        labels: [("zone".to_owned(), "a".to_owned())].into(),
+        ..TokenSpec::default()
+    };
+    let (token, record) = cluster.any().create_token(spec).await.unwrap();
+    let joins = futures::future::join_all((0..8).map(|_| join_with(&token, cluster.addrs()))).await;
+    let refusals = joins.into_iter().filter_map(Result::err);
+    assert_eq!(
+        refusals
+            .filter(|error| error.to_string().contains("used up"))
+            .count(),
+        5
+    );
+    let store = cluster.any().read().await.unwrap();
+    assert_eq!(
+        store
+            .nodes()
+            .filter(|node| node.spec.labels == record.spec.labels)
+            .count(),
+        3
+    );
+
+    let removal = ControlRequest::RemoveJoinToken(record.id().to_owned());
+    cluster.any().control(removal).await.unwrap();
+    let refused = join_with(&token, cluster.addrs()).await.unwrap_err();
+    assert!(matches!(refused, CaError::TokenRotated), "{refused}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_stays_down_is_removed_and_refused() {
+    let spec = ClusterSpec {
+        node_remove_after: Some(Duration::from_millis(300)),
+        ..test_spec()
+    };
+    let cluster = Cluster::with_spec(1, spec).await;
+    let worker = cluster.worker().await;
+    let agent = Agent::connect(&worker, &cluster.addrs()[0]).await.unwrap();
+    cluster.wait_node(worker.node_id(), NodeState::Ready).await;
+    agent
+        .send(ToManager::Goodbye(Goodbye { restarting: false }))
+        .await;
+
+    eventually("the node is removed", async || {
+        cluster.node(worker.node_id()).await.is_none().then_some(())
+    })
+    .await;
+    let renewal = ca_client::renew(&worker, &cluster.addrs(), Duration::from_secs(5)).await;
+    assert!(matches!(renewal, Err(CaError::NodeRemoved)), "{renewal:?}");
     cluster.shutdown().await;
 }

@@ -12,7 +12,8 @@ use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialOptions};
-use shoal_manager::ca::Founding;
+use shoal_kit::transport::Transport;
+use shoal_manager::ca::{CaConfig, Founding, Signer};
 use shoal_manager::{BootstrapSpec, Manager, ManagerHandle, ManagerOptions};
 use shoal_manager_core::store::Store;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
@@ -35,6 +36,10 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(crate) fn signer() -> Signer {
+    Signer::new(clock(), Entropy::from_system(), Transport::Tcp)
+}
 
 pub(crate) fn clock() -> Arc<dyn Clock> {
     Arc::new(SystemClock)
@@ -215,7 +220,9 @@ impl Cluster {
         let root = folder.path().join("node0");
         let directory = NodeIdentity::directory(&root);
         let life = bootstrap.cluster.node_cert_expiry;
-        let founding = Founding::new(&directory, &clock(), Entropy::from_system(), life).unwrap();
+        let founding = Founding::new(&directory, &signer(), &CaConfig::default(), life)
+            .await
+            .unwrap();
         let options = adjust(options(&root, founding.identity));
         let bootstrap = BootstrapSpec {
             root: founding.root,

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_manager::Manager;
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::NodeRole;
 
-use crate::harness::{Agent, Cluster, WAIT_TIMEOUT, clock, eventually, has_secret, options, write};
+use crate::harness::{
+    Agent, Cluster, WAIT_TIMEOUT, eventually, has_secret, options, signer, write,
+};
 
 impl Cluster {
     /// Makes a stopped member the only manager of the cluster.
@@ -130,8 +131,7 @@ async fn a_new_machine_continues_from_a_backup() {
 
     let root = cluster.folder.path().join("new");
     let directory = NodeIdentity::directory(&root);
-    let entropy = Entropy::from_system();
-    let identity = backup.create_identity(&directory, &clock(), &entropy);
+    let identity = backup.create_identity(&directory, &signer()).await;
     let options = options(&root, identity.unwrap());
     // The clock of the former manager was ahead.
     backup.info.created_at = backup.info.created_at.after(Duration::from_hours(8));

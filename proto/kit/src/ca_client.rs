@@ -39,12 +39,12 @@ pub const NODE_REMOVED: &[u8] = b"node-removed";
 pub enum CaError {
     /// The token belongs to another cluster than the manager.
     #[error(
-        "the join token belongs to another cluster: its fingerprint is not that of the manager at \
-         {addr}. Shoal nodes can't join clusters of Docker's Swarm"
+        "the join token belongs to another cluster, or to a root certificate that was rotated: its fingerprint is \
+         not that of the manager at {addr}. Shoal nodes can't join clusters of Docker's Swarm"
     )]
     OtherCluster { addr: String },
     #[error(
-        "the join token was rotated: ask a manager for the current one with `swarm join-token`"
+        "the join token was rotated or removed: ask a manager for a current one with `swarm join-token`"
     )]
     TokenRotated,
     /// The token names the right cluster, but was never valid there.
@@ -162,6 +162,7 @@ pub async fn renew(
     remotes: &[String],
     timeout: Duration,
 ) -> Result<NodeRole, CaError> {
+    let _renewing = identity.renewing.lock().await;
     if !identity.is_valid() && !Flaw::ExpiredWorker.is_planted() {
         let material = identity.current().material.clone();
         let message = IssueCertificateRequest {

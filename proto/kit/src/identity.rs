@@ -36,6 +36,7 @@ mod last;
 mod storage;
 
 pub use issuer::Issuer;
+pub(crate) use last::verify_origin;
 pub use last::{LastCertificate, request_for_key};
 pub use storage::Storage;
 
@@ -169,6 +170,8 @@ impl CertificateSubject {
 pub struct Credentials {
     pub subject: CertificateSubject,
     pub material: Material,
+    /// The trusted root that has signed the certificate; empty if none has.
+    pub issuer: Issuer,
     /// Trusted root certificates.
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) client_key: Arc<CertifiedKey>,
@@ -194,17 +197,19 @@ impl Credentials {
         )?;
         let roots = Arc::new(root_store(&trust)?);
         let client_key = Arc::new(certified_key(chain.clone(), &material.key_pem)?);
+        let issuer = Issuer::among(&trust, &chain)?;
 
-        // The server also sends the root certificate, so that a joining node can compare it with
+        // The server also sends the root certificates, so that a joining node can compare them with
         // the digest in its token.
         let mut server_chain = chain;
-        server_chain.extend(trust.first().cloned());
+        server_chain.extend(trust);
         let server_key = Arc::new(certified_key(server_chain, &material.key_pem)?);
         let server_config = tls::server_config(server_key, Arc::clone(&roots), Arc::clone(clock))
             .map_err(IdentityError::Tls)?;
         Ok(Self {
             subject,
             material,
+            issuer,
             roots,
             client_key,
             server_config: Arc::new(server_config),
@@ -283,6 +288,8 @@ pub struct NodeIdentity {
     transport: OnceLock<Transport>,
     current: ArcSwap<Credentials>,
     generation: watch::Sender<u64>,
+    /// Held from the request for a certificate until the answer is stored.
+    pub(crate) renewing: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for NodeIdentity {
@@ -353,6 +360,7 @@ impl NodeIdentity {
             transport: OnceLock::new(),
             current: ArcSwap::from_pointee(credentials),
             generation: watch::Sender::new(0),
+            renewing: tokio::sync::Mutex::default(),
         })
     }
 
@@ -398,10 +406,18 @@ impl NodeIdentity {
         (subject.not_before..=subject.not_after).contains(&self.clock.now())
     }
 
-    /// Stores new credentials and uses them for every new connection. Fails if they belong to
-    /// another node or cluster.
+    /// Stores a new key and certificate, and uses them for every new connection. Fails if they belong to another node
+    /// or cluster. The trusted roots stay, because a late answer of the CA must not undo a step of a rotation.
     pub fn replace(&self, material: Material) -> Result<(), IdentityError> {
-        let credentials = Credentials::build(material, &self.clock)?;
+        self.change(|present| Material {
+            trust_pem: present.trust_pem.clone(),
+            ..material
+        })
+    }
+
+    fn change(&self, changed: impl FnOnce(&Material) -> Material) -> Result<(), IdentityError> {
+        let storage = self.storage();
+        let credentials = Credentials::build(changed(&self.current().material), &self.clock)?;
         let old = self.current.load().subject.clone();
         let new = &credentials.subject;
         if new.node_id != old.node_id || new.cluster_id != old.cluster_id {
@@ -413,23 +429,23 @@ impl NodeIdentity {
             });
         }
 
-        let storage = self.storage();
         storage.write(&credentials)?;
         self.current.store(Arc::new(credentials));
         self.generation.send_modify(|generation| *generation += 1);
         Ok(())
     }
 
-    /// Replaces the trusted root certificates if they changed.
-    pub fn set_trust(&self, trust_pem: &str) -> Result<(), IdentityError> {
-        let current = self.current();
-        if current.material.trust_pem.trim() == trust_pem.trim() {
+    /// Replaces the trusted root certificates if they changed. Waits for a running renewal, so that no certificate from
+    /// an earlier step of a rotation arrives after the node has confirmed this step.
+    pub async fn set_trust(&self, trust_pem: &str) -> Result<(), IdentityError> {
+        if self.current().material.trust_pem == trust_pem {
             return Ok(());
         }
 
-        self.replace(Material {
+        let _renewing = self.renewing.lock().await;
+        self.change(|present| Material {
             trust_pem: trust_pem.to_owned(),
-            ..current.material.clone()
+            ..present.clone()
         })
     }
 

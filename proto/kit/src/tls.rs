@@ -12,6 +12,7 @@ mod channel;
 mod homemade;
 mod key;
 mod listener;
+mod revocation;
 pub mod trust;
 mod verifier;
 
@@ -26,6 +27,7 @@ use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 
 use crate::clock::Clock;
+use crate::identity::{IdentityError, NodeIdentity};
 
 pub(crate) use channel::connect_by_digest;
 pub use channel::{
@@ -95,6 +97,30 @@ pub(crate) fn client_config(
     config.resumption = rustls::client::Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
+}
+
+/// Returns the settings for an external CA, whose own certificate is from the root for which it signs. The client shows
+/// the certificate of `identity` if that is valid.
+pub fn external_config(
+    root_pem: &str,
+    identity: Option<&NodeIdentity>,
+    clock: Arc<dyn Clock>,
+) -> Result<rustls::ClientConfig, IdentityError> {
+    let verifier = trust::verifier(crate::identity::certificates(root_pem, "root certificate")?)
+        .map_err(|error| IdentityError::Tls(rustls::Error::General(error.to_string())))?;
+    let builder =
+        rustls::ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
+            .with_safe_default_protocol_versions()
+            .map_err(IdentityError::Tls)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+    let valid = identity.filter(|identity| identity.is_valid());
+    Ok(
+        match valid.map(|identity| Arc::clone(&identity.current().client_key)) {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+            None => builder.with_no_client_auth(),
+        },
+    )
 }
 
 #[cfg(test)]

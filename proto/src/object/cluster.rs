@@ -1,4 +1,4 @@
-//! The cluster and its certificate authority.
+//! The cluster as a whole.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, is_zero};
+use super::{LimitedToken, Meta, RootCa, is_zero};
 use crate::id::{ClusterId, NodeId};
 use crate::spec::{AddressPools, ClusterSpec};
 use crate::time::Timestamp;
@@ -22,13 +22,16 @@ pub struct Cluster {
     /// Address pools for networks. They cannot be changed.
     pub pools: AddressPools,
     pub root_ca: RootCa,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limited_tokens: Vec<LimitedToken>,
     /// Key that unlocks managers if `auto_lock_managers` is on, in the text form `SWMKEY-1-…`.
     pub unlock_key: String,
     /// Nodes that were removed, each with the time when its last certificate expires at the latest.
     /// Until then, no manager accepts the node.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// Longest validity period of certificates that the cluster has had before the present one.
+    /// Longest validity period of certificates that the cluster has had before the present one, or that an external
+    /// CA has chosen.
     #[serde(skip_serializing_if = "Duration::is_zero")]
     pub longest_cert_expiry: Duration,
     /// The last recovery of the cluster; `None` if there was none.
@@ -56,29 +59,5 @@ impl Cluster {
     /// Returns whether a node was removed. Its certificate may still be valid.
     pub fn has_removed(&self, node: NodeId) -> bool {
         self.removed_nodes.contains_key(&node)
-    }
-}
-
-/// The root certificate of a cluster, and the tokens with which new nodes join.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RootCa {
-    /// Root certificate in PEM format.
-    pub certificate_pem: String,
-    /// Private key of the root certificate in PEM format (PKCS#8). Encrypted on disk like the rest
-    /// of the store; never printed.
-    pub key_pem: String,
-    pub worker_token: String,
-    pub manager_token: String,
-    /// SHA-256 digests, in hexadecimal, of the tokens that the last rotations replaced. A node that
-    /// joins with such a token gets a message that the token was rotated.
-    pub retired_tokens: Vec<String>,
-}
-
-impl std::fmt::Debug for RootCa {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RootCa")
-            .field("certificate_pem", &self.certificate_pem)
-            .finish_non_exhaustive()
     }
 }

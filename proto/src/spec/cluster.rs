@@ -23,8 +23,7 @@ pub struct ClusterSpec {
     pub heartbeat_period: Duration,
     /// Validity period of node certificates.
     pub node_cert_expiry: Duration,
-    /// Counter from Swarm's API that requests a new root certificate when it increases. Shoal
-    /// refuses such requests.
+    /// Counter from Swarm's API that requests a new root certificate when it changes.
     pub force_rotate: u64,
     /// Whether managers need an unlock key after a restart.
     pub auto_lock_managers: bool,
@@ -33,6 +32,9 @@ pub struct ClusterSpec {
     /// Time from the first missed heartbeat until a node is down; `None` selects 12 seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_down_after: Option<Duration>,
+    /// Time after which a worker that is down is removed; `None` keeps such nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_remove_after: Option<Duration>,
     /// Deadline of drains that name none; `None` selects ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<Duration>,
@@ -54,6 +56,7 @@ impl Default for ClusterSpec {
             auto_lock_managers: false,
             default_log_driver: None,
             node_down_after: None,
+            node_remove_after: None,
             service_privileges: None,
             drain_deadline: None,
         }

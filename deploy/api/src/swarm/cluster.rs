@@ -6,6 +6,8 @@ use http::StatusCode;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
+use shoal_proto::extension::NODE_REMOVE_AFTER;
+use shoal_proto::level::Feature;
 
 use super::access::Cluster;
 use super::{convert, gate, model};
@@ -21,7 +23,7 @@ const MEMBER: &str = "\
     another one.";
 const NOT_MEMBER: &str = "This node is not part of a swarm";
 
-fn no_cluster() -> ApiError {
+pub(super) fn no_cluster() -> ApiError {
     Failure::unavailable("the cluster has not been set up yet: try again in a moment").into()
 }
 
@@ -29,7 +31,7 @@ pub(crate) async fn inspect(context: Arc<Context>, _: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let object = cluster.cluster().ok_or_else(no_cluster)?;
     json(&model::Swarm {
-        info: convert::cluster_info(object, &cluster),
+        info: convert::cluster_info(object),
         join_tokens: model::JoinTokens {
             worker: object.root_ca.worker_token.clone(),
             manager: object.root_ca.manager_token.clone(),
@@ -77,9 +79,17 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let body: model::ClusterSpec = request.json_without_nulls().await?;
     let cluster = Cluster::open(&context).await?;
     let object = cluster.cluster().ok_or_else(no_cluster)?;
+    let ca = convert::ca_config(&body.ca_config, &object.spec)?;
+    let spec = convert::cluster_spec(body, &object.spec)?;
+    if spec.node_remove_after.is_some() {
+        cluster.require(Feature::NodeRemoval, NODE_REMOVE_AFTER)?;
+    }
+
+    let root = cluster.manager().prepare_root(&ca).await?;
     let change = ControlRequest::UpdateCluster {
         version,
-        spec: Box::new(convert::cluster_spec(body, &object.spec, false)?),
+        spec: Box::new(spec),
+        root,
         rotate_worker_token: request.query.flag("rotateWorkerToken"),
         rotate_manager_token: request.query.flag("rotateManagerToken"),
         rotate_unlock_key: request.query.flag("rotateManagerUnlockKey"),

@@ -6,6 +6,7 @@
 //! out are stored as absent where the types allow it, so that `inspect` shows what the client sent
 //! to `create`.
 
+mod ca;
 mod cluster;
 mod container;
 mod mount;
@@ -21,9 +22,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId};
 
+pub(crate) use self::ca::ca_config;
 pub(crate) use self::cluster::{cluster_info, cluster_spec, init_request, join_request};
 pub(crate) use self::network::{network_inspect, network_spec, vni_option};
-pub(crate) use self::node::{node, node_spec};
+pub(crate) use self::node::{node, node_spec, role};
 pub(crate) use self::payload::{config, payload_spec, secret};
 pub(crate) use self::service::{
     insert_defaults, job_status, service, service_spec, service_spec_json,

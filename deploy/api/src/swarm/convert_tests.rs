@@ -423,20 +423,23 @@ fn secrets_and_configs_may_be_templates() {
 }
 
 #[test]
-fn a_new_cluster_has_a_new_root_and_an_old_one_keeps_it() {
-    let of = |number: u32, base: &ClusterSpec, is_new| {
-        let text = format!(r#"{{"CAConfig":{{"ForceRotate":{number}}}}}"#);
-        convert::cluster_spec(serde_json::from_str(&text).expect("body"), base, is_new)
+fn only_another_value_of_the_counter_asks_for_a_new_root() {
+    let base = ClusterSpec {
+        force_rotate: 6,
+        ..ClusterSpec::default()
     };
-    let made = of(6, &ClusterSpec::default(), true).expect("new");
-    assert_eq!(made.force_rotate, 6);
-    assert_eq!(of(6, &made, false), Ok(made.clone()));
-    assert_eq!(
-        of(0, &made, false),
-        Ok(made.clone()),
-        "ForceRotate 0 keeps the root CA"
-    );
-    assert_eq!(of(7, &made, false).expect_err("rotated").status(), 501);
+    for (given, stored, rotates) in [(6, 6, false), (0, 6, false), (7, 7, true)] {
+        let mut spec = model::ClusterSpec::default();
+        spec.ca_config.force_rotate = given;
+        assert_eq!(
+            convert::ca_config(&spec.ca_config, &base).unwrap().rotates,
+            rotates
+        );
+        assert_eq!(
+            convert::cluster_spec(spec, &base).unwrap().force_rotate,
+            stored
+        );
+    }
 }
 
 #[test]
@@ -459,7 +462,7 @@ fn both_clis_begin_a_cluster_with_the_defaults() {
 #[test]
 fn raft_ticks_can_be_changed() {
     let given = serde_json::from_str(r#"{"Raft":{"ElectionTick":30}}"#).expect("body");
-    let spec = convert::cluster_spec(given, &ClusterSpec::default(), false).expect("a valid spec");
+    let spec = convert::cluster_spec(given, &ClusterSpec::default()).expect("a valid spec");
     assert_eq!((spec.raft.heartbeat_tick, spec.raft.election_tick), (1, 30));
 }
 
@@ -467,7 +470,7 @@ fn raft_ticks_can_be_changed() {
 fn settings_that_would_have_no_effect_are_refused() {
     let base = ClusterSpec::default();
     let update =
-        |text: &str| convert::cluster_spec(serde_json::from_str(text).expect("body"), &base, false);
+        |text: &str| convert::cluster_spec(serde_json::from_str(text).expect("body"), &base);
     let shown = r#"{"Raft":{"ElectionTick":10,"HeartbeatTick":1},"EncryptionConfig":{"AutoLockManagers":false}}"#;
     assert_eq!(
         update(shown),
@@ -501,7 +504,7 @@ fn only_an_explicit_setting_turns_autolock_off() {
         ("{}", true),
         (r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#, false),
     ] {
-        let spec = convert::cluster_spec(serde_json::from_str(text).unwrap(), &base, false);
+        let spec = convert::cluster_spec(serde_json::from_str(text).unwrap(), &base);
         assert_eq!(spec.unwrap().auto_lock_managers, is_on, "{text}");
     }
 }
@@ -536,7 +539,7 @@ fn an_update_keeps_settings_that_it_leaves_out() {
         },
         ..model::ClusterSpec::default()
     };
-    let updated = convert::cluster_spec(spec, &base, false).expect("spec");
+    let updated = convert::cluster_spec(spec, &base).expect("spec");
     assert_eq!(
         updated,
         ClusterSpec {

@@ -26,10 +26,7 @@ pub(crate) async fn info(context: &Context) -> Value {
         info.insert("Nodes".to_owned(), json!(store.nodes().len()));
         info.insert("Managers".to_owned(), json!(managers));
         if let Some(cluster) = store.cluster() {
-            info.insert(
-                "Cluster".to_owned(),
-                json!(convert::cluster_info(cluster, &store)),
-            );
+            info.insert("Cluster".to_owned(), json!(convert::cluster_info(cluster)));
         }
     }
     info

@@ -1,7 +1,6 @@
 //! Types of the `/swarm` routes.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{Driver, Labels, ObjectMeta, TlsInfo, is_default};
 
@@ -86,13 +85,26 @@ pub struct CaConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub node_cert_expiry: i64,
     #[serde(rename = "ExternalCAs", skip_serializing_if = "Vec::is_empty")]
-    pub external_cas: Vec<Value>,
+    pub external_cas: Vec<ExternalCa>,
     #[serde(rename = "SigningCACert", skip_serializing_if = "String::is_empty")]
     pub signing_ca_cert: String,
     #[serde(rename = "SigningCAKey", skip_serializing_if = "String::is_empty")]
     pub signing_ca_key: String,
     #[serde(skip_serializing_if = "is_default")]
     pub force_rotate: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ExternalCa {
+    pub protocol: String,
+    #[serde(rename = "URL")]
+    pub url: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub options: Labels,
+    /// The root for which the server signs, in PEM format.
+    #[serde(rename = "CACert")]
+    pub ca_cert: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

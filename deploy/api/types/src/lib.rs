@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use shoal_proto::object::Meta;
 
+mod admission;
 mod cluster;
 mod container;
 mod document;
@@ -23,6 +24,7 @@ mod secret;
 mod service;
 mod task;
 
+pub use admission::*;
 pub use cluster::*;
 pub use container::*;
 pub use document::Document;

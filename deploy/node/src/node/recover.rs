@@ -109,7 +109,9 @@ impl Node {
         let started = async {
             file.write(&options.data_dir)?;
             let directory = NodeIdentity::directory(&options.data_dir);
-            let identity = backup.create_identity(&directory, &options.clock, &options.entropy)?;
+            let identity = backup
+                .create_identity(&directory, &options.signer())
+                .await?;
             let manager = manager_options(options, identity, &file);
             Manager::restore(&manager, backup, None).await?;
             self.restart_member(&manager.identity).await

@@ -6,6 +6,7 @@ use shoal_proto::id::{IdSource, NodeId, TaskId};
 use shoal_proto::object::Cluster;
 use shoal_proto::time::Timestamp;
 
+use super::root::aim_at;
 use super::{Planned, Reply, check_version, one};
 use crate::autolock;
 use crate::change::Change;
@@ -23,7 +24,7 @@ pub(super) fn update(
         rotate_worker_token,
         rotate_manager_token,
         rotate_unlock_key,
-        ..
+        root,
     } = request
     else {
         return Err(Failure::invalid("not a change of the cluster"));
@@ -39,6 +40,9 @@ pub(super) fn update(
     updated.longest_cert_expiry = cluster
         .longest_cert_expiry
         .max(cluster.spec.node_cert_expiry);
+    if let Some(root) = root {
+        aim_at(store, &mut updated.root_ca, root)?;
+    }
     if *rotate_worker_token {
         updated.root_ca.worker_token = rotated(&cluster.root_ca.worker_token, ids);
     }

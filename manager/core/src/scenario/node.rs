@@ -192,6 +192,7 @@ fn a_removed_node_is_refused_until_its_certificate_has_expired() {
         rotate_worker_token: false,
         rotate_manager_token: false,
         rotate_unlock_key: false,
+        root: None,
     };
     world.request(shorter).expect("updated");
     assert!(blocked(&world).is_empty());

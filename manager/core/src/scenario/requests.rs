@@ -457,6 +457,7 @@ fn cluster_settings() {
             rotate_worker_token: rotate,
             rotate_manager_token: false,
             rotate_unlock_key: false,
+            root: None,
         }
     };
     let version = cluster.meta.version;

@@ -16,6 +16,7 @@ mod inert;
 
 use std::sync::Arc;
 
+use shoal_proto::error::Failure;
 use shoal_proto::extension::Extended;
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
@@ -65,6 +66,17 @@ impl Store {
     /// Returns whether all managers of the cluster support a feature.
     pub fn allows(&self, feature: Feature) -> bool {
         feature.is_in(self.level())
+    }
+
+    /// Fails unless the cluster [allows](Self::allows) a feature. `wish` names the user's request.
+    pub fn require(&self, feature: Feature, wish: &str) -> Result<(), Failure> {
+        if self.allows(feature) {
+            return Ok(());
+        }
+        Err(Failure::conflict(format!(
+            "{wish} needs level {} of the cluster: upgrade all managers",
+            feature.level()
+        )))
     }
 
     /// Returns whether a container has a template that nodes of the first level refuse, in its settings or

@@ -15,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
+use super::revocation::Revocation;
 use crate::identity::{CertificateSubject, NodeIdentity};
 use crate::transport::{Acceptor, Connection};
 
@@ -49,6 +50,7 @@ pub struct PeerInfo {
 pub struct PeerStream {
     stream: TlsStream<Connection>,
     info: PeerInfo,
+    revocation: Revocation,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -73,7 +75,11 @@ impl AsyncRead for PeerStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let this = &mut *self;
+        if let Some(chain) = this.stream.get_ref().1.peer_certificates() {
+            this.revocation.check(chain)?;
+        }
+        Pin::new(&mut this.stream).poll_read(cx, buf)
     }
 }
 
@@ -181,12 +187,13 @@ impl Listener {
                 continue;
             };
             let sender = sender.clone();
+            let revocation = Revocation::watch(&self.identity);
             let acceptor = TlsAcceptor::from(self.identity.current().server_config());
             let timeout = self.options.handshake_timeout;
             tokio::spawn(async move {
                 match tokio::time::timeout(timeout, acceptor.accept(stream)).await {
                     Ok(Ok(stream)) => {
-                        if let Some(peer) = admitted(stream, addr, permit) {
+                        if let Some(peer) = admitted(stream, addr, revocation, permit) {
                             let _ = sender.send(Ok(peer)).await;
                         }
                     }
@@ -201,6 +208,7 @@ impl Listener {
 fn admitted(
     stream: TlsStream<Connection>,
     addr: SocketAddr,
+    revocation: Revocation,
     permit: OwnedSemaphorePermit,
 ) -> Option<PeerStream> {
     let subject = match stream
@@ -221,6 +229,7 @@ fn admitted(
     Some(PeerStream {
         stream,
         info: PeerInfo { addr, subject },
+        revocation,
         _permit: permit,
     })
 }

@@ -229,3 +229,40 @@ async fn a_silent_caller_is_dropped() {
         .expect("closed in time");
     assert!(read.is_err());
 }
+
+#[tokio::test]
+async fn a_connection_ends_with_the_trust_in_its_root() {
+    let [old, new] = [NOW; 2].map(TestCa::new);
+    let manager = node(&old, 1, NodeRole::Manager);
+    let listener = Listener::bind(
+        ([127, 0, 0, 1], 0).into(),
+        Arc::clone(&manager),
+        ListenerOptions::default(),
+    )
+    .unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let mut incoming = listener.incoming(CancellationToken::new());
+    let mut client = dial(
+        &node(&old, 2, NodeRole::Worker),
+        &addr,
+        &DialOptions::default(),
+    )
+    .await
+    .unwrap();
+    client.write_all(b"abc").await.unwrap();
+    client.flush().await.unwrap();
+    let mut server = incoming.next().await.unwrap().unwrap();
+
+    manager
+        .set_trust(&format!("{}{}", new.root_pem, old.root_pem))
+        .await
+        .unwrap();
+    assert_eq!(server.read_u8().await.unwrap(), b'a');
+    manager.set_trust(&new.root_pem).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(
+            server.read_u8().await.unwrap_err().kind(),
+            std::io::ErrorKind::PermissionDenied
+        );
+    }
+}

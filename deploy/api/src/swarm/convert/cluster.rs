@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ipnet::Ipv4Net;
-use shoal_manager_core::store::Store;
 use shoal_node::control::{InitRequest, JoinRequest};
 use shoal_proto::extension::Extended;
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, LogDriver, RaftSpec};
 
-use super::{duration, nanoseconds, node, task, unsupported};
+use super::ca::{ca_config, external_cas_json, tls_info};
+use super::{duration, nanoseconds, node, task};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -21,24 +19,12 @@ const MIN_HEARTBEAT: Duration = Duration::from_millis(100);
 const MIN_EXPIRY: Duration = Duration::from_secs(3600);
 
 /// Converts the settings in a request. As in dockerd, absent and zero settings take the value from
-/// `base`: the defaults for `init` (`is_new`), the current settings for `update`.
+/// `base`: the defaults for `init`, the current settings for `update`.
 pub(crate) fn cluster_spec(
     spec: model::ClusterSpec,
     base: &ClusterSpec,
-    is_new: bool,
 ) -> Result<ClusterSpec, ApiError> {
     let ca = spec.ca_config;
-    if !ca.external_cas.is_empty() {
-        return Err(unsupported("CAConfig.ExternalCAs"));
-    }
-    // `ForceRotate` is a counter. A change of its value asks for a new root CA. A new cluster has a
-    // new root CA anyway, so its counter may start with any value.
-    let rotates = ca.force_rotate != base.force_rotate && !(is_new || ca.force_rotate == 0);
-    if !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.is_empty() || rotates {
-        return Err(unsupported(
-            "rotation of the cluster's root CA (CAConfig.SigningCACert, SigningCAKey, ForceRotate)",
-        ));
-    }
     let heartbeat = duration(
         "Dispatcher.HeartbeatPeriod",
         spec.dispatcher.heartbeat_period,
@@ -91,6 +77,7 @@ pub(crate) fn cluster_spec(
             options: driver.options,
         }),
         node_down_after: None,
+        node_remove_after: None,
         drain_deadline: None,
     };
     // The API's answer has no place for warnings.
@@ -122,7 +109,8 @@ fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
     })
 }
 
-fn cluster_spec_json(spec: &ClusterSpec) -> model::ClusterSpec {
+fn cluster_spec_json(cluster: &Cluster) -> model::ClusterSpec {
+    let spec = &cluster.spec;
     model::ClusterSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),
@@ -142,6 +130,7 @@ fn cluster_spec_json(spec: &ClusterSpec) -> model::ClusterSpec {
         ca_config: model::CaConfig {
             node_cert_expiry: nanoseconds(spec.node_cert_expiry),
             force_rotate: spec.force_rotate,
+            external_cas: external_cas_json(&cluster.root_ca),
             ..model::CaConfig::default()
         },
         task_defaults: model::TaskDefaults {
@@ -153,28 +142,13 @@ fn cluster_spec_json(spec: &ClusterSpec) -> model::ClusterSpec {
     }
 }
 
-pub(crate) fn cluster_info(cluster: &Cluster, store: &Store) -> model::ClusterInfo {
-    let trust_root = &cluster.root_ca.certificate_pem;
-    // The subject and key of the root certificate are taken from a node that trusts the
-    // certificate.
-    let described = store.nodes().filter_map(|node| node.description.as_ref());
-    let issuer = described
-        .into_iter()
-        .find(|description| description.trust_root_pem == *trust_root);
+pub(crate) fn cluster_info(cluster: &Cluster) -> model::ClusterInfo {
     model::ClusterInfo {
         id: cluster.id.to_string(),
         meta: (&cluster.meta).into(),
-        spec: cluster_spec_json(&cluster.spec),
-        tls_info: model::TlsInfo {
-            trust_root: trust_root.clone(),
-            cert_issuer_subject: issuer
-                .map(|node| STANDARD.encode(&node.issuer_subject))
-                .unwrap_or_default(),
-            cert_issuer_public_key: issuer
-                .map(|node| STANDARD.encode(&node.issuer_public_key))
-                .unwrap_or_default(),
-        },
-        root_rotation_in_progress: false,
+        spec: cluster_spec_json(cluster),
+        tls_info: tls_info(&cluster.root_ca),
+        root_rotation_in_progress: cluster.root_ca.rotation.is_some(),
         default_addr_pool: cluster
             .pools
             .pools
@@ -187,7 +161,8 @@ pub(crate) fn cluster_info(cluster: &Cluster, store: &Store) -> model::ClusterIn
 }
 
 pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiError> {
-    let mut spec = cluster_spec(body.spec, &ClusterSpec::default(), true)?;
+    let ca = ca_config(&body.spec.ca_config, &ClusterSpec::default())?;
+    let mut spec = cluster_spec(body.spec, &ClusterSpec::default())?;
     spec.auto_lock_managers |= body.auto_lock_managers;
     Ok(InitRequest {
         listen_addr: body.listen_addr,
@@ -201,6 +176,7 @@ pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiErro
             body.data_path_port,
         )?,
         spec,
+        ca,
     })
 }
 

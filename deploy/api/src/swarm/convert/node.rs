@@ -16,16 +16,20 @@ pub(crate) fn node_spec(spec: model::NodeSpec) -> Result<NodeSpec, ApiError> {
     Ok(NodeSpec {
         name: spec.name,
         labels: spec.labels,
-        role: match spec.role.to_ascii_lowercase().as_str() {
-            "worker" => NodeRole::Worker,
-            "manager" => NodeRole::Manager,
-            other => return Err(ApiError::invalid(format!("invalid Role: {other:?}"))),
-        },
+        role: role(&spec.role)?,
         availability: match spec.availability.as_str() {
             "" => return Err(ApiError::invalid("invalid Availability: \"\"")),
             given => availability(given)?,
         },
     })
+}
+
+pub(crate) fn role(text: &str) -> Result<NodeRole, ApiError> {
+    match text.to_ascii_lowercase().as_str() {
+        "worker" => Ok(NodeRole::Worker),
+        "manager" => Ok(NodeRole::Manager),
+        other => Err(ApiError::invalid(format!("invalid Role: {other:?}"))),
+    }
 }
 
 /// Parses an availability. Empty text means `active`.

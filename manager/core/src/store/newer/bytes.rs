@@ -11,8 +11,8 @@ use shoal_proto::image::{DigestSource, KeptImage, Tag};
 use shoal_proto::job::Run;
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::{
-    Attachment, Cluster, Config, Network, NetworkAllocation, Node, NodeDescription, Recovery,
-    Secret, Service, Task, UpdateStatus,
+    Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
+    NodeDescription, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
 };
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
@@ -27,6 +27,13 @@ fn cluster() -> Object {
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
     cluster.recovery = Some(Recovery::default());
+    cluster.spec.node_remove_after = Some(Duration::from_secs(60));
+    cluster.limited_tokens = vec![LimitedToken::default()];
+    cluster.root_ca.external_cas = vec![ExternalCa::default()];
+    cluster.root_ca.rotation = Some(RootRotation {
+        next: Some(Root::default()),
+        ..RootRotation::default()
+    });
     cluster.into()
 }
 

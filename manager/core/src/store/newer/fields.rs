@@ -72,6 +72,16 @@ impl Restrict for Cluster {
         if !Feature::SuspectNodes.is_in(level) {
             self.spec.node_down_after = None;
         }
+        if !Feature::RootRotation.is_in(level) {
+            self.root_ca.external_cas.clear();
+            self.root_ca.rotation = None;
+        }
+        if !Feature::LimitedTokens.is_in(level) {
+            self.limited_tokens.clear();
+        }
+        if !Feature::NodeRemoval.is_in(level) {
+            self.spec.node_remove_after = None;
+        }
         if !Feature::Recoveries.is_in(level) {
             self.recovery = None;
         }
