@@ -44,8 +44,6 @@ pub struct DaemonFacts {
     /// The HTTP proxy, the HTTPS proxy, and the hosts that are reached without a proxy. Passwords
     /// are hidden.
     pub proxies: [String; 3],
-    /// Amounts of the generic resources that this node offers, by kind.
-    pub generic_resources: std::collections::BTreeMap<String, i64>,
     /// Warnings about dangerous options.
     pub warnings: Vec<String>,
 }

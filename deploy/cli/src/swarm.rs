@@ -9,6 +9,7 @@ use std::io::BufRead as _;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use shoal_proto::extension::host::SERVICE_PRIVILEGES;
 use shoal_proto::extension::{DRAIN_DEADLINE, NODE_DOWN_AFTER, NODE_REMOVE_AFTER};
 
 use super::context::Context;
@@ -79,6 +80,9 @@ struct SpecFlags {
     /// Time after which a worker that is down is removed (default never)
     #[arg(long, value_name = "DURATION|never")]
     node_remove_after: Option<String>,
+    /// Access to their nodes that services may have ("none", "devices", "all") (default "none")
+    #[arg(long, value_name = "ACCESS", value_parser = ["none", "devices", "all"])]
+    service_privileges: Option<String>,
     /// Number of log entries between Raft snapshots (default 10000)
     #[arg(long, value_name = "N")]
     snapshot_interval: Option<u64>,
@@ -106,6 +110,7 @@ impl SpecFlags {
             DRAIN_DEADLINE,
             self.drain_deadline.map(duration::show),
         );
+        crate::look::set_label(spec, SERVICE_PRIVILEGES, self.service_privileges.clone());
         set_some(spec, "Raft.KeepOldSnapshots", self.max_snapshots);
         set_some(spec, "Raft.SnapshotInterval", self.snapshot_interval);
         set_some(

@@ -1,5 +1,7 @@
 //! Translation of a task into the engine's request for a container. The module does no I/O.
 
+mod host;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use shoal_proto::spec::{
     SeccompMode, SecretReference, SecretSpec,
 };
 use shoal_proto::template::{Source, TemplateError, Values};
+
+pub(crate) use host::resource_labels;
 
 /// Driver and name of each cluster network that this node knows.
 pub(crate) type NetworkNames = BTreeMap<NetworkId, (String, String)>;
@@ -45,6 +49,8 @@ pub(crate) enum SpecError {
     },
     #[error("network {network} has not reached this node")]
     MissingNetwork { network: NetworkId },
+    #[error("the GPUs of this node have no names: use --node-generic-resource gpu=NAME")]
+    UnnamedGpus,
 }
 
 /// The failure's message includes the causes of the error, because `docker service ps` shows only
@@ -67,6 +73,7 @@ pub(crate) fn create_request(
     let (network_mode, attachments) = attachments(task, networks)?;
     let mut host_config = host_config(task, values)?;
     host_config.network_mode = network_mode;
+    host::add_options(&mut host_config, task)?;
     for port in task
         .ports
         .iter()
@@ -96,7 +103,7 @@ pub(crate) fn create_request(
         files: files(container, dependencies, values)?,
         attachments,
         task: Some(task.id),
-        ..InternalOptions::default()
+        task_labels: resource_labels(task),
     };
     Ok(CreateRequest {
         config,
@@ -120,9 +127,7 @@ fn config(task: &Task, values: &Values<'_>) -> Result<ContainerConfig, SpecError
         ("task.name", task.name()),
     ];
     labels.extend(swarm.map(|(name, value)| (format!("com.docker.swarm.{name}"), value)));
-    let reserved = task.spec.resources.reservations.generic.iter();
-    let reserved = reserved
-        .map(|(kind, amount)| Ok(format!("DOCKER_RESOURCE_{}={amount}", kind.to_uppercase())));
+    let reserved = host::resource_variables(task).into_iter().map(Ok);
     Ok(ContainerConfig {
         hostname: values.expand(&container.hostname)?,
         user: container.user.clone(),
@@ -305,11 +310,7 @@ fn mount(wanted: &spec::Mount, values: &Values<'_>) -> Result<Mount, SpecError> 
     match wanted.kind {
         MountKind::Bind => {
             "bind".clone_into(&mut mount.kind);
-            mount.bind_options = Some(BindOptions {
-                propagation: wanted.propagation.clone(),
-                non_recursive: wanted.non_recursive,
-                ..BindOptions::default()
-            });
+            mount.bind_options = Some(BindOptions::from(wanted));
         }
         MountKind::Volume => {
             "volume".clone_into(&mut mount.kind);
@@ -326,11 +327,7 @@ fn mount(wanted: &spec::Mount, values: &Values<'_>) -> Result<Mount, SpecError> 
         }
         MountKind::Tmpfs => {
             "tmpfs".clone_into(&mut mount.kind);
-            mount.tmpfs_options = Some(TmpfsOptions {
-                size_bytes: i64::try_from(wanted.tmpfs_size_bytes).unwrap_or(i64::MAX),
-                mode: wanted.tmpfs_mode,
-                ..TmpfsOptions::default()
-            });
+            mount.tmpfs_options = Some(TmpfsOptions::from(wanted));
         }
     }
     Ok(mount)

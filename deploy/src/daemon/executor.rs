@@ -189,6 +189,7 @@ impl Executor for EngineExecutor {
         }
 
         let host_network = self.shared.host.describe(self.data_path_addr()).await;
+        let volumes = self.shared.engine.volumes().drivers().await?;
         let options = self.shared.engine.options();
         let plugins = ["bridge", "host", "none", "overlay"]
             .map(|driver| ("Network".to_owned(), driver.to_owned()));
@@ -208,12 +209,17 @@ impl Executor for EngineExecutor {
                 generic: options.generic_resources.clone(),
                 ..ResourceAmount::default()
             },
+            named_resources: options.named_resources.clone(),
             engine_version: options.version.clone(),
             engine_labels: options.labels.clone(),
             plugins: plugins
                 .into_iter()
                 .chain(logs)
-                .chain([("Volume".to_owned(), "local".to_owned())])
+                .chain(
+                    volumes
+                        .into_iter()
+                        .map(|driver| ("Volume".to_owned(), driver)),
+                )
                 .collect(),
             data_path_addr: Some(self.data_path_addr()),
             host_network: Some(host_network),

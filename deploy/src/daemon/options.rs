@@ -16,6 +16,7 @@ mod host;
 mod members;
 mod merge;
 mod registry;
+mod resources;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,8 @@ use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 use shoal_proto::spec::PublishMode;
 
-/// Waits until the unwanted tasks on this node have stopped that have the task's data, addresses or host ports.
+/// Waits until the unwanted tasks on this node have stopped that have the task's data, addresses or host ports, and
+/// all tasks that have its named resources.
 pub(super) async fn wait(
     engine: &Engine,
     task: &Task,
@@ -16,6 +17,7 @@ pub(super) async fn wait(
 ) {
     let name = task.name();
     let mut in_the_way = holders(engine, task, is_wanted);
+    in_the_way.extend(resource_holders(engine, task));
     if task.spec.container.writes_data() {
         let mut others = engine.list_task_containers();
         others.retain(|other| other.phase.is_running() && other.task != task.id);
@@ -58,6 +60,22 @@ fn holders(
         .into_iter();
     let unwanted = holders.filter(|other| other.task != task.id && !is_wanted(other.task));
     unwanted.map(|other| other.name).collect()
+}
+
+/// Returns the names of the running tasks that have a named resource of the task, such as those that the managers
+/// gave up while this node was away.
+fn resource_holders(engine: &Engine, task: &Task) -> Vec<String> {
+    let own = super::container_spec::resource_labels(task);
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let mut others = engine.list_task_containers();
+    others.retain(|other| other.phase.is_running() && other.task != task.id);
+    others.retain(|other| {
+        own.keys()
+            .any(|label| other.task_labels.contains_key(label))
+    });
+    others.into_iter().map(|other| other.name).collect()
 }
 
 /// Selects the unwanted tasks with the same service name. `running` has the names of the other tasks on the node,

@@ -153,7 +153,6 @@ pub(crate) fn facts(settings: &Settings) -> DaemonFacts {
         insecure_hosts: settings.registries.insecure_hosts().cloned().collect(),
         insecure_subnets: settings.registries.insecure_subnets(),
         proxies: settings.proxies.shown(),
-        generic_resources: settings.engine.generic_resources.clone(),
         warnings,
     }
 }

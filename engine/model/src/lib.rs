@@ -37,6 +37,7 @@ pub mod remap;
 pub mod rootfs;
 pub mod stats;
 pub mod system;
+mod task_mount;
 pub mod volume;
 
 pub use container::{

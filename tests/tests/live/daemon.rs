@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod client;
+mod devices;
 mod firewall;
 mod folders;
 mod habits;
@@ -10,6 +11,7 @@ mod host;
 mod leave;
 mod links;
 mod names;
+mod plugins;
 mod programs;
 mod reboot;
 mod released;

@@ -43,7 +43,7 @@ async fn no_such_plugin(_: Arc<Context>, request: Request) -> Answer {
 
 async fn plugin(_: Arc<Context>, _: Request) -> Answer {
     Err(ApiError::not_implemented(
-        "plugins are not offered by Shoal: use the built-in drivers that 'docker info' lists",
+        "managed plugins are not offered by Shoal: use the drivers that 'docker info' lists",
     ))
 }
 

@@ -100,18 +100,19 @@ pub(super) async fn version(context: Arc<Context>, _: Request) -> Answer {
 pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
     let engine = serde_json::to_value(context.engine.info().await)
         .map_err(|error| Failure::internal(&error))?;
+    let volume_drivers = context.engine.volumes().drivers().await?;
     let facts = context.facts.load();
     let [http_proxy, https_proxy, no_proxy] = &facts.proxies;
     let mut info = json!({
         "Plugins": {
-            "Volume": ["local"],
+            "Volume": volume_drivers,
             "Network": ["bridge", "host", "null", "overlay"],
             "Authorization": null,
             "Log": ["journald", "json-file", "local", "none", "syslog"],
         },
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": registry_config(&facts),
-        "GenericResources": generic_resources(&facts),
+        "GenericResources": generic_resources(&context),
         "HttpProxy": http_proxy,
         "HttpsProxy": https_proxy,
         "NoProxy": no_proxy,
@@ -171,15 +172,16 @@ fn registry_config(facts: &DaemonFacts) -> Value {
     })
 }
 
-fn generic_resources(facts: &DaemonFacts) -> Value {
-    let discrete = |(kind, value): (&String, &i64)| {
-        let resource = json!({ "Kind": kind, "Value": value });
-        json!({ "DiscreteResourceSpec": resource })
-    };
-    if facts.generic_resources.is_empty() {
+fn generic_resources(context: &Context) -> Value {
+    let options = context.engine.options();
+    let all = crate::swarm::convert::generic_json(
+        &options.generic_resources,
+        Some(&options.named_resources),
+    );
+    if all.is_empty() {
         Value::Null
     } else {
-        facts.generic_resources.iter().map(discrete).collect()
+        json!(all)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::StatusCode;
+use shoal_manager_core::privileges::check_cluster_level;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
@@ -86,6 +87,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     }
 
     let root = cluster.manager().prepare_root(&ca).await?;
+    check_cluster_level(&spec, &cluster)?;
     let change = ControlRequest::UpdateCluster {
         version,
         spec: Box::new(spec),

@@ -219,9 +219,9 @@ const REFUSED: &[(&str, u16, &str)] = &[
     ),
     (
         r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[
-            {"Type":"volume","Target":"/a","VolumeOptions":{"DriverConfig":{"Name":"rexray"}}}]}}}"#,
-        501,
-        "volume driver \"rexray\"",
+            {"Target":"/a","BindOptions":{"ReadOnlyNonRecursive":true,"ReadOnlyForceRecursive":true}}]}}}"#,
+        400,
+        "mount options conflict",
     ),
     (
         r#"{"Mode":{"ReplicatedJob":{},"GlobalJob":{}},"TaskTemplate":{"ContainerSpec":{}}}"#,
@@ -575,4 +575,19 @@ fn specs_that_people_write_by_hand_mean_what_they_mean_to_dockerd() {
         shown["TaskTemplate"]["Resources"],
         serde_json::json!({"Limits": {"Pids": -1}, "Reservations": {}})
     );
+}
+
+#[test]
+fn all_options_of_mounts_are_shown_again() {
+    let mounts = serde_json::json!([
+        {"Type": "tmpfs", "Target": "/a", "TmpfsOptions": {"Options": [["exec"], ["uid", "7"]]}},
+        {"Type": "bind", "Target": "/b", "BindOptions": {"ReadOnlyNonRecursive": true}},
+        {"Type": "bind", "Target": "/c", "BindOptions": {"ReadOnlyForceRecursive": true}},
+        {"Type": "bind", "Target": "/d", "BindOptions": {"CreateMountpoint": true}},
+        {"Type": "volume", "Target": "/e", "VolumeOptions": {"DriverConfig": {"Name": "shelf"}}},
+    ]);
+    let given = serde_json::json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}});
+    let spec = convert(&given.to_string()).expect("spec");
+    let shown = serde_json::to_value(convert::service_spec_json(&spec)).expect("json");
+    assert_eq!(shown["TaskTemplate"]["ContainerSpec"]["Mounts"], mounts);
 }

@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value, json};
+use shoal_proto::spec::Device;
 
 use super::devices;
 use super::options::ContainerOptions;
@@ -382,7 +383,7 @@ impl ContainerOptions {
             options
                 .device
                 .iter()
-                .filter(|flag| !devices::is_of_vendor(flag))
+                .filter(|flag| !Device::is_cdi_name(flag))
                 .map(|flag| device(flag))
                 .collect::<anyhow::Result<Vec<_>>>()?,
         );
@@ -531,24 +532,20 @@ fn integer(text: &str) -> anyhow::Result<i64> {
 
 /// Parses `/dev/sda[:/dev/xvda[:rwm]]` into the API's device mapping.
 fn device(flag: &str) -> anyhow::Result<Value> {
-    let is_permissions =
-        |text: &str| !text.is_empty() && text.chars().all(|character| "rwm".contains(character));
-    let parts: Vec<&str> = flag.split(':').collect();
-    let (host, inside, permissions) = match parts.as_slice() {
-        [host] => (*host, *host, "rwm"),
-        [host, permissions] if is_permissions(permissions) => (*host, *host, *permissions),
-        [host, inside] => (*host, *inside, "rwm"),
-        [host, inside, permissions] if is_permissions(permissions) => {
-            (*host, *inside, *permissions)
-        }
-        _ => bail!("invalid device specification: {flag}"),
+    let Some(Device::File {
+        source,
+        target,
+        permissions,
+    }) = Device::parse(flag)
+    else {
+        bail!("invalid device specification: {flag}");
     };
-    Ok(json!({"PathOnHost": host, "PathInContainer": inside, "CgroupPermissions": permissions}))
+    Ok(json!({"PathOnHost": source, "PathInContainer": target, "CgroupPermissions": permissions}))
 }
 
 /// Replaces the file name of a seccomp profile with the profile's content, since the daemon may run
 /// on another host.
-fn security_option(option: &str) -> anyhow::Result<String> {
+pub(crate) fn security_option(option: &str) -> anyhow::Result<String> {
     match option.split_once('=').or_else(|| option.split_once(':')) {
         Some(("seccomp", file)) if !["unconfined", "builtin"].contains(&file) => {
             let text = shoal_proto::text::read(file)

@@ -2,22 +2,18 @@
 
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
+use shoal_proto::spec::Device;
 
 use crate::parse::csv;
-
-/// Returns whether a value of `--device` names a device of a vendor instead of a file.
-pub(super) fn is_of_vendor(flag: &str) -> bool {
-    !flag.starts_with('/')
-        && flag
-            .split_once('=')
-            .is_some_and(|(kind, _)| kind.contains('/'))
-}
 
 /// Returns the API's device requests for the values of `--gpus` and `--device`.
 pub(super) fn requests(gpus: &[String], devices: &[String]) -> anyhow::Result<Vec<Value>> {
     let read = |flag: &String| gpu(flag).with_context(|| format!("invalid --gpus {flag}"));
     let mut requests = gpus.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
-    let names: Vec<_> = devices.iter().filter(|flag| is_of_vendor(flag)).collect();
+    let names: Vec<_> = devices
+        .iter()
+        .filter(|flag| Device::is_cdi_name(flag))
+        .collect();
     if !names.is_empty() {
         requests.push(json!({"Driver": "cdi", "DeviceIDs": names}));
     }

@@ -68,6 +68,14 @@ fn field(mount: &mut Mount, key: &str, value: String) -> Result<(), String> {
         "tmpfs-size" => {
             mount.tmpfs_options.get_or_insert_default().size_bytes = size::bytes(&value)?;
         }
+        "tmpfs-opt" => {
+            let options = mount
+                .tmpfs_options
+                .get_or_insert_default()
+                .options
+                .get_or_insert_default();
+            options.push(value.splitn(2, '=').map(str::to_owned).collect());
+        }
         "tmpfs-mode" => {
             let mode = u32::from_str_radix(&value, 8)
                 .map_err(|_| format!("invalid value for tmpfs-mode: {value} (octal)"))?;

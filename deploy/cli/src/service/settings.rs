@@ -1,6 +1,8 @@
 //! Flags for the settings that Docker lacks. The flag `--NAME` sets the service's label `shoal.NAME`,
 //! and the daemon checks the value.
 
+mod host;
+
 use clap::Args;
 use shoal_api_types::Labels;
 use shoal_proto::extension;
@@ -28,6 +30,8 @@ pub(crate) struct SettingFlags {
     /// Rule for times at which the cluster had no leader (default run)
     #[arg(long, value_parser = ["run", "skip"], value_name = "RULE")]
     schedule_missed: Option<String>,
+    #[command(flatten)]
+    host: host::HostFlags,
 }
 
 impl SettingFlags {
@@ -39,6 +43,9 @@ impl SettingFlags {
             Some(value) => drop(labels.insert(label.to_owned(), value.to_owned())),
         };
 
+        for (label, value) in self.host.labels() {
+            set(label, value.as_deref());
+        }
         set(extension::REBALANCE, self.rebalance.as_deref());
         set(extension::UPDATE_CANARY, self.update_canary.as_deref());
         set(extension::VOLUME_AFFINITY, self.volume_affinity.as_deref());

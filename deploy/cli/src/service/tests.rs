@@ -340,3 +340,23 @@ fn the_platforms_of_a_new_image_replace_those_of_the_old_one() {
     super::set_platforms(&mut body, &json!({}));
     assert_eq!(body, placed(json!([])));
 }
+
+#[test]
+fn options_of_run_are_labels_that_an_update_replaces_or_removes() {
+    let before = created(&words(
+        "--privileged --device /dev/a --device /dev/b:r --shm-size 1g busybox",
+    ))
+    .unwrap();
+    assert_eq!(before["Labels"]["shoal.privileged"], "true");
+    assert_eq!(before["Labels"]["shoal.device"], "/dev/a,/dev/b:r");
+    let after = try_update(
+        &before,
+        "--privileged=false --device ''",
+        &Resolved::default(),
+    )
+    .unwrap();
+    assert_eq!(
+        after["Labels"],
+        json!({"shoal.privileged": "false", "shoal.shm-size": "1g"})
+    );
+}

@@ -192,7 +192,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("tlskey", Text, Start,
         "Private key of the daemon's certificate, in PEM [default: ~/.docker/key.pem]"),
     directive("authorization-plugins", List,
-        Refused("there are no plugins; every client that can connect has full access"),
+        Refused("there are no such plugins; every client that can connect has full access"),
         "Authorization plugins to load").flag("authorization-plugin"),
     directive("api-cors-header", Text,
         Refused("the API rejects requests from web pages of other origins"),
@@ -234,6 +234,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("cpu-rt-runtime", Number, Refused("set real-time scheduling for each container"),
         "Real-time runtime of the parent cgroup"),
     directive("cdi-spec-dirs", List, Start, "Folder of CDI specifications").flag("cdi-spec-dir"),
+    directive("plugin-dirs", List, Start, "Folder of volume plugins").flag("plugin-dir"),
     // Options for local networks.
     directive("bridge", Text, Start,
         "Existing bridge to use as the default bridge; none disables the default bridge")
@@ -297,7 +298,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("swarm-default-advertise-addr", Text, Start,
         "Default address or interface that this node advertises to the cluster"),
     directive("node-generic-resources", List, Start,
-        "Resource that this node provides for services, as kind=number")
+        "Resource that this node provides for services, as kind=number or kind=name")
         .flag("node-generic-resource"),
     directive("backup-to", Text, Start,
         "Folder for regular backups of the cluster, which this node writes while it is a manager"),

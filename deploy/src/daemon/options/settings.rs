@@ -243,6 +243,8 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
     let runtimes = runtimes(reader)?;
     let remap = remap(reader)?;
     let data_root = reader.path("data-root", "/var/lib/shoal")?;
+    let (generic_resources, named_resources) =
+        super::resources::parse(&reader.list("node-generic-resources"))?;
     let mut options = EngineOptions {
         // As in dockerd, each id map has its own data folder, because files that belong to the ids
         // of one map are useless with another map.
@@ -270,7 +272,9 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         containers: containers(reader)?,
         build_steps: build_steps::read(reader.get("builder"))?,
         live_restore: reader.switch("live-restore").unwrap_or(true),
-        generic_resources: generic_resources(&reader.list("node-generic-resources"))?,
+        generic_resources,
+        named_resources,
+        plugin_folders: plugin_folders(reader),
         ..EngineOptions::default()
     };
     if let Some(name) = reader.text("default-runtime") {
@@ -356,24 +360,19 @@ fn labels(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(labels)
 }
 
-fn generic_resources(texts: &[String]) -> anyhow::Result<BTreeMap<String, i64>> {
-    let mut resources = BTreeMap::new();
-    for part in texts.iter().flat_map(|text| text.split([',', ';'])) {
-        let Some((kind, number)) = part.trim().split_once('=') else {
-            bail!("node-generic-resources {part:?}: expected kind=number");
-        };
-        match number.parse::<i64>() {
-            // A file from a template may name a resource that this node lacks.
-            Ok(0) => {}
-            Ok(..0) => bail!("node-generic-resources {part:?}: the number must not be negative"),
-            Ok(number) => *resources.entry(kind.to_owned()).or_insert(0) += number,
-            Err(_) => bail!(
-                "node-generic-resources {part:?}: named resources are not supported: use \
-                 kind=number"
-            ),
-        }
+/// The default folders are dockerd's, because plugins install themselves there.
+fn plugin_folders(reader: &Reader<'_>) -> Vec<PathBuf> {
+    let given = reader.list("plugin-dirs");
+    if given.is_empty() {
+        return [
+            "/run/docker/plugins",
+            "/etc/docker/plugins",
+            "/usr/lib/docker/plugins",
+        ]
+        .map(PathBuf::from)
+        .to_vec();
     }
-    Ok(resources)
+    given.into_iter().map(PathBuf::from).collect()
 }
 
 fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {

@@ -77,6 +77,7 @@ pub(crate) fn cluster_spec(
             options: driver.options,
         }),
         node_down_after: None,
+        service_privileges: None,
         node_remove_after: None,
         drain_deadline: None,
     };

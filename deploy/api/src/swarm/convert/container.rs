@@ -34,6 +34,8 @@ pub(super) fn container_spec(
     Ok(ContainerSpec {
         // The credentials come in a header of the request.
         registry_auth: RegistryAuth::default(),
+        // These options come from the labels of the service.
+        host: None,
         image: spec.image,
         labels: spec.labels,
         command: spec.command,

@@ -3,9 +3,9 @@
 use shoal_engine::model::{
     BindOptions, Mount as MountJson, MountDriver, TmpfsOptions, VolumeOptions,
 };
-use shoal_proto::spec::{Mount, MountKind};
+use shoal_proto::spec::{Mount, MountKind, ReadOnlyDepth};
 
-use super::{replaced, unsupported};
+use super::replaced;
 use crate::error::ApiError;
 
 pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
@@ -44,20 +44,10 @@ pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
             "invalid mount config for type {kind:?}: field {member} must not be specified"
         )));
     }
-    let bind = bind_options(given.bind_options.unwrap_or_default())?;
+    let bind = given.bind_options.unwrap_or_default();
     let volume = given.volume_options.unwrap_or_default();
     let driver = volume.driver_config.unwrap_or_default();
-    if !matches!(driver.name.as_str(), "" | "local") {
-        let member = format!("the volume driver {:?}", driver.name);
-        return Err(super::replaced(
-            &member,
-            "use local, which also mounts NFS and CIFS",
-        ));
-    }
     let tmpfs = given.tmpfs_options.unwrap_or_default();
-    if tmpfs.options.is_some_and(|options| !options.is_empty()) {
-        return Err(unsupported("Mounts.TmpfsOptions.Options"));
-    }
     Ok(Mount {
         kind,
         source: given.source,
@@ -73,18 +63,25 @@ pub(super) fn mount(given: MountJson) -> Result<Mount, ApiError> {
         tmpfs_size_bytes: u64::try_from(tmpfs.size_bytes)
             .map_err(|_| ApiError::invalid("Mounts.TmpfsOptions.SizeBytes cannot be negative"))?,
         tmpfs_mode: tmpfs.mode,
+        tmpfs_options: tmpfs
+            .options
+            .iter()
+            .flatten()
+            .map(|parts| parts.join("="))
+            .collect(),
+        create_source: bind.create_mountpoint,
+        read_only_depth: read_only_depth(&bind)?,
     })
 }
 
-fn bind_options(options: BindOptions) -> Result<BindOptions, ApiError> {
-    let unknown = [
-        (options.create_mountpoint, "CreateMountpoint"),
-        (options.read_only_non_recursive, "ReadOnlyNonRecursive"),
-        (options.read_only_force_recursive, "ReadOnlyForceRecursive"),
-    ];
-    match unknown.iter().find(|(set, _)| *set) {
-        Some((_, member)) => Err(unsupported(&format!("Mounts.BindOptions.{member}"))),
-        None => Ok(options),
+fn read_only_depth(bind: &BindOptions) -> Result<Option<ReadOnlyDepth>, ApiError> {
+    match (bind.read_only_non_recursive, bind.read_only_force_recursive) {
+        (false, false) => Ok(None),
+        (true, false) => Ok(Some(ReadOnlyDepth::Top)),
+        (false, true) => Ok(Some(ReadOnlyDepth::All)),
+        (true, true) => Err(ApiError::invalid(
+            "mount options conflict: ReadOnlyNonRecursive && BindOptions.ReadOnlyForceRecursive",
+        )),
     }
 }
 
@@ -94,11 +91,7 @@ pub(super) fn mount_json(mount: &Mount) -> MountJson {
         MountKind::Volume => "volume",
         MountKind::Tmpfs => "tmpfs",
     };
-    let bind = BindOptions {
-        propagation: mount.propagation.clone(),
-        non_recursive: mount.non_recursive,
-        ..BindOptions::default()
-    };
+    let bind = BindOptions::from(mount);
     let volume = VolumeOptions {
         no_copy: mount.no_copy,
         labels: Some(mount.volume_labels.clone()).filter(|labels| !labels.is_empty()),
@@ -110,11 +103,7 @@ pub(super) fn mount_json(mount: &Mount) -> MountJson {
             },
         ),
     };
-    let tmpfs = TmpfsOptions {
-        size_bytes: i64::try_from(mount.tmpfs_size_bytes).unwrap_or(i64::MAX),
-        mode: mount.tmpfs_mode,
-        options: None,
-    };
+    let tmpfs = TmpfsOptions::from(mount);
     MountJson {
         kind: kind.to_owned(),
         source: mount.source.clone(),

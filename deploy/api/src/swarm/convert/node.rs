@@ -100,7 +100,7 @@ fn description(description: &NodeDescription) -> model::NodeDescription {
             architecture: description.platform.architecture.clone(),
             os: description.platform.os.clone(),
         },
-        resources: amount_json(&description.resources),
+        resources: amount_json(&description.resources, Some(&description.named_resources)),
         engine: model::EngineDescription {
             engine_version: description.engine_version.clone(),
             labels: description.engine_labels.clone(),

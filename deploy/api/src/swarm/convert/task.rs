@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::{Network, Task};
 use shoal_proto::spec::{
-    LogDriver, NetworkAttachmentSpec, Placement, Platform, ResourceAmount, Resources,
-    RestartCondition, RestartPolicy, TaskSpec,
+    LogDriver, NamedResources, NetworkAttachmentSpec, Placement, Platform, ResourceAmount,
+    Resources, RestartCondition, RestartPolicy, TaskSpec,
 };
 
 use shoal_engine::container::validate::logging::LogOptions;
@@ -197,8 +197,8 @@ pub(super) fn task_spec_json(spec: &TaskSpec) -> model::TaskSpec {
         plugin_spec: None,
         network_attachment_spec: None,
         resources: Some(model::ResourceRequirements {
-            limits: Some(amount_json(&spec.resources.limits)),
-            reservations: Some(amount_json(&spec.resources.reservations)),
+            limits: Some(amount_json(&spec.resources.limits, None)),
+            reservations: Some(amount_json(&spec.resources.reservations, None)),
             swap_bytes: Some(spec.resources.memory_swap_bytes).filter(|bytes| *bytes != 0),
             memory_swappiness: None,
         }),
@@ -236,31 +236,48 @@ pub(super) fn restart_policy_json(policy: &RestartPolicy) -> model::RestartPolic
     }
 }
 
-pub(super) fn amount_json(amount: &ResourceAmount) -> model::Resources {
-    let generic = amount
-        .generic
-        .iter()
-        .map(|(kind, value)| match kind.split_once(NAMED) {
-            Some((kind, name)) => model::GenericResource {
-                named_resource_spec: Some(model::NamedResource {
-                    kind: kind.to_owned(),
-                    value: name.to_owned(),
-                }),
-                discrete_resource_spec: None,
-            },
-            None => model::GenericResource {
+/// Lists generic resources. The names of a kind replace its amount.
+pub(crate) fn generic_json(
+    amounts: &BTreeMap<String, i64>,
+    names: Option<&NamedResources>,
+) -> Vec<model::GenericResource> {
+    let named = |kind: &str, name: &str| model::GenericResource {
+        named_resource_spec: Some(model::NamedResource {
+            kind: kind.to_owned(),
+            value: name.to_owned(),
+        }),
+        discrete_resource_spec: None,
+    };
+
+    let mut all = Vec::new();
+    for (kind, value) in amounts {
+        match kind.split_once(NAMED) {
+            Some((kind, name)) => all.push(named(kind, name)),
+            None if names.is_some_and(|names| names.contains_key(kind)) => {}
+            None => all.push(model::GenericResource {
                 named_resource_spec: None,
                 discrete_resource_spec: Some(model::DiscreteResource {
                     kind: kind.clone(),
                     value: *value,
                 }),
-            },
-        });
+            }),
+        }
+    }
+    for (kind, names) in names.into_iter().flatten() {
+        all.extend(names.iter().map(|name| named(kind, name)));
+    }
+    all
+}
+
+pub(super) fn amount_json(
+    amount: &ResourceAmount,
+    names: Option<&NamedResources>,
+) -> model::Resources {
     model::Resources {
         nano_cpus: amount.nano_cpus,
         memory_bytes: amount.memory_bytes,
         pids: amount.pids,
-        generic_resources: generic.collect(),
+        generic_resources: generic_json(&amount.generic, names),
     }
 }
 
@@ -323,7 +340,10 @@ pub(crate) fn task<'a>(
         desired_state: task.desired_state.as_str().to_owned(),
         networks_attachments: attachments.collect(),
         generic_resources: match task.node_id {
-            Some(_) => amount_json(&task.spec.resources.reservations).generic_resources,
+            Some(_) => generic_json(
+                &task.spec.resources.reservations.generic,
+                task.named_resources.as_deref(),
+            ),
             None => Vec::new(),
         },
         job_iteration: None,
