@@ -31,7 +31,7 @@ pub(crate) struct SettingFlags {
     #[arg(long, value_parser = ["run", "skip"], value_name = "RULE")]
     schedule_missed: Option<String>,
     #[command(flatten)]
-    host: host::HostFlags,
+    host: host::HostOptionFlags,
 }
 
 impl SettingFlags {

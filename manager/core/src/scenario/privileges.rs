@@ -10,6 +10,7 @@ use shoal_proto::object::{Cluster, Service};
 use shoal_proto::spec::{FailureAction, Mount, MountKind, ServiceSpec, UpdateConfig};
 
 use crate::change::Change;
+use crate::revision::{Rollback, roll_back};
 use crate::store::newer::{LEVEL, raise};
 use crate::testing::{Fate, World, image, replicated, with_task};
 
@@ -51,6 +52,7 @@ fn allow(world: &mut World, value: &str) -> Result<(), Failure> {
         rotate_worker_token: false,
         rotate_manager_token: false,
         rotate_unlock_key: false,
+        root: None,
     };
     world.request(request).map(drop)
 }
@@ -101,7 +103,16 @@ fn no_rollback_brings_a_forbidden_spec_back() {
     let version = world.service(id).meta.version;
     let refused = world.request(ControlRequest::RollbackService { id, version });
     assert_eq!(refused.unwrap_err().kind, ErrorKind::PermissionDenied);
-    assert_eq!(world.service(id).spec.task.container.host, None);
+
+    let service = world.service(id);
+    assert_eq!(service.spec.task.container.host, None);
+    let refused = roll_back(
+        &world.store,
+        &service,
+        Rollback::To(&service.history[0]),
+        world.now,
+    );
+    assert_eq!(refused.unwrap_err().kind, ErrorKind::PermissionDenied);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use shoal_proto::extension::host;
 use crate::container::body::security_option;
 
 #[derive(Debug, Clone, Default, Args)]
-pub(super) struct HostFlags {
+pub(super) struct HostOptionFlags {
     /// Give extended privileges to the containers
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     privileged: Option<bool>,
@@ -47,7 +47,7 @@ fn with_profile(option: &str) -> Result<String, String> {
     security_option(option).map_err(|error| format!("{error:#}"))
 }
 
-impl HostFlags {
+impl HostOptionFlags {
     /// Returns each label with its value; `None` if its flag is not given.
     pub(super) fn labels(&self) -> [(&'static str, Option<String>); host::LABELS.len()] {
         let list = |values: &[String]| (!values.is_empty()).then(|| csv::line(values));
