@@ -80,7 +80,7 @@ need_live() {
   need_root "the live tests"
   need_hosts
   # docker.io provides dockerd for comparisons and a second version of docker's command line.
-  need runc docker.io docker-registry skopeo umoci podman containerd criu git redis-tools
+  need runc docker.io docker-registry skopeo umoci podman containerd criu git redis-tools golang-cfssl
   need_python_clients
   if has micromamba; then need_build_clients; fi
 }

@@ -13,7 +13,7 @@ use shoal_kit::identity::{Issuer, NodeIdentity};
 use shoal_proto::error::chain;
 use shoal_proto::spec::NodeRole;
 
-use crate::agent::AgentHandle;
+use crate::agent::{AgentHandle, SessionInfo};
 
 /// Time limit for the answer of each manager.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ impl RootFollower {
         let mut problem = String::new();
         loop {
             let info = session.borrow_and_update().clone();
-            match self.follow(&info.root_pem, info.renewal_spread).await {
+            match self.follow(&info).await {
                 Ok(()) => {
                     backoff.reset();
                     problem.clear();
@@ -59,8 +59,10 @@ impl RootFollower {
         }
     }
 
-    async fn follow(&self, trust_pem: &str, spread: Duration) -> Result<(), CaError> {
-        if trust_pem.is_empty() {
+    async fn follow(&self, session: &SessionInfo) -> Result<(), CaError> {
+        // The roots of an ended session may be older than the certificate.
+        let trust_pem = &session.root_pem;
+        if !session.connected || trust_pem.is_empty() {
             return Ok(());
         }
 
@@ -75,7 +77,7 @@ impl RootFollower {
 
         // Managers do not wait, because the new join tokens accept only a manager with the new root.
         if self.identity.role() == NodeRole::Worker {
-            tokio::time::sleep(spread.mul_f64(self.entropy.fraction())).await;
+            tokio::time::sleep(session.renewal_spread.mul_f64(self.entropy.fraction())).await;
         }
         // The future of a renewal is large, and an agent seldom needs it.
         Box::pin(ca_client::renew(&self.identity, &(self.remotes)(), TIMEOUT)).await?;

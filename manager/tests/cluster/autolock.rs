@@ -1,12 +1,13 @@
 //! Managers that follow the unlock key of their cluster.
 
-use shoal_kit::entropy::Entropy;
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::unlock_key::UnlockKey;
 use shoal_manager::Manager;
 use shoal_proto::spec::ClusterSpec;
 
-use crate::harness::{Cluster, Member, clock, eventually, has_secret, options, test_spec, write};
+use crate::harness::{
+    Cluster, Member, clock, eventually, has_secret, options, signer, test_spec, write,
+};
 
 /// Returns whether the files of a manager need exactly this key.
 fn needs(member: &Member, key: Option<&UnlockKey>) -> bool {
@@ -84,7 +85,7 @@ async fn a_restore_keeps_the_present_key_and_gives_a_new_machine_that_of_the_bac
 
     let root = cluster.folder.path().join("new");
     let directory = NodeIdentity::directory(&root);
-    let identity = backup.create_identity(&directory, &clock(), &Entropy::from_system());
+    let identity = backup.create_identity(&directory, &signer()).await;
     let other = Member {
         options: options(&root, identity.unwrap()),
         root,

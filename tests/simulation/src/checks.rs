@@ -9,6 +9,7 @@ mod jobs;
 mod locks;
 mod memory;
 mod replicas;
+mod roots;
 mod settled;
 mod slots;
 mod unique;
@@ -21,6 +22,7 @@ use shoal_manager_core::store::Store;
 pub(crate) use containers::Overlaps;
 pub(crate) use locks::check_lock;
 pub(crate) use memory::{check_daemons, check_peak};
+pub(crate) use roots::{check_mutual_trust, check_root};
 pub(crate) use settled::{Expected, settled};
 
 /// A broken rule.

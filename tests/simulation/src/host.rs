@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use shoal_kit::blocking;
 use shoal_kit::entropy::Entropy;
+use shoal_kit::identity::Credentials;
 use shoal_kit::transport::Transport;
 use shoal_manager::ManagerHandle;
 use shoal_node::control::{LocalNodeStatus, NodeControl};
@@ -148,6 +149,11 @@ impl Host {
         has_session && !self.0.state.lock().is_suspended
     }
 
+    /// Returns the certificate and the roots of the node; `None` unless its agent has started.
+    pub(crate) fn credentials(&self) -> Option<Arc<Credentials>> {
+        Some(self.daemon()?.machine.identity.lock().as_ref()?.current())
+    }
+
     /// Number of the daemon's tokio tasks.
     pub(crate) fn task_count(&self) -> usize {
         self.daemon()
@@ -214,6 +220,7 @@ impl Host {
             engine: Engine::new(&self.name(), self.containers().clone(), random),
             level: state.level,
             agent: Mutex::default(),
+            identity: Mutex::default(),
         });
         let options = NodeOptions {
             data_dir: self.data_dir(),

@@ -6,6 +6,7 @@ mod gap;
 mod inject;
 mod observe;
 mod operator;
+mod rotation;
 mod run;
 
 use std::time::Duration;

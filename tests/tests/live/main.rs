@@ -43,6 +43,7 @@ mod registry;
 mod remap;
 mod repair;
 mod rollouts;
+mod roots;
 mod service;
 mod stopped;
 mod survive;

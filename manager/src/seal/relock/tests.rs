@@ -1,12 +1,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use shoal_kit::clock::{Clock, SystemClock};
 use shoal_kit::entropy::Entropy;
+use shoal_kit::transport::Transport;
 use tempfile::TempDir;
 
 use super::*;
-use crate::ca::Founding;
+use crate::ca::{CaConfig, Founding, Signer};
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::types::{SnapshotMeta, StoredMembership};
 use crate::seal::Keyring;
@@ -37,12 +39,15 @@ impl Disk {
             let folder = disk.root.path().join(name);
             std::fs::create_dir_all(folder.join("certificates")).unwrap();
             let directory = NodeIdentity::directory(&folder);
+            let signer = Signer::new(clock(), Entropy::from_system(), Transport::Tcp);
             Founding::new(
                 &directory,
-                &clock(),
-                Entropy::from_system(),
+                &signer,
+                &CaConfig::default(),
                 Duration::from_hours(1),
             )
+            .now_or_never()
+            .expect("only an external CA takes time")
             .unwrap();
         }
         for (folder, name) in DIRECTORIES {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_agent::{Agent, AgentHandle};
+use shoal_kit::identity::NodeIdentity;
 use shoal_manager::ManagerOptions;
 use shoal_node::address::Interfaces;
 use shoal_node::machine::{AgentStart, Machine, Overlays};
@@ -25,6 +26,8 @@ pub(super) struct SimulatedMachine {
     pub(super) level: u32,
     /// The agent that was started last.
     pub(super) agent: Mutex<Option<AgentHandle>>,
+    /// The identity of that agent.
+    pub(super) identity: Mutex<Option<Arc<NodeIdentity>>>,
 }
 
 impl SimulatedMachine {
@@ -59,6 +62,7 @@ impl Machine for SimulatedMachine {
         let (agent, handle) = Agent::new(start.options, Arc::clone(&engine));
         start.tracker.spawn(agent.run(start.stop));
         *self.agent.lock() = Some(handle.clone());
+        *self.identity.lock() = Some(start.identity);
         (handle, engine)
     }
 

@@ -9,7 +9,7 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::Task;
 use tokio::time::{sleep, timeout};
 
-use crate::checks::{Checks, Overlaps, Violation, check_daemons};
+use crate::checks::{Checks, Overlaps, Violation, check_daemons, check_mutual_trust};
 use crate::clock;
 use crate::host::Host;
 use crate::world::World;
@@ -61,6 +61,7 @@ async fn watch_hosts(world: World) -> Result<(), Violation> {
     loop {
         let hosts = world.hosts();
         check_daemons(&hosts)?;
+        check_mutual_trust(&hosts)?;
         match world.leader().and_then(|host| host.manager()) {
             Some(leader) => overlaps.check(clock::elapsed(), &leader.local(), &running(&hosts))?,
             None => overlaps.excuse(),

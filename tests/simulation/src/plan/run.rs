@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{Disaster, Fault, Plan, Step, observe, pick};
-use crate::checks::{Expected, check_lock, check_peak, settled};
+use crate::checks::{Expected, check_lock, check_peak, check_root, settled};
 use crate::host::Host;
 use crate::network::Link;
 use crate::workload::Workload;
@@ -58,8 +58,12 @@ pub(crate) async fn run(world: World) -> Result<String, String> {
         .ask_manager(|manager| async move { manager.backup().await })
         .await?;
 
-    run.trouble().await;
+    let first_root = run.root().await?;
+    let ((), has_rotated) = tokio::join!(run.trouble(), run.rotate_roots());
     run.heal("the faults").await?;
+    if has_rotated && run.root().await? == first_root {
+        return Err("the cluster has forgotten a rotation of its root".to_owned());
+    }
     run.check_files()?;
     run.survive_gap().await?;
     match run.plan.disaster {
@@ -263,6 +267,7 @@ impl Run {
         for host in self.living() {
             expected.push(self.check_membership(&host, &store).await?);
             check_lock(&host, &store)?;
+            check_root(&host, &store)?;
         }
         settled(&store, &expected)?;
         if store.level() != LEVEL {
