@@ -147,7 +147,7 @@ fn without_networks() -> anyhow::Result<()> {
     let begin = now();
     let agents = join(&lab)?;
     println!(
-        "{:<44} {:>9.3} s   (dockerd on a similar machine: 7.5 s)",
+        "{:<44} {:>9.3} s",
         "1,000 agents joined and ready",
         seconds(begin.elapsed())
     );
@@ -156,13 +156,13 @@ fn without_networks() -> anyhow::Result<()> {
     create(&lab, "many", REPLICAS, "")?;
     until_running(&lab, REPLICAS)?;
     println!(
-        "{:<44} {:>9.3} s   (dockerd on a similar machine: 19.3 s)",
+        "{:<44} {:>9.3} s",
         "10,000 replicas created and running",
         seconds(begin.elapsed())
     );
     let manager = lab.daemon("m1")?;
     println!(
-        "{:<44} {:>9.1} MiB   (dockerd: 1,280 MiB)",
+        "{:<44} {:>9.1} MiB",
         "memory of the manager with 10,000 tasks",
         proportional_mib(manager)?
     );
