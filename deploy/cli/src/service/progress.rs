@@ -60,7 +60,7 @@ async fn follow(
                 return Err(fail(1, reason));
             }
             if let Verdict::Canaries(advice) = &verdict {
-                screen.verify(advice);
+                output::line(advice)?;
                 return Ok(service);
             }
             let monitor =
