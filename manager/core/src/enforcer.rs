@@ -153,8 +153,10 @@ fn is_welcome(
         );
         !has_ended || status.failed_slots > 0
     });
+    // The task of a job finishes with the spec that it began with.
+    let keeps_spec = is_unfinished || may_begin || service.spec.mode.is_job();
     constraints.match_node(&service.spec.task, node)
-        || (is_unfinished || may_begin) && constraints.match_node(&task.spec, node)
+        || keeps_spec && constraints.match_node(&task.spec, node)
 }
 
 /// Subtracts a reservation from the free resources. Returns false, without subtracting anything, if

@@ -22,13 +22,16 @@ mod tasks;
 use std::sync::Arc;
 
 use shoal_proto::id::ServiceId;
-use shoal_proto::object::Service;
+use shoal_proto::object::{Service, Task};
 
+use self::attempts::{Outcome, decisive, takes_new_nodes};
 pub use self::progress::Progress;
 pub(crate) use self::run::{accept_spec, run_now};
+pub use self::spec::check_level;
 pub(crate) use self::spec::validate;
 use crate::draft::Draft;
-use crate::plan::Due;
+use crate::plan::{Due, SlotKey};
+use crate::slot::tasks_in;
 use crate::store::Store;
 
 /// Returns the service if this planner is in charge of it. A removed job ends like any other service.
@@ -36,6 +39,25 @@ pub(crate) fn find(store: &Store, id: ServiceId) -> Option<&Arc<Service>> {
     store
         .service(id)
         .filter(|service| service.spec.mode.is_job() && !service.pending_delete)
+}
+
+/// Returns whether the slot belongs to a job, and the state of no node affects it any more.
+pub(crate) fn is_at_rest(store: &Store, key: SlotKey) -> bool {
+    let Some(service) = find(store, key.service) else {
+        return false;
+    };
+    let slot = tasks_in(store, key);
+    let has_completed = matches!(
+        decisive(store, service, &slot),
+        Some((Outcome::Completed, _))
+    );
+    let is_closed = has_completed || !takes_new_nodes(service);
+    // The tasks of a removed node have just become orphans, or have to be deleted.
+    let has_node = |task: &Task| task.node_id.is_some_and(|id| store.node(id).is_some());
+    (is_closed || !service.spec.mode.is_global())
+        && slot
+            .iter()
+            .all(|task| task.status.state.is_terminal() && has_node(task))
 }
 
 /// Checks the run and the schedule of a job.

@@ -136,20 +136,22 @@ fn orchestrate(draft: &mut Draft<'_>, dirty: &mut Dirty) {
     // Add the slots of the changed nodes. A pass over everything does not need them, because it
     // checks all services with their slots.
     for node in dirty.nodes.iter().filter(|_| !dirty.everything) {
-        dirty.slots.extend(
-            draft
-                .store
-                .tasks_of_node(*node)
-                .map(|task| SlotKey::of(task)),
-        );
+        let used = draft
+            .store
+            .tasks_of_node(*node)
+            .map(|task| SlotKey::of(task));
         let global = draft
             .store
             .services()
             .filter(|service| service.spec.mode.is_global());
-        dirty.slots.extend(global.map(|service| SlotKey {
+        let bound = global.map(|service| SlotKey {
             service: service.id,
             slot: Slot::OnNode(*node),
-        }));
+        });
+        let affected = used
+            .chain(bound)
+            .filter(|key| !job::is_at_rest(&draft.store, *key));
+        dirty.slots.extend(affected);
     }
 
     // The end of one task lets a job fill another slot, so a job is always checked as a whole.

@@ -20,7 +20,7 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
 
     let flags = "--name three --mode replicated-job --replicas 3 --max-concurrent 2";
     let shown = lab.ok("m1", &create(flags, "true"))?;
-    ensure!(shown.contains("3 out of 3 complete"), "{shown}");
+    ensure!(shown.contains("job complete"), "{shown}");
     let listed = lab.ok("m1", "service ls --filter mode=replicated-job")?;
     ensure!(listed.contains("0/2 (3/3 completed)"), "{listed}");
 

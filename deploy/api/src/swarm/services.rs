@@ -8,7 +8,7 @@ use http::StatusCode;
 use shoal_engine::container::names;
 use shoal_engine::model::Filters;
 use shoal_manager_core::is_up_to_date;
-use shoal_manager_core::job::Progress;
+use shoal_manager_core::job::{self, Progress};
 use shoal_manager_core::privileges::check_service_level;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
@@ -223,6 +223,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         spec.name = free_name(&context, &cluster);
     }
     let mut spec = convert::service_spec(spec, &*cluster)?;
+    job::check_level(&spec, &cluster)?;
     check_service_level(&spec, None, &cluster)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let warning = settle_image(&context, &cluster, request.is_of_cli(), &mut spec, None).await?;
@@ -262,6 +263,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
                 return Err(ApiError::invalid("meta: name must be provided"));
             }
             let mut spec = Box::new(convert::service_spec(spec, &*cluster)?);
+            job::check_level(&spec, &cluster)?;
             check_service_level(&spec, Some(&*service), &cluster)?;
             let known = match request.query.text("registryAuthFrom") {
                 "previous-spec" => service.previous_spec.as_deref(),

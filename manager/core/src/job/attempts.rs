@@ -31,6 +31,12 @@ pub(super) fn may_be_running(store: &Store, task: &Task) -> bool {
         && !is_away(store, task)
 }
 
+/// Returns whether nodes may still enter the latest run of a global job. As in Swarm, a node that joins later runs
+/// the job, too. With a schedule, it waits for the next run.
+pub(super) fn takes_new_nodes(service: &Service) -> bool {
+    service.job.is_running() || !service.job.is_deferred
+}
+
 /// Returns whether a global job can give the node a task. A suspect node gets it when it answers again.
 pub(super) fn takes_part(eligible: &Eligible, node: &Node) -> bool {
     node.status.state == NodeState::Ready

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_proto::object::{Service, Slot, Task};
 
-use super::attempts::{Outcome, decisive, is_attempt, is_away, takes_part};
+use super::attempts::{Outcome, decisive, is_attempt, is_away, takes_new_nodes, takes_part};
 use crate::slot::Eligible;
 use crate::store::Store;
 
@@ -41,8 +41,7 @@ impl Progress {
         };
 
         if service.spec.mode.is_global() {
-            // As in Swarm, a node that joins later runs the job, too. With a schedule, it waits for the next time.
-            let is_open = service.job.is_running() || service.spec.schedule.cron.is_none();
+            let is_open = takes_new_nodes(service);
             let eligible = Eligible::new(service);
             for node in store.nodes() {
                 count(

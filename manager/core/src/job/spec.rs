@@ -10,11 +10,22 @@ use super::calendar::Calendar;
 use crate::store::Store;
 
 /// Largest number of slots. The store keeps a task for each, and each check of the job reads them all.
-const MAX_COMPLETIONS: u64 = 100_000;
+const MAX_COMPLETIONS: u64 = 10_000;
+
+/// Refuses jobs and schedules below their level. The API calls this too, because an older leader cannot.
+pub fn check_level(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    if (spec.mode.is_job() || !spec.schedule.is_default()) && !store.allows(Feature::Jobs) {
+        return Err(Failure::invalid(
+            "jobs and schedules are available only after all managers are upgraded",
+        ));
+    }
+    Ok(())
+}
 
 pub(crate) fn validate(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    check_level(spec, store)?;
     if spec.mode.is_job() {
-        job(spec, store)
+        job(spec)
     } else if spec.schedule.is_default() {
         Ok(())
     } else {
@@ -24,12 +35,7 @@ pub(crate) fn validate(spec: &ServiceSpec, store: &Store) -> Result<(), Failure>
     }
 }
 
-fn job(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
-    if !store.allows(Feature::Jobs) {
-        return Err(Failure::invalid(
-            "jobs are available only after all managers are upgraded",
-        ));
-    }
+fn job(spec: &ServiceSpec) -> Result<(), Failure> {
     if spec.update.is_some() {
         return Err(Failure::invalid(
             "jobs may not have an update config: remove the update settings",

@@ -128,9 +128,9 @@ impl Dirty {
         // After a change of its placement, a service keeps the tasks whose nodes satisfy the new
         // placement. The changed node may not satisfy it any more, so these services are checked.
         let outdated = store.tasks_of_node(id).filter(|task| {
-            store
-                .service(task.service_id)
-                .is_some_and(|service| service.spec_version != task.spec_version)
+            store.service(task.service_id).is_some_and(|service| {
+                service.spec_version != task.spec_version && !service.spec.mode.is_job()
+            })
         });
         self.services.extend(outdated.map(|task| task.service_id));
     }
@@ -183,7 +183,11 @@ impl Dirty {
         let takes_over = moved
             && (after.status.state == TaskState::Running || is_prepared)
             && service.is_some_and(|service| service.update_status.is_some());
-        if (!same && !well) || takes_over {
+        // A job starts a retry when it is assigned. In a global job, the task has had its node before.
+        let may_start = moved
+            && after.desired_state == TaskState::Ready
+            && service.is_some_and(|service| service.spec.mode.is_job());
+        if (!same && !well) || may_start || takes_over {
             self.slots.insert(SlotKey::of(after));
         }
 

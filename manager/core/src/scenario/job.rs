@@ -272,6 +272,19 @@ fn a_global_job_runs_once_on_each_node_that_fits_now_or_later() {
 }
 
 #[test]
+fn the_retry_of_a_global_job_starts_when_its_silent_node_answers() {
+    let (mut world, id) = started(1, global_job());
+    world.report(world.running(id)[0].id, TaskState::Failed);
+    world.silence([1], false);
+    world.run();
+    wait(&mut world, 6);
+    assert_eq!(world.running(id).len(), 0);
+    world.back(1);
+    world.run();
+    assert_eq!(world.running(id).len(), 1);
+}
+
+#[test]
 fn many_runs_leave_a_short_history() {
     let (mut world, id) = started(1, job(2, 2));
     world.limit_history(3);

@@ -113,7 +113,7 @@ pub(super) fn check_ended(
     nodes: &[NodeId],
 ) -> Result<(), String> {
     let name = &service.spec.name;
-    if service.spec.schedule.cron.is_some() || service.job.is_running() {
+    if service.job.is_deferred || service.job.is_running() {
         return Err(format!("job {name} has not ended: {:?}", service.job.run()));
     }
     let may_fail = service.spec.task.restart.is_some();

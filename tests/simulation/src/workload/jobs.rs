@@ -66,7 +66,7 @@ pub(super) fn pacify(store: &Store, job: &Service) -> Option<ControlRequest> {
     });
     let mut specs = wanted.map(|task| &task.spec).chain([&job.spec.task]);
     let is_endless = specs.any(|spec| Fate::of(&spec.container.image) != Fate::Completes);
-    (is_endless || job.spec.schedule.cron.is_some()).then(|| {
+    (is_endless || job.job.is_deferred).then(|| {
         update(job, |spec| {
             spec.schedule = Schedule::default();
             set_image(spec, IMAGE);

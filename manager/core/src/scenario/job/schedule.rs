@@ -148,6 +148,24 @@ fn a_new_node_waits_for_the_next_time_and_a_lost_one_blocks_nothing() {
 }
 
 #[test]
+fn new_constraints_and_the_end_of_a_schedule_leave_a_run_as_it_is() {
+    let (mut world, id) = hourly(global_job());
+    at(&mut world, 1, 0);
+    world.update(id, |spec| {
+        *spec = with_task(global_job(), |task| {
+            task.placement.constraints = vec!["node.hostname==n2".into()]
+        });
+    });
+    world.run();
+    world.label(1, "a", "b");
+    world.run();
+    complete(&mut world, id);
+    world.add_node(2);
+    world.run();
+    assert_eq!(world.show(id), "0 n1 shutdown/complete v2");
+}
+
+#[test]
 fn bad_schedules_are_refused_by_name() {
     let mut world = World::new(1);
     let mut refuse = |mut spec: ServiceSpec, cron: &str, zone: &str| {
