@@ -64,10 +64,20 @@ fn list(folder: &Path, node: &str, now: i64) -> io::Result<Vec<String>> {
 /// Writes backups until `shutdown` is cancelled.
 pub(crate) async fn run(options: BackupOptions, node: Node, shutdown: CancellationToken) {
     let mut problem = String::new();
+    let mut last_roots: Option<String> = None;
     loop {
         if let Some(manager) = node.running_manager() {
-            match back_up_if_due(&options, &manager).await {
-                Ok(()) => problem.clear(),
+            // The nodes would refuse a cluster that is restored with a former root.
+            let roots = manager
+                .local()
+                .cluster()
+                .map(|cluster| cluster.root_ca.trust_pem());
+            let is_outdated = last_roots.is_some() && roots != last_roots;
+            match back_up_if_due(&options, &manager, is_outdated).await {
+                Ok(()) => {
+                    problem.clear();
+                    last_roots = roots;
+                }
                 Err(error) => {
                     let error = format!("{error:#}");
                     if error != problem {
@@ -85,7 +95,11 @@ pub(crate) async fn run(options: BackupOptions, node: Node, shutdown: Cancellati
     }
 }
 
-async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> anyhow::Result<()> {
+async fn back_up_if_due(
+    options: &BackupOptions,
+    manager: &ManagerHandle,
+    is_outdated: bool,
+) -> anyhow::Result<()> {
     let node = manager.node_id().to_string();
     let folder = options.folder.clone();
     let id = node.clone();
@@ -96,7 +110,7 @@ async fn back_up_if_due(options: &BackupOptions, manager: &ManagerHandle) -> any
             .with_context(|| format!("cannot read the folder {}", folder.display()))
     });
     let known = known.await??;
-    if !is_due(known.last(), options.every, now) {
+    if !is_outdated && !is_due(known.last(), options.every, now) {
         return Ok(());
     }
 

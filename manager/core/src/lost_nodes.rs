@@ -37,12 +37,14 @@ impl LostNodes {
 
         let mut overdue = Vec::new();
         for node in store.nodes().filter(|node| is_lost_worker(node)) {
-            let absence = (node.id, node.status.since);
+            let since = match node.status.state {
+                NodeState::Unknown => node.meta.created_at,
+                _ => node.status.since,
+            };
+            let absence = (node.id, since);
             let seen = before.get(&absence).copied().unwrap_or(tenure);
             self.seen.insert(absence, seen);
-            if now.since(node.status.since) >= limit
-                && tenure.saturating_sub(seen) >= limit.min(WITNESSED)
-            {
+            if now.since(since) >= limit && tenure.saturating_sub(seen) >= limit.min(WITNESSED) {
                 overdue.push(node.id);
             }
         }
@@ -54,9 +56,11 @@ impl LostNodes {
     }
 }
 
+/// A join that fails halfway leaves a node that never connects, and so is never declared down. It counts, too.
 fn is_lost_worker(node: &Node) -> bool {
-    let is_down = matches!(node.status.state, NodeState::Down | NodeState::Disconnected);
-    is_down && node.spec.role == NodeRole::Worker && node.manager.is_none()
+    node.status.state != NodeState::Ready
+        && node.spec.role == NodeRole::Worker
+        && node.manager.is_none()
 }
 
 /// Returns the nodes with the volumes of slots that may run nowhere else. Only a user gives such data up.
@@ -115,6 +119,15 @@ mod tests {
             overdue_after(&world, HOUR, WITNESSED),
             [NodeId::from_bits(2)]
         );
+    }
+
+    #[test]
+    fn a_worker_that_never_connected_counts_from_its_join() {
+        let mut world = World::new(0);
+        remove_after_an_hour(&mut world);
+        world.apply(&[Change::create(Node::default())]);
+        assert_eq!(overdue_after(&world, HOUR / 2, HOUR), []);
+        assert_eq!(overdue_after(&world, HOUR, HOUR).len(), 1);
     }
 
     #[test]

@@ -51,6 +51,13 @@ impl BackupArgs {
         let file = (self.file != "-").then(|| Path::new(&self.file));
         save_to(request, file, "back up", Keep::Synced).await?;
 
+        let swarm = context.client.fetch("/swarm").await;
+        if swarm.is_ok_and(|swarm| swarm.truth("RootRotationInProgress")) {
+            output::note(
+                "The root certificate is being rotated. Make another backup when the rotation has ended.",
+            );
+        }
+
         // The backup is complete even if the daemon is too old for this question.
         match context.client.get("/shoal/v1/images").json().await {
             Ok(images) => name_images(&images),
@@ -154,7 +161,7 @@ impl RestoreArgs {
             "Swarm restored: current node ({node}) is now its only manager."
         ))?;
         output::note(
-            "The join tokens of the backup are valid again, even if you have rotated them since. To replace them, run \
+            "The join tokens of the backup may be valid again, even if you have rotated them since. To replace them, run \
              `shoal swarm join-token --rotate worker` and `shoal swarm join-token --rotate manager`.",
         );
 
