@@ -5,7 +5,8 @@ use shoal_proto::error::Failure;
 use shoal_proto::spec::is_on_own_disk;
 use shoal_proto::template::Values;
 
-/// Returns whether the volumes that look local in the task's spec were all created beforehand on shared storage.
+/// Returns whether the volumes that look local in the task's spec are all on shared storage: they were created
+/// there beforehand, or their plugin has the scope `global`.
 pub(super) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<bool, Failure> {
     let container = &values.task.spec.container;
     for mount in container.local_volumes() {
@@ -13,7 +14,9 @@ pub(super) async fn are_shared(engine: &Engine, values: &Values<'_>) -> Result<b
             .expand(&mount.source)
             .map_err(|error| Failure::internal(&error))?;
         let volume = engine.volumes().inspect(&name).await?;
-        if is_on_own_disk(&volume.driver, &volume.options.unwrap_or_default()) {
+        if volume.scope != "global"
+            && is_on_own_disk(&volume.driver, &volume.options.unwrap_or_default())
+        {
             return Ok(false);
         }
     }

@@ -415,16 +415,9 @@ fn make_volumes(
         .iter_mut()
         .filter(|mount| mount.kind == MountKind::Volume)
     {
-        // A mount without a driver is recorded as local, and takes an existing volume of any driver.
-        let names_driver =
-            mount.driver != LOCAL || mount.volume_options.iter().flatten().next().is_some();
         let request = inner.volumes.named(VolumeCreate {
             name: mount.volume.clone(),
-            driver: if names_driver {
-                mount.driver.clone()
-            } else {
-                String::new()
-            },
+            driver: mount.driver.clone(),
             driver_opts: mount.volume_options.clone(),
             labels: mount.volume_labels.clone(),
         });

@@ -82,7 +82,7 @@ pub fn plan(
         if !taken {
             let mut mount = MountRecord::new(MountKind::Volume, "", destination);
             mount.anonymous = true;
-            mount.driver = driver_or_local(&host.volume_driver);
+            mount.driver.clone_from(&host.volume_driver);
             mounts.push(mount);
         }
     }
@@ -202,7 +202,7 @@ fn parse_bind(text: &str, volume_driver: &str) -> Result<MountRecord, Failure> {
         "z".clone_into(&mut mount.mode);
     }
 
-    mount.driver = driver_or_local(volume_driver);
+    volume_driver.clone_into(&mut mount.driver);
     if source.is_empty() {
         mount.anonymous = true;
         mount.mode.clear();
@@ -236,14 +236,6 @@ fn is_mode(text: &str) -> bool {
             "ro" | "rw" | "z" | "Z" | "nocopy" | "cached" | "delegated" | "consistent"
         ) || PROPAGATIONS.contains(&option)
     })
-}
-
-fn driver_or_local(driver: &str) -> String {
-    if driver.is_empty() {
-        "local".to_owned()
-    } else {
-        driver.to_owned()
-    }
 }
 
 /// Cleans the destination of a mount. Fails if it is relative or the root.

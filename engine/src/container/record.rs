@@ -151,7 +151,7 @@ pub struct MountRecord {
     pub anonymous: bool,
     /// Absolute path in the container.
     pub destination: String,
-    /// Name of the volume driver.
+    /// Name of the volume driver. If the user named none, it is empty until the volume is found or created.
     #[serde(default)]
     pub driver: String,
     /// Comma-separated mount options from the request.

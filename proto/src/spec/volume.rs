@@ -39,10 +39,11 @@ pub enum VolumeAffinity {
     Required,
 }
 
-/// Returns whether a volume with this driver and these options keeps its data on the node's own disk.
+/// Returns whether a volume with this driver and these options keeps its data on the node's own disk. The
+/// volume of a plugin counts, because only the node learns whether the plugin's scope is global.
 pub fn is_on_own_disk(driver: &str, options: &BTreeMap<String, String>) -> bool {
     let kind = options.get("type").and_then(|kind| kind.split('.').next());
-    matches!(driver, "" | "local") && kind.is_none_or(|kind| !NOT_ON_DISK.contains(&kind))
+    !matches!(driver, "" | "local") || kind.is_none_or(|kind| !NOT_ON_DISK.contains(&kind))
 }
 
 /// Returns whether a plugin can have this name, which is also the name of its socket.
@@ -118,7 +119,7 @@ mod tests {
         assert!(!is_local(|mount| mount.kind = MountKind::Bind));
         assert!(!is_local(|mount| mount.source.clear()));
         assert!(!is_local(|mount| mount.source = "{{.Task.ID}}".into()));
-        assert!(!is_local(|mount| mount.volume_driver = "rexray".into()));
+        assert!(is_local(|mount| mount.volume_driver = "lvm".into()));
         for (kind, expected) in [("ext4", true), ("nfs", false), ("fuse.sshfs", false)] {
             let options = [("type".into(), kind.into())].into();
             assert_eq!(is_local(|mount| mount.volume_options = options), expected);

@@ -5,7 +5,7 @@ use std::path::{Component, Path};
 use shoal_model::Mount;
 use shoal_proto::error::Failure;
 
-use super::{PROPAGATIONS, absolute, clean, driver_or_local};
+use super::{PROPAGATIONS, absolute, clean};
 use crate::container::record::{MountKind, MountRecord};
 
 /// Checks a mount, and returns the record for it.
@@ -126,7 +126,7 @@ fn from_volume(
     record.subpath = options.subpath;
     record.volume_labels = options.labels;
     let driver = options.driver_config.unwrap_or_default();
-    record.driver = driver_or_local(&driver.name);
+    record.driver = driver.name;
     record.volume_options = driver.options;
     if leads_out(&record.subpath) {
         return Err(wrong("subpath must be a relative path within the volume"));

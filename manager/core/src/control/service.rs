@@ -68,7 +68,9 @@ fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
 /// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
 fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let is_default = spec.volume_affinity.is_none() && store.allows(Feature::VolumeAffinity);
-    (is_default && spec.follows_volumes()).then(|| {
+    // Only the nodes know whether the data of a plugin follows its task.
+    let has_plugin = spec.task.container.volume_plugins().next().is_some();
+    (is_default && !has_plugin && spec.follows_volumes()).then(|| {
         format!(
             "if its node is lost or drained, a task moves without the data in its volumes: for a \
              database, use --volume-affinity required (label {VOLUME_AFFINITY}=required)"

@@ -103,3 +103,30 @@ fn a_task_waits_for_a_node_with_its_volume_plugin() {
     world.run();
     assert_eq!(world.on_nodes(db), [(2, 2)].into());
 }
+
+#[test]
+fn a_slot_stays_with_a_plugins_volume_that_no_node_has_reported_as_shared() {
+    let mut world = World::new(1);
+    world.change_node(1, |node| {
+        node.description.as_mut().unwrap().plugins = vec![("Volume".into(), "lvm".into())]
+    });
+    let mount = Mount {
+        kind: MountKind::Volume,
+        source: "data".into(),
+        target: "/data".into(),
+        volume_driver: "lvm".into(),
+        ..Mount::default()
+    };
+    let db = world.create(with_task(replicated("db", 1), |task| {
+        task.container.mounts = vec![mount]
+    }));
+    world.run();
+    world.lose(1);
+    world.run();
+    assert!(
+        world.runnable(db)[0]
+            .status
+            .error
+            .starts_with("waiting for its data on n1")
+    );
+}

@@ -71,6 +71,12 @@ fn each_mount_of_a_plugin_ends_with_its_container() -> anyhow::Result<()> {
         "a failed creation has removed data"
     );
 
+    let local = daemon.line("create --mount src=old,dst=/a,volume-driver=local IMAGE true");
+    ensure!(
+        local.is_err(),
+        "the driver local has taken a plugin's volume"
+    );
+
     daemon.line("run -d --name plain --volume-driver shelf -v data:/bin IMAGE sleep 600")?;
     ensure!(exists("store/data/busybox"));
     daemon.stop()?;
