@@ -12,10 +12,9 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
     let create = |flags: &str, command: &str| {
         format!("service create --no-resolve-image {flags} {NAME} {command}")
     };
-    let format = "{{range .JobStatus.Runs}}{{.State}},{{end}}";
-    let runs = |name: &str| {
-        lab.docker("m1", &["service", "inspect", "-f", format, name])?
-            .ok()
+    let completed_runs = || {
+        let shown = lab.own_cli("m1", "service inspect --pretty timed")?.ok()?;
+        anyhow::Ok(shown.matches(" completed").count())
     };
 
     let flags = "--name three --mode replicated-job --replicas 3 --max-concurrent 2";
@@ -34,14 +33,13 @@ fn both_command_lines_wait_for_jobs_and_a_schedule_fires() -> anyhow::Result<()>
     let flags = "--name timed --mode global-job --label shoal.schedule=@yearly";
     lab.ok("m1", &create(flags, "true"))?;
     lab.own_cli("m1", "service run timed")?.ok()?;
-    ensure!(runs("timed")? == "completed,");
+    ensure!(completed_runs()? == 1);
 
     let label = "shoal.schedule=* * * * * *";
     lab.docker("m1", &["service", "update", "--label-add", label, "timed"])?
         .ok()?;
     let fires = || {
-        let states = runs("timed")?;
-        ensure!(states.starts_with("completed,completed,"), "{states}");
+        ensure!(completed_runs()? > 1);
         Ok(())
     };
     until(60, "the schedule fires", fires)?;
