@@ -37,8 +37,9 @@ pub(crate) fn key_of(store: &Store) -> Option<UnlockKey> {
     UnlockKey::new(&store.cluster()?.unlock_key)
 }
 
-/// Turns autolock on, with this key, in the cluster that the changes write.
-pub(crate) fn keep_key(changes: &mut [Change], key: &UnlockKey) {
+/// Gives this key to the cluster that the changes write. `None` turns autolock off.
+pub(crate) fn keep_key(changes: &mut [Change], key: Option<&UnlockKey>) {
+    let text = key.map_or("", UnlockKey::as_str);
     for change in changes {
         if let Change::Put {
             object: Object::Cluster(cluster),
@@ -46,8 +47,14 @@ pub(crate) fn keep_key(changes: &mut [Change], key: &UnlockKey) {
         } = change
         {
             let cluster = Arc::make_mut(cluster);
-            cluster.spec.auto_lock_managers = true;
-            key.as_str().clone_into(&mut cluster.unlock_key);
+            if cluster.unlock_key != text {
+                tracing::warn!(
+                    autolock = key.is_some(),
+                    "the recovered state has another unlock key: keeping the setting and the key of this manager"
+                );
+            }
+            cluster.spec.auto_lock_managers = key.is_some();
+            text.clone_into(&mut cluster.unlock_key);
         }
     }
 }

@@ -286,9 +286,11 @@ fn write_group(
              from a backup",
         )
     })?;
-    // A backup must neither turn autolock off, nor bring back a key that was rotated since.
-    if let Some(key) = options.unlock_key().filter(|_| replaces.is_some()) {
-        autolock::keep_key(&mut changes, &key);
+    // An old state must not turn autolock off or bring back a former key, and the end of the log may have a key
+    // that nobody has seen. Only a restore, which prints the key, can turn autolock on.
+    let key = options.unlock_key();
+    if key.is_some() || replaces.is_none() {
+        autolock::keep_key(&mut changes, key.as_ref());
     }
     if replaces.is_some() {
         roots::adapt_backup(&mut changes, present);

@@ -390,6 +390,9 @@ impl UnlockKeyArgs {
                 .await?;
             if !self.quiet {
                 output::line("Successfully rotated manager unlock key.\n")?;
+                output::note(
+                    "Keep the old key for managers that are away, and for the backups that it encrypts.",
+                );
             }
         }
 

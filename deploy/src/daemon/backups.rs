@@ -64,19 +64,20 @@ fn list(folder: &Path, node: &str, now: i64) -> io::Result<Vec<String>> {
 /// Writes backups until `shutdown` is cancelled.
 pub(crate) async fn run(options: BackupOptions, node: Node, shutdown: CancellationToken) {
     let mut problem = String::new();
-    let mut last_roots: Option<String> = None;
+    let mut last_keys: Option<(String, String)> = None;
     loop {
         if let Some(manager) = node.running_manager() {
-            // The nodes would refuse a cluster that is restored with a former root.
-            let roots = manager
+            // The nodes would refuse a cluster that is restored with a former root, and the operator may
+            // discard a former unlock key.
+            let keys = manager
                 .local()
                 .cluster()
-                .map(|cluster| cluster.root_ca.trust_pem());
-            let is_outdated = last_roots.is_some() && roots != last_roots;
+                .map(|cluster| (cluster.root_ca.trust_pem(), cluster.unlock_key.clone()));
+            let is_outdated = last_keys.is_some() && keys != last_keys;
             match back_up_if_due(&options, &manager, is_outdated).await {
                 Ok(()) => {
                     problem.clear();
-                    last_roots = roots;
+                    last_keys = keys;
                 }
                 Err(error) => {
                     let error = format!("{error:#}");

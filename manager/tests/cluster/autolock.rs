@@ -97,3 +97,27 @@ async fn a_restore_keeps_the_present_key_and_gives_a_new_machine_that_of_the_bac
     assert!(old.is_some() && needs(&other, old.as_ref()));
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_takes_no_key_that_has_reached_only_the_log() {
+    let mut cluster = Cluster::new(1).await;
+    let old = cluster.change_key(true).await;
+
+    // A directory in the place of a temporary file stops the rotation before it changes the identity.
+    let member = &mut cluster.members[0];
+    let obstacle = member.options.data_dir.join("former-unlock-key.tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+    member.handle().set_autolock(true, true).await.unwrap();
+    eventually("the failure is shown", async || {
+        member.handle().lock_failure()
+    })
+    .await;
+    member.stop().await;
+    std::fs::remove_dir(&obstacle).unwrap();
+
+    Manager::recover(&member.options).await.unwrap();
+    member.start().await;
+    assert_eq!(member.handle().unlock_key().await.unwrap(), old);
+    assert!(needs(member, old.as_ref()));
+    cluster.shutdown().await;
+}

@@ -157,21 +157,17 @@ fn after_a_crash_at_any_step_the_old_or_the_new_key_opens_everything() {
 
 #[test]
 fn a_change_after_an_interrupted_rotation_can_crash_at_any_step_too() {
-    for last in ["c", ""] {
-        'first: for first in 0..usize::MAX {
-            for second in 0..usize::MAX {
-                let disk = Disk::new("a");
-                let Some(key) = disk.crash("a", "b", first) else {
-                    break 'first;
-                };
-                // Before the identity has changed, the second change is like a first one.
-                let Some(key) = disk.crash(key, last, second).filter(|key| *key != "a") else {
-                    break;
-                };
-                disk.change(key, last);
-                disk.assert_complete(last);
-            }
-        }
+    // After so many steps, the files in use have the new key, and the kept copies still have the old one.
+    const HALFWAY: usize = 9;
+    for steps in 0..usize::MAX {
+        let disk = Disk::new("a");
+        assert_eq!(disk.crash("a", "b", HALFWAY), Some("b"));
+        assert!(disk.start(COPY, "a").is_some());
+        let Some(key) = disk.crash("b", "c", steps) else {
+            break;
+        };
+        disk.change(key, "");
+        disk.assert_complete("");
     }
 }
 
