@@ -16,7 +16,7 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use crate::direction::withholds_spec;
+use crate::direction::{canaries, withholds_spec};
 use crate::draft::Draft;
 use crate::drain::is_lost;
 use crate::plan::{Due, SlotKey};
@@ -204,8 +204,12 @@ fn replace_ended(
         } else if update::is_running(service) && is_old {
             Replacement::Update
         } else {
+            // A canary stays on trial after a move.
+            let is_canary = canaries(service).is_some()
+                && task.spec_version == service.spec_version
+                && !is_arriving(task);
             let by_update = update::is_running(service)
-                && (update::is_of_update(service, task) || !old.is_empty());
+                && (update::is_of_update(service, task) || is_canary || !old.is_empty());
             Replacement::Restart {
                 by_update,
                 spec_of: None,

@@ -55,7 +55,14 @@ pub(crate) fn update(
     // that is held back either, which would then reach all slots.
     // Tools such as shepherd expect a previous spec after every update.
     let is_held_back = canaries(service).is_some() || keeps_tasks && hold(service).is_some();
-    if (is_repeated || is_held_back) && service.previous_spec.is_some() {
+    if let Some(previous) = service
+        .previous_spec
+        .as_ref()
+        .filter(|_| is_repeated || is_held_back)
+    {
+        if updated.spec.mode != service.spec.mode {
+            updated.previous_spec = Some(Arc::new(scaled_like(previous, &updated.spec)));
+        }
         updated.previous_image_since = service.previous_image_since;
     } else {
         updated.previous_spec = Some(Arc::new(service.spec.clone()));
@@ -64,16 +71,23 @@ pub(crate) fn update(
 
     // A running update goes on if it is only requested again, and scaling takes no decision of the operator back.
     // Clearing the status also ends a failed update. The updater starts again if tasks have to change.
-    let keeps_canaries = updated.spec.canaries == service.spec.canaries;
     let goes_on = |status: &UpdateStatus| match status.state {
         UpdateState::Updating => is_repeated || service.spec.canaries.is_some(),
         UpdateState::RollbackStarted => service.spec.canaries.is_some(),
-        _ if status.hold == Some(Hold::Canary) => keeps_canaries,
         _ => status.hold.is_some(),
     };
     updated
         .update_status
         .take_if(|status| !(keeps_tasks && goes_on(status)));
+    // A client that has changed the number of canaries must not take the old wait for the new one.
+    if let Some(status) = &mut updated.update_status
+        && status.hold == Some(Hold::Canary)
+        && updated.spec.canaries != service.spec.canaries
+    {
+        status.state = UpdateState::Updating;
+        status.hold = None;
+        "update resumed".clone_into(&mut status.message);
+    }
 
     history::record(
         store,

@@ -11,6 +11,7 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::job::{self, Progress};
 use shoal_manager_core::privileges::check_service_level;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::validate::check_rollout_level;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
@@ -225,6 +226,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     let mut spec = convert::service_spec(spec, &*cluster)?;
     job::check_level(&spec, &cluster)?;
     check_service_level(&spec, None, &cluster)?;
+    check_rollout_level(&spec, None, &cluster)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let warning = settle_image(&context, &cluster, request.is_of_cli(), &mut spec, None).await?;
     match cluster
@@ -265,6 +267,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             let mut spec = Box::new(convert::service_spec(spec, &*cluster)?);
             job::check_level(&spec, &cluster)?;
             check_service_level(&spec, Some(&*service), &cluster)?;
+            check_rollout_level(&spec, Some(&*service), &cluster)?;
             let known = match request.query.text("registryAuthFrom") {
                 "previous-spec" => service.previous_spec.as_deref(),
                 _ => Some(&service.spec),

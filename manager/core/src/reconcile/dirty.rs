@@ -165,8 +165,6 @@ impl Dirty {
         let drained = node
             .flatten()
             .filter(|node| node.spec.availability == Availability::Drain);
-        // The global tasks of a drained node wait for the others.
-        self.nodes.extend(drained.map(|node| node.id));
 
         // A new task, or one that was just placed on a node, needs no check of its slot.
         let well = !ended
@@ -175,6 +173,9 @@ impl Dirty {
             && !node.is_some_and(is_gone);
         let moved = before.is_none_or(|old| old.status.state != after.status.state);
         let service = store.service(after.service_id);
+        // The global tasks of a drained node wait for the others.
+        self.nodes
+            .extend(drained.filter(|_| moved).map(|node| node.id));
 
         // An update stops the old task of a slot as soon as the new one is running or prepared. So the
         // slot is checked at this moment.
@@ -199,8 +200,8 @@ impl Dirty {
                 || (service.spec_version != after.spec_version
                     && (!is_runnable(after) || allocator::has_former_address(store, service)))
         };
-        let is_moving =
-            after.by_move.is_some() || service.is_some_and(|service| service.is_rebalancing());
+        let is_moving = after.by_move.is_some() && before.is_none_or(|old| !old.status.can_serve())
+            || service.is_some_and(|service| service.is_rebalancing());
         if is_moving || (moved || !same) && service.is_some_and(|service| waits_for_task(service)) {
             self.services.insert(after.service_id);
         }

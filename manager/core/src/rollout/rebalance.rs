@@ -12,13 +12,14 @@ use std::time::Duration;
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::{Service, Task};
 use shoal_proto::rollout::{MoveReason, Rebalance};
-use shoal_proto::spec::ServiceMode;
+use shoal_proto::spec::{MountKind, ServiceMode, UpdateOrder, VolumeAffinity, is_on_own_disk};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::budget::Budget;
 use super::moves::{self, is_unplaced};
 use crate::change::ServicePatch;
+use crate::direction::move_order;
 use crate::draft::Draft;
 use crate::plan::Due;
 use crate::restart::{crash_streak, has_ended_by_itself, should_restart};
@@ -98,20 +99,31 @@ pub(super) fn advance(
         draft.wake(Due::Service(service.id), rest);
         return;
     }
-    let count = budget.free_for_moves().min(LARGEST_BATCH);
-    if count == 0 {
-        let error = "a task that had to move earlier does not run yet";
-        return end(draft, service.id, error.to_owned());
-    }
+    // A service that already lacks tasks must not lose more for a better spread.
+    let is_down = |state: &&SlotState<'_>| {
+        !state.is_serving() && state.tasks.iter().any(|task| is_runnable(task))
+    };
+    let lacking = match move_order(service) {
+        UpdateOrder::StopFirst => states.iter().filter(is_down).count(),
+        UpdateOrder::StartFirst => 0,
+    };
+    let count = budget
+        .free_for_moves()
+        .saturating_sub(lacking)
+        .min(LARGEST_BATCH);
 
     let movable = Vec::from_iter(
         states
             .iter()
-            .filter_map(|state| movable(draft, state.tasks)),
+            .filter_map(|state| movable(draft, service, state.tasks)),
     );
-    let batch = scheduler::balance(&draft.store, service, &movable, count, draft.now);
+    let batch = scheduler::balance(&draft.store, service, &movable, count.max(1), draft.now);
     if batch.is_empty() {
-        end(draft, service.id, String::new());
+        return end(draft, service.id, String::new());
+    }
+    if count == 0 {
+        let error = "other tasks of the service do not run: see `shoal service ps`";
+        return end(draft, service.id, error.to_owned());
     }
     for (task, to) in batch {
         moves::begin(draft, service, task, MoveReason::Rebalance { to });
@@ -127,15 +139,35 @@ fn awaited_until(task: &Task, delay: Duration) -> Option<Timestamp> {
     is_starting.then(|| update::deadline(task))
 }
 
-/// Returns the only task of a slot if it runs, has no volume on its node, and may be started again.
-fn movable<'a>(draft: &Draft<'_>, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+/// Returns the only task of a slot if it runs, needs no data on its node, and may be started again.
+fn movable<'a>(
+    draft: &Draft<'_>,
+    service: &Service,
+    slot: &'a [Arc<Task>],
+) -> Option<&'a Arc<Task>> {
     let mut runnable = slot.iter().filter(|task| is_runnable(task));
     let task = runnable.next()?;
     let is_free = runnable.next().is_none()
         && is_serving(task)
-        && draft.store.home_of(task).is_none()
+        && (service.spec.volume_affinity == Some(VolumeAffinity::None) || !has_local_data(task))
         && should_restart(task, draft.now);
     is_free.then_some(task)
+}
+
+/// Nothing forces a rebalancing, so it also respects data that gives a slot no home, such as an anonymous volume.
+fn has_local_data(task: &Task) -> bool {
+    task.spec
+        .container
+        .mounts
+        .iter()
+        .any(|mount| match mount.kind {
+            MountKind::Volume => {
+                !task.status.has_shared_volumes
+                    && is_on_own_disk(&mount.volume_driver, &mount.volume_options)
+            }
+            MountKind::Bind => !mount.read_only,
+            MountKind::Tmpfs => false,
+        })
 }
 
 fn is_of_rebalancing(task: &Task) -> bool {

@@ -196,7 +196,8 @@ impl Story {
             Event::Label(number, value) => world.label(node(number), "l", &value.to_string()),
             Event::Scale(replicas) if exists(world, self.replicated) => {
                 self.wanted = u64::from(*replicas);
-                world.scale(self.replicated, self.wanted);
+                // Canaries may forbid further replicas.
+                let _ = world.try_scale(self.replicated, self.wanted);
             }
             Event::Image(number) => {
                 for id in [self.replicated, self.global] {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use shoal_proto::control::ControlRequest;
+use shoal_proto::error::Failure;
 use shoal_proto::id::ServiceId;
 use shoal_proto::rollout::Steering;
-use shoal_proto::spec::{Availability, ServiceSpec, UpdateConfig, UpdateOrder};
+use shoal_proto::spec::{Availability, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use crate::testing::{World, global, image, replicated};
@@ -28,6 +29,17 @@ fn spec(replicas: u64, order: UpdateOrder) -> ServiceSpec {
         update: Some(config.clone()),
         rollback: Some(config),
         ..replicated("web", replicas)
+    }
+}
+
+impl World {
+    pub(super) fn try_scale(&mut self, id: ServiceId, replicas: u64) -> Result<(), Failure> {
+        let service = self.service(id);
+        let version = service.meta.version;
+        let mut spec = Box::new(service.spec.clone());
+        spec.mode = ServiceMode::Replicated { replicas };
+        self.request(ControlRequest::UpdateService { id, version, spec })
+            .map(drop)
     }
 }
 

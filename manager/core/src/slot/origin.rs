@@ -35,11 +35,16 @@ impl Origin {
         }
 
         let mut freshness = Freshness::new(service);
-        let oldest = store
-            .tasks_of_service(service.id)
-            .filter(|task| is_alive(task) && freshness.is_dirty(store, task))
-            .min_by_key(|task| task.spec_version);
-        let spec_of = oldest.and_then(|task| old_spec(store, &mut freshness, task));
+        let tasks = store.tasks_of_service(service.id);
+        let old = Vec::from_iter(tasks.filter(|task| freshness.is_dirty(store, task)));
+        let alive = old.iter().filter(|task| is_alive(task));
+        // All old tasks may have ended, for example with their nodes.
+        let previous = service.previous_spec.as_ref().map(|spec| &spec.task);
+        let ended = old.iter().filter(|task| Some(&task.spec) == previous);
+        let model = alive
+            .min_by_key(|task| task.spec_version)
+            .or_else(|| ended.max_by_key(|task| task.spec_version));
+        let spec_of = model.and_then(|task| old_spec(store, &mut freshness, task));
         Self::EmptySlot { spec_of }
     }
 

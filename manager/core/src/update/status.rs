@@ -183,9 +183,12 @@ pub(crate) fn conclude(
         .any(|state| state.is_changing() || matches!(state.phase, Phase::Monitored { .. }));
     let has_more = states.iter().any(|state| state.phase == Phase::Outdated);
     let is_resting = states.iter().any(|state| state.rests_until.is_some());
-    let needs_promotion = has_more && missing_canaries(service, states) == Some(0);
+    // The slots with old tasks may be away for a moment, so a lack of them replaces no decision of the operator.
+    let needs_promotion =
+        missing_canaries(service, states).is_some_and(|missing| missing == 0 || !has_more);
+    let may_end = !needs_promotion && status.hold != Some(Hold::User);
 
-    if !is_watching && !has_more && !is_resting {
+    if may_end && !is_watching && !has_more && !is_resting {
         (status.state, status.message) = completion(service, &status);
         status.completed_at = draft.now;
         status.hold = None;

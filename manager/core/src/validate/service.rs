@@ -59,7 +59,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
     if own.is_none_or(|own| own.spec.task != spec.task) {
         level(&spec.task, store)?;
     }
-    rollouts(spec, store)?;
+    rollouts(spec, own, store)?;
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
 
@@ -95,17 +95,29 @@ fn level(task: &TaskSpec, store: &Store) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rollouts(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+/// Refuses new settings for rollouts below their level. The API asks too, because an older leader would ignore them.
+pub fn check_rollout_level(
+    spec: &ServiceSpec,
+    own: Option<&Service>,
+    store: &Store,
+) -> Result<(), Failure> {
     for (label, is_set) in [
         (UPDATE_CANARY, spec.canaries.is_some()),
         (REBALANCE, spec.rebalances),
     ] {
-        if is_set && !store.allows(Feature::Rollouts) {
+        // An older release may have stored the label, which must not block every update.
+        let is_new = own.is_none_or(|own| own.spec.labels.get(label) != spec.labels.get(label));
+        if is_set && is_new && !store.allows(Feature::Rollouts) {
             return Err(Failure::invalid(format!(
                 "{label} needs level 3 of the cluster: upgrade all managers"
             )));
         }
     }
+    Ok(())
+}
+
+fn rollouts(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(), Failure> {
+    check_rollout_level(spec, own, store)?;
     if spec.rebalances && spec.mode.is_global() {
         return Err(Failure::invalid(format!(
             "{REBALANCE}=auto needs a replicated service"

@@ -69,7 +69,7 @@ fn a_rollback_never_leads_to_an_earlier_canary() {
         .request(ControlRequest::RollbackService { id, version })
         .unwrap();
     web.after(1);
-    assert_eq!(web.state(), "rollback_completed 1 1 1 1");
+    assert_eq!(web.state(), "rollback_completed 1 1 1 1 1");
 }
 
 #[test]
@@ -81,13 +81,16 @@ fn a_waiting_canary_that_keeps_crashing_fails_the_update() {
 }
 
 #[test]
-fn a_new_node_of_a_global_service_gets_the_old_spec_until_the_promotion() {
+fn new_and_returning_nodes_of_a_global_service_get_the_old_spec_until_the_promotion() {
     let mut spec = spec(0, UpdateOrder::StopFirst);
     spec.mode = ServiceMode::Global;
     spec.canaries = Some(1);
     let mut web = Web::crowded(spec, 2);
     web.after(1);
     web.deploy("web:2");
+    web.world.lose(2);
+    web.after(60);
+    web.world.back(2);
     web.world.add_node(3);
     web.after(1);
     assert_eq!(web.state(), "paused 1 1 2");
@@ -125,4 +128,16 @@ fn a_failed_update_is_not_spread_by_a_drain_and_can_be_resumed() {
         web.steer(Steering::Resume);
         assert_eq!(web.state(), "completed 2 2 2");
     }
+}
+
+#[test]
+fn scaling_the_old_tasks_away_promotes_nothing() {
+    let mut web = waiting(UpdateOrder::StopFirst);
+    for (replicas, state) in [(1, "paused 2"), (3, "paused 1 1 2"), (0, "paused ")] {
+        web.world.scale(web.id, replicas);
+        web.after(1);
+        assert_eq!(web.state(), state);
+    }
+    let refusal = web.world.try_scale(web.id, 3).unwrap_err();
+    assert!(refusal.message.contains("promote"), "{refusal}");
 }

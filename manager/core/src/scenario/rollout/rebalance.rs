@@ -5,6 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use shoal_proto::rollout::{Rebalance, Steering};
 use shoal_proto::spec::{Availability, Mount, MountKind, UpdateOrder, VolumeAffinity};
+use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
 use crate::testing::with_task;
@@ -51,6 +52,33 @@ fn no_task_leaves_its_volume_or_a_paused_node() {
     assert_eq!(rebalance(&mut web).moved, 0);
     web.world.availability(1, Availability::Active);
     assert_eq!(rebalance(&mut web).moved, 2);
+}
+
+#[test]
+fn no_task_leaves_an_anonymous_volume_or_a_writable_folder() {
+    for (kind, source) in [(MountKind::Volume, ""), (MountKind::Bind, "/srv")] {
+        let mount = Mount {
+            kind,
+            source: source.into(),
+            target: "/data".into(),
+            ..Mount::default()
+        };
+        let stateful = with_task(spec(2, UpdateOrder::StopFirst), |task| {
+            task.container.mounts = vec![mount]
+        });
+        assert_eq!(rebalance(&mut Web::crowded(stateful, 2)).moved, 0);
+    }
+}
+
+#[test]
+fn the_only_healthy_task_is_not_stopped() {
+    let mut web = Web::crowded(spec(2, UpdateOrder::StopFirst), 1);
+    web.world
+        .report(web.world.running(web.id)[0].id, TaskState::Failed);
+    web.world.run();
+    web.world.add_node(2);
+    assert!(rebalance(&mut web).error.contains("do not run"));
+    assert_eq!(web.spread(), [1, 0]);
 }
 
 #[test]
