@@ -3,7 +3,8 @@
 //! ## Design notes
 //! A task leaves the load balancers and DNS when it is told to stop. Many programs exit at once on their stop
 //! signal, so requests that are under way would fail. Swarm always waits two seconds. Shoal waits only until
-//! the other nodes know of the change, and then while the container has connections from clients.
+//! no new connection has arrived for a moment, and then while the container has connections from clients. A busy node
+//! changes its load balancer late, so a fixed moment would not do.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use shoal_proto::object::Task;
 use tokio::time::{sleep, timeout};
 
-/// Time in which the other nodes stop sending new connections.
+/// Time without new connections after which the other nodes are taken to know of the change.
 const NOTICE: Duration = Duration::from_millis(200);
 /// Longest wait. Clients may keep idle connections for ever.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -29,12 +30,37 @@ pub(super) async fn wait(task: &Task, pid: u32) {
     }
 
     let served = async {
-        sleep(NOTICE).await;
-        while has_clients(&sockets(pid).await) {
-            sleep(INTERVAL).await;
+        let mut known = arrivals(pid).await;
+        let mut pause = NOTICE;
+        loop {
+            sleep(pause).await;
+            let is_busy = has_clients(&sockets(pid).await);
+            let count = arrivals(pid).await;
+            if count == known && !is_busy {
+                return;
+            }
+            pause = if count == known { INTERVAL } else { NOTICE };
+            known = count;
         }
     };
     let _ = timeout(LIMIT, served).await;
+}
+
+/// Returns the number of TCP connections that the network namespace of a process has accepted; `None` if the process
+/// has ended.
+async fn arrivals(pid: u32) -> Option<u64> {
+    let counters = tokio::fs::read_to_string(format!("/proc/{pid}/net/snmp")).await;
+    passive_opens(&counters.ok()?)
+}
+
+/// Each protocol has a line with names, and then one with values.
+fn passive_opens(counters: &str) -> Option<u64> {
+    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:"));
+    let column = lines
+        .next()?
+        .split(' ')
+        .position(|name| name == "PassiveOpens")?;
+    lines.next()?.split(' ').nth(column)?.parse().ok()
 }
 
 /// Returns the kernel's tables of the TCP sockets in the network namespace of a process. A process that has
@@ -70,6 +96,12 @@ fn has_clients(tables: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn accepted_connections_are_found_by_the_name_of_their_column() {
+        let counters = "Ip: Forwarding\nIp: 1\nTcp: ActiveOpens PassiveOpens\nTcp: 3 41\n";
+        assert_eq!(passive_opens(counters), Some(41));
+    }
 
     #[test]
     fn only_open_connections_from_other_hosts_count() {
