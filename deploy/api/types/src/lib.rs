@@ -22,6 +22,7 @@ mod node;
 mod rollout;
 mod secret;
 mod service;
+mod stack;
 mod task;
 
 pub use admission::*;
@@ -35,6 +36,7 @@ pub use secret::*;
 pub use service::*;
 pub use shoal_model::go_json::from_slice;
 pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
+pub use stack::*;
 pub use task::*;
 
 pub type Labels = BTreeMap<String, String>;

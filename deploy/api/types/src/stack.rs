@@ -1,0 +1,190 @@
+//! Types of stacks. Docker has none, because its command line deploys a stack service by service.
+//!
+//! | route below `/shoal/v1/stacks` | parameters | response |
+//! |---|---|---|
+//! | `GET` | | a [`Stack`] for each stack, also for those of `docker stack deploy` |
+//! | `GET /NAME` | `seen`: waits up to 20 s while the cursor has this value | [`Stack`] |
+//! | `POST /NAME/plan` | a [`StackRequest`] as the body | [`StackPlan`] |
+//! | `POST /NAME/deploy` | a [`StackRequest`] as the body | [`StackAccepted`] |
+//! | `POST /NAME/rollback` | `to`: an optional revision | [`StackAccepted`] |
+//! | `GET /NAME/history` | | each kept [`StackRevision`], the oldest first |
+//! | `DELETE /NAME` | | nothing; `GET /NAME` answers 404 once the removal is complete |
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+pub use shoal_model::network::{Ipam, IpamPool, NetworkCreate};
+
+use super::{PayloadSpec, ServiceSpec};
+
+/// The desired objects of a stack. All names are those in the cluster, such as `shop_web`. External networks, secrets
+/// and configs are not listed. The daemon gives each object the label with the name of the stack.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackRequest {
+    pub services: Vec<StackService>,
+    pub networks: Vec<NetworkCreate>,
+    /// Secrets with their data. The managers give changed data another name.
+    pub secrets: Vec<PayloadSpec>,
+    pub configs: Vec<PayloadSpec>,
+    /// Whether objects of the stack that the request lacks are removed.
+    pub prune: bool,
+    pub resolve_image: ResolveImage,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackService {
+    /// The spec refers to networks, secrets and configs by their names alone, and has the image as the file names it.
+    /// Without a number of replicas, an existing service keeps its number.
+    pub spec: ServiceSpec,
+    /// Conditions by the name of the awaited service.
+    pub depends_on: BTreeMap<String, StackCondition>,
+    /// Credentials in the form of the header `X-Registry-Auth`. If empty, an existing service keeps its credentials.
+    pub registry_auth: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StackCondition {
+    #[default]
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// The occasions on which the daemon looks up the digest of an image, as for `docker stack deploy --resolve-image`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ResolveImage {
+    #[default]
+    Always,
+    Changed,
+    Never,
+}
+
+/// The effects that a deployment would have.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackPlan {
+    pub changes: Vec<StackChange>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackChange {
+    /// `network`, `secret`, `config` or `service`.
+    pub kind: String,
+    pub name: String,
+    pub action: StackAction,
+    /// The changed members of a service's spec, such as `Image` or `Env.PASSWORD`, without their values.
+    pub fields: Vec<String>,
+    /// Number of tasks for which no node has room.
+    pub unplaced_tasks: u64,
+    /// The scheduler's reason for the unplaced tasks.
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StackAction {
+    #[default]
+    Unchanged,
+    Create,
+    /// The object changes, and no task is replaced for it.
+    Change,
+    /// The tasks of the service are replaced, or its job runs again.
+    Restart,
+    Remove,
+    /// The request lacks the object, but the object stays.
+    Orphan,
+}
+
+/// The answer to a deployment or a rollback, which the managers now carry out.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackAccepted {
+    /// The revision to wait for. A higher number in [`Stack`] means that another deployment has replaced it.
+    pub revision: u64,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Stack {
+    pub name: String,
+    /// Number of the newest revision; 0 for an unmanaged stack.
+    pub revision: u64,
+    pub state: StackState,
+    /// Cause of a failure.
+    pub message: String,
+    pub services: Vec<StackProgress>,
+    /// A text that changes whenever another member does, and is equal on all managers.
+    pub cursor: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StackState {
+    /// The stack consists only of labels, as `docker stack deploy` leaves it.
+    #[default]
+    Unmanaged,
+    Deploying,
+    Deployed,
+    Failed,
+    /// A later revision began before this one had ended.
+    Superseded,
+    Removing,
+}
+
+impl StackState {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Unmanaged => "unmanaged",
+            Self::Deploying => "deploying",
+            Self::Deployed => "deployed",
+            Self::Failed => "failed",
+            Self::Superseded => "superseded",
+            Self::Removing => "removing",
+        }
+    }
+}
+
+/// The progress of one service in the newest revision.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackProgress {
+    pub name: String,
+    pub phase: StackPhase,
+    /// Number of tasks with the current spec that run, or that have completed in a job.
+    pub ready_tasks: u64,
+    pub desired_tasks: u64,
+    /// The reason why the service waits or has failed.
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StackPhase {
+    /// The service waits for those on which it depends.
+    #[default]
+    Waiting,
+    Deploying,
+    Done,
+    Failed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackRevision {
+    pub number: u64,
+    pub created_at: String,
+    pub state: StackState,
+    /// Cause of a failure.
+    pub message: String,
+    /// The revision that this one has restored; `None` if it is no rollback.
+    pub rollback_to: Option<u64>,
+    /// Names of the services that differ from the revision before.
+    pub changed_services: Vec<String>,
+}
