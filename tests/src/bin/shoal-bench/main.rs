@@ -2,11 +2,12 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds] [crowded] [ports]`. The default is to run all benchmarks.
+//! [images] [spread] [builds] [crowded] [ports] [compose]`. The default is to run all benchmarks.
 
 mod agents;
 mod builds;
 mod chart;
+mod compose;
 mod crowded;
 mod deploy;
 mod failover;
@@ -25,7 +26,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 12] = [
+const GROUPS: [Group; 13] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -38,6 +39,7 @@ const GROUPS: [Group; 12] = [
     ("builds", builds::measure),
     ("crowded", crowded::measure),
     ("ports", ports::measure),
+    ("compose", compose::measure),
 ];
 
 /// The benchmarks whose comparisons the chart shows.
