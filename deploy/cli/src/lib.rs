@@ -46,6 +46,7 @@ mod order;
 pub mod output;
 mod parse;
 mod payload;
+mod project;
 mod proxies;
 mod refused;
 mod service;
