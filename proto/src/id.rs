@@ -158,6 +158,28 @@ ids! {
     SecretId,
     /// Id of a config.
     ConfigId,
+    /// Id of a stack. It follows from the name.
+    StackId,
+}
+
+/// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
+fn hash(name: &str) -> u128 {
+    const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    const PRIME: u128 = 1 << 88 | 0x13b;
+    let add = |hash: u128, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME);
+    name.bytes().fold(BASIS, add)
+}
+
+impl ImageNameId {
+    pub fn of(name: &str) -> Self {
+        Self(hash(name))
+    }
+}
+
+impl StackId {
+    pub fn of(name: &str) -> Self {
+        Self(hash(name))
+    }
 }
 
 #[cfg(test)]

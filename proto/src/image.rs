@@ -4,19 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{ImageNameId, NodeId};
+use crate::id::NodeId;
 use crate::object::Meta;
 use crate::time::Timestamp;
-
-impl ImageNameId {
-    /// Returns the FNV-1a hash of a name, so that two requests for one name write the same object.
-    pub fn of(name: &str) -> Self {
-        const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-        const PRIME: u128 = 1 << 88 | 0x13b;
-        let add = |hash: u128, byte| (hash ^ u128::from(byte)).wrapping_mul(PRIME);
-        Self::from_bits(name.bytes().fold(BASIS, add))
-    }
-}
 
 /// The origin of the digest in the image of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -50,6 +50,8 @@ pub enum Feature {
     Jobs,
     /// Managers encrypt their keys with the unlock key of the cluster.
     Autolock,
+    /// The store has stacks, and the leader deploys them. Agents need not know this.
+    Stacks,
 }
 
 impl Feature {
@@ -74,6 +76,7 @@ impl Feature {
             | Self::HostOptions
             | Self::Jobs
             | Self::Autolock
+            | Self::Stacks
             | Self::HostNetworks
             | Self::Rollouts => 3,
         }

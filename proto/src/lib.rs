@@ -27,6 +27,7 @@ pub mod platform;
 pub mod rollout;
 pub mod size;
 pub mod spec;
+pub mod stack;
 pub mod task_state;
 pub mod template;
 pub mod text;

@@ -9,13 +9,15 @@
 //! A patch of a deleted task does nothing. Reports may arrive after the task was deleted, and one
 //! late report must not fail a whole batch.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{
-    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
+    AttachmentId, ClusterId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId,
+    StackId, TaskId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{
@@ -24,6 +26,7 @@ use shoal_proto::object::{
 };
 use shoal_proto::rollout::{Move, Rebalance};
 use shoal_proto::spec::{NamedResources, NodeRole, NodeSpec, Protocol};
+use shoal_proto::stack::{Stack, StackState, Step};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -40,6 +43,7 @@ pub enum Object {
     Attachment(Arc<Attachment>),
     Tag(Arc<Tag>),
     KeptImage(Arc<KeptImage>),
+    Stack(Arc<Stack>),
 }
 
 impl Object {
@@ -55,6 +59,7 @@ impl Object {
             Self::Attachment(attachment) => ObjectKey::Attachment(attachment.id),
             Self::Tag(tag) => ObjectKey::Tag(ImageNameId::of(&tag.name)),
             Self::KeptImage(kept) => ObjectKey::KeptImage(ImageNameId::of(&kept.image.name)),
+            Self::Stack(stack) => ObjectKey::Stack(stack.id()),
         }
     }
 
@@ -70,6 +75,7 @@ impl Object {
             Self::Attachment(attachment) => &attachment.meta,
             Self::Tag(tag) => &tag.meta,
             Self::KeptImage(kept) => &kept.meta,
+            Self::Stack(stack) => &stack.meta,
         }
     }
 }
@@ -89,7 +95,7 @@ macro_rules! into_object {
     )*};
 }
 into_object!(
-    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage
+    Cluster, Node, Service, Task, Network, Secret, Config, Attachment, Tag, KeptImage, Stack
 );
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -104,6 +110,7 @@ pub enum ObjectKey {
     Attachment(AttachmentId),
     Tag(ImageNameId),
     KeptImage(ImageNameId),
+    Stack(StackId),
 }
 
 impl ObjectKey {
@@ -120,6 +127,7 @@ impl ObjectKey {
             Self::Attachment(_) => "attachment",
             Self::Tag(_) => "tag",
             Self::KeptImage(_) => "image",
+            Self::Stack(_) => "stack",
         }
     }
 }
@@ -137,6 +145,7 @@ impl std::fmt::Display for ObjectKey {
             Self::Attachment(id) => write!(f, "attachment {id}"),
             Self::Tag(id) => write!(f, "tag {id}"),
             Self::KeptImage(id) => write!(f, "image {id}"),
+            Self::Stack(id) => write!(f, "stack {id}"),
         }
     }
 }
@@ -177,6 +186,12 @@ pub enum Change {
         id: NodeId,
         patch: Box<NodePatch>,
         expect: Expect,
+    },
+    /// Advances the deployment of a stack that still has this version.
+    Stack {
+        id: StackId,
+        patch: Box<StackPatch>,
+        version: u64,
     },
 }
 
@@ -221,6 +236,7 @@ impl Change {
             Self::Task { id, .. } => ObjectKey::Task(*id),
             Self::Service { id, .. } => ObjectKey::Service(*id),
             Self::Node { id, .. } => ObjectKey::Node(*id),
+            Self::Stack { id, .. } => ObjectKey::Stack(*id),
         }
     }
 }
@@ -287,6 +303,19 @@ pub struct ServicePatch {
     pub update_status: Option<UpdateStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
+}
+
+/// Progress of a deployment. The patch is small, because it leaves out the revisions of the stack.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackPatch {
+    pub state: StackState,
+    pub message: String,
+    /// The steps that have changed.
+    pub steps: BTreeMap<String, Step>,
+    /// The changes that these steps make to other objects. A plan may be split into several entries, and a
+    /// separate change could then run a job twice, or create a service of a removed stack.
+    pub changes: Vec<Change>,
 }
 
 /// Changes of one node. `None` leaves a field unchanged.

@@ -21,6 +21,7 @@ mod index;
 mod log;
 pub mod newer;
 mod snapshot;
+mod stacks;
 #[cfg(test)]
 mod tests;
 
@@ -28,13 +29,14 @@ use std::net::Ipv4Addr;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use shoal_proto::id::{
-    AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, TaskId,
+    AttachmentId, ConfigId, ImageNameId, NetworkId, NodeId, SecretId, ServiceId, StackId, TaskId,
 };
 use shoal_proto::image::{KeptImage, Tag};
 use shoal_proto::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task};
 use shoal_proto::spec::Protocol;
+use shoal_proto::stack::Stack;
 
 pub use address::AddressSpace;
 pub use apply::Applied;
@@ -43,6 +45,7 @@ pub use index::{NodeUsage, PlacementCount};
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;
 pub use snapshot::{Restore, RestoreError, SnapshotChunks};
+pub use stacks::stack_name;
 
 #[cfg(test)]
 pub(crate) use tests::check_indexes;
@@ -70,6 +73,9 @@ pub struct Store {
     homes: OrdMap<(ServiceId, u64), Home>,
     tags: OrdMap<ImageNameId, Arc<Tag>>,
     kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
+    stacks: OrdMap<StackId, Arc<Stack>>,
+    /// Index of the objects with the label of a stack.
+    stack_members: OrdSet<(StackId, ObjectKey)>,
     index: Index,
     log: ChangeLog,
 }
@@ -433,6 +439,7 @@ impl Store {
             ObjectKey::Attachment(id) => self.attachments.get(&id).cloned().map(Object::Attachment),
             ObjectKey::Tag(id) => self.tags.get(&id).cloned().map(Object::Tag),
             ObjectKey::KeptImage(id) => self.kept_images.get(&id).cloned().map(Object::KeptImage),
+            ObjectKey::Stack(id) => self.stacks.get(&id).cloned().map(Object::Stack),
         }
     }
 

@@ -131,7 +131,11 @@ fn cluster_event(change: &Event) -> Option<ClusterEvent> {
             })
         }
         Object::Task(_) => change.task_that_left_data().and_then(data_left),
-        Object::Cluster(_) | Object::Attachment(_) | Object::Tag(_) | Object::KeptImage(_) => None,
+        Object::Cluster(_)
+        | Object::Attachment(_)
+        | Object::Tag(_)
+        | Object::KeptImage(_)
+        | Object::Stack(_) => None,
     }
 }
 

@@ -66,7 +66,8 @@ impl Touched {
                     self.populations.insert(attachment.node_id);
                 }
             }
-            Some(Object::Cluster(_) | Object::Tag(_) | Object::KeptImage(_)) | None => {}
+            Some(Object::Cluster(_) | Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))
+            | None => {}
         }
     }
 

@@ -36,9 +36,10 @@ fn size(change: &Change) -> usize {
                     .map_or(0, |networks| 80 * networks.len())
         }
         Change::Delete { .. } => 60,
-        Change::Put { .. } | Change::Service { .. } | Change::Node { .. } => {
-            codec::encode(change).len()
-        }
+        Change::Put { .. }
+        | Change::Service { .. }
+        | Change::Node { .. }
+        | Change::Stack { .. } => codec::encode(change).len(),
     }
 }
 

@@ -110,6 +110,13 @@ impl Store {
                 self.check(ObjectKey::Node(*id), *expect)?;
                 self.patch_node(now, *id, patch)
             }
+            Change::Stack { id, patch, version } => {
+                self.check(ObjectKey::Stack(*id), Expect::Version(*version))?;
+                for change in &patch.changes {
+                    self.apply_one(now, change)?;
+                }
+                Ok(self.patch_stack(now, *id, patch))
+            }
         }
     }
 
@@ -130,7 +137,7 @@ impl Store {
                 .attachments
                 .get(&id)
                 .map(|attachment| attachment.meta.version),
-            ObjectKey::Tag(_) | ObjectKey::KeptImage(_) => {
+            ObjectKey::Tag(_) | ObjectKey::KeptImage(_) | ObjectKey::Stack(_) => {
                 self.get(key).map(|object| object.meta().version)
             }
         }
@@ -223,6 +230,7 @@ impl Store {
             Object::Attachment(attachment) => self.put_attachment(now, attachment)?,
             Object::Tag(tag) => self.put_tag(now, (**tag).clone()),
             Object::KeptImage(kept) => self.put_kept_image(now, (**kept).clone()),
+            Object::Stack(stack) => self.put_stack(now, (**stack).clone()),
         }
 
         Ok(true)
@@ -618,6 +626,7 @@ impl Store {
             },
             ObjectKey::Tag(id) => return Ok(self.delete_tag(id)),
             ObjectKey::KeptImage(id) => return Ok(self.delete_kept_image(id)),
+            ObjectKey::Stack(id) => return Ok(self.delete_stack(id)),
             ObjectKey::Attachment(id) => match self.attachments.remove(&id) {
                 Some(attachment) => {
                     self.index.attachment_changed(Some(&attachment), None)?;
@@ -655,6 +664,7 @@ impl Store {
     }
 
     pub(super) fn record(&mut self, before: Option<Object>, after: Option<Object>) {
+        self.track_membership(before.as_ref(), after.as_ref());
         self.log.push(Event {
             version: self.version,
             before,

@@ -235,6 +235,7 @@ impl Store {
         objects.extend(self.services.values().cloned().map(Object::Service));
         objects.extend(self.tags().cloned().map(Object::Tag));
         objects.extend(self.kept_images().cloned().map(Object::KeptImage));
+        objects.extend(self.stacks().cloned().map(Object::Stack));
         objects
     }
 
@@ -464,6 +465,7 @@ impl Store {
 
     /// Inserts an object unchanged, including its version and times.
     fn restore_object(&mut self, object: Object) -> Result<(), ApplyError> {
+        self.track_membership(None, Some(&object));
         match object {
             Object::Cluster(cluster) => self.cluster = Some(cluster),
             Object::Node(node) => {
@@ -498,6 +500,9 @@ impl Store {
             Object::Config(config) => {
                 self.index.config_changed(None, Some(&config))?;
                 self.configs.insert(config.id, config);
+            }
+            Object::Stack(stack) => {
+                self.stacks.insert(stack.id(), stack);
             }
             Object::Tag(tag) => {
                 self.tags.insert(ImageNameId::of(&tag.name), tag);

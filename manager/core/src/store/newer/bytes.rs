@@ -16,6 +16,7 @@ use shoal_proto::object::{
 };
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
+use shoal_proto::stack::{Dependency, Stack, StackService, Step};
 use shoal_proto::time::Timestamp;
 
 use super::Restrict;
@@ -103,6 +104,19 @@ fn network() -> Object {
     network.into()
 }
 
+fn stack() -> Object {
+    let mut service = StackService::default();
+    service
+        .depends_on
+        .insert("db".into(), Dependency::default());
+    let mut stack = Stack::default();
+    Arc::make_mut(&mut stack.revision.spec)
+        .services
+        .insert("web".into(), service);
+    stack.steps.insert("web".into(), Step::default());
+    stack.into()
+}
+
 /// Returns one line for each object.
 fn encoded(level: u32) -> String {
     let mut objects = vec![
@@ -117,6 +131,9 @@ fn encoded(level: u32) -> String {
     ];
     if Feature::ClusterImages.is_in(level) {
         objects.extend([Tag::default().into(), KeptImage::default().into()]);
+    }
+    if Feature::Stacks.is_in(level) {
+        objects.push(stack());
     }
 
     let mut lines = String::new();

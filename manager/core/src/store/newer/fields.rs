@@ -44,7 +44,7 @@ impl Restrict for Change {
             Self::Service { patch, .. } => patch.update_status.restrict(level),
             Self::NewTask(task) => task.status.restrict(level),
             Self::Task { patch, .. } => patch.status.restrict(level),
-            Self::Delete { .. } => {}
+            Self::Delete { .. } | Self::Stack { .. } => {}
         }
     }
 }
@@ -53,7 +53,7 @@ impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
             // Requests for these objects are refused below their level.
-            Self::Tag(_) | Self::KeptImage(_) => {}
+            Self::Tag(_) | Self::KeptImage(_) | Self::Stack(_) => {}
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),

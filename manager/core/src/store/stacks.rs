@@ -1,0 +1,115 @@
+//! The stacks of the store, and their members.
+
+use std::sync::Arc;
+
+use shoal_proto::id::{ClusterId, StackId};
+use shoal_proto::object::Service;
+use shoal_proto::stack::{NAMESPACE_LABEL, Stack, StackState};
+use shoal_proto::time::Timestamp;
+
+use super::Store;
+use crate::change::{Object, ObjectKey, StackPatch};
+
+/// Returns the name of the stack whose member `object` is.
+pub fn stack_name(object: &Object) -> Option<&str> {
+    let labels = match object {
+        Object::Service(service) => &service.spec.labels,
+        Object::Network(network) => &network.spec.labels,
+        Object::Secret(secret) => &secret.spec.labels,
+        Object::Config(config) => &config.spec.labels,
+        _ => return None,
+    };
+    labels.get(NAMESPACE_LABEL).map(String::as_str)
+}
+
+fn membership(object: &Object) -> Option<(StackId, ObjectKey)> {
+    Some((StackId::of(stack_name(object)?), object.key()))
+}
+
+impl Store {
+    pub fn stack(&self, id: StackId) -> Option<&Arc<Stack>> {
+        self.stacks.get(&id)
+    }
+
+    /// Returns `None` for a stack that only `docker stack deploy` has deployed.
+    pub fn stack_by_name(&self, name: &str) -> Option<&Arc<Stack>> {
+        self.stack(StackId::of(name))
+            .filter(|stack| stack.name == name)
+    }
+
+    /// All stacks, ordered by id.
+    pub fn stacks(&self) -> impl ExactSizeIterator<Item = &Arc<Stack>> {
+        self.stacks.values()
+    }
+
+    /// The services, networks, secrets and configs with the label of a stack, in this order. Includes those whose
+    /// removal was requested.
+    pub fn stack_members(&self, name: &str) -> impl Iterator<Item = Object> {
+        let id = StackId::of(name);
+        let first = (id, ObjectKey::Cluster(ClusterId::default()));
+        let entries = self
+            .stack_members
+            .range(first..)
+            .take_while(move |(stack, _)| *stack == id);
+        entries
+            .filter_map(|(_, key)| self.get(*key))
+            .filter(move |member| stack_name(member) == Some(name))
+    }
+
+    /// The services with the label of a stack. Ignores services whose removal was requested.
+    pub fn stack_services(&self, name: &str) -> impl Iterator<Item = Arc<Service>> {
+        self.stack_members(name).filter_map(|member| match member {
+            Object::Service(service) if !service.pending_delete => Some(service),
+            _ => None,
+        })
+    }
+
+    pub(super) fn track_membership(&mut self, before: Option<&Object>, after: Option<&Object>) {
+        if let Some(entry) = before.and_then(membership) {
+            self.stack_members.remove(&entry);
+        }
+        if let Some(entry) = after.and_then(membership) {
+            self.stack_members.insert(entry);
+        }
+    }
+
+    pub(super) fn put_stack(&mut self, now: Timestamp, mut stack: Stack) {
+        let before = self.stack(stack.id()).cloned();
+        stack.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
+
+        // A decoded entry has copies of all revisions, which the log of events would keep in memory.
+        for revision in stack.history.iter_mut().chain([&mut stack.revision]) {
+            let mut known = before.iter().flat_map(|old| old.revisions());
+            if let Some(same) =
+                known.find(|old| old.number == revision.number && old.spec == revision.spec)
+            {
+                revision.spec = Arc::clone(&same.spec);
+            }
+        }
+
+        let after = Arc::new(stack);
+        self.stacks.insert(after.id(), Arc::clone(&after));
+        self.record(before.map(Object::Stack), Some(after.into()));
+    }
+
+    /// Returns whether the stack exists.
+    pub(super) fn patch_stack(&mut self, now: Timestamp, id: StackId, patch: &StackPatch) -> bool {
+        let Some(mut stack) = self.stack(id).map(|stack| Stack::clone(stack)) else {
+            return false;
+        };
+        stack.steps.extend(patch.steps.clone());
+        stack.revision.state = patch.state;
+        stack.revision.message.clone_from(&patch.message);
+        stack.revision.has_worked |= patch.state == StackState::Deployed;
+        self.put_stack(now, stack);
+        true
+    }
+
+    /// Returns whether the stack existed.
+    pub(super) fn delete_stack(&mut self, id: StackId) -> bool {
+        let before = self.stacks.remove(&id);
+        before
+            .map(|old| self.record(Some(old.into()), None))
+            .is_some()
+    }
+}
