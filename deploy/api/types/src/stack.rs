@@ -38,10 +38,22 @@ pub struct StackService {
     /// The spec refers to networks, secrets and configs by their names alone, and has the image as the file names it.
     /// Without a number of replicas, an existing service keeps its number.
     pub spec: ServiceSpec,
-    /// Conditions by the name of the awaited service.
-    pub depends_on: BTreeMap<String, StackCondition>,
+    /// Dependencies by the name of the awaited service.
+    pub depends_on: BTreeMap<String, StackDependency>,
     /// Credentials in the form of the header `X-Registry-Auth`. If empty, an existing service keeps its credentials.
     pub registry_auth: String,
+    /// Credentials that serve only to look up the image, and are not stored. If empty, `registry_auth` serves.
+    pub lookup_auth: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct StackDependency {
+    pub condition: StackCondition,
+    /// Whether the deployment goes on if the awaited service fails.
+    pub is_optional: bool,
+    /// Whether new tasks of the awaited service also restart the waiting one.
+    pub restarts: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -96,6 +108,8 @@ pub enum StackAction {
     Change,
     /// The tasks of the service are replaced, or its job runs again.
     Restart,
+    /// The service is removed and created again, because its mode changes.
+    Replace,
     Remove,
     /// The request lacks the object, but the object stays.
     Orphan,
@@ -160,6 +174,8 @@ pub struct StackProgress {
     /// Number of tasks with the current spec that run, or that have completed in a job.
     pub ready_tasks: u64,
     pub desired_tasks: u64,
+    /// Whether the update of the service waits for `service promote` or `service resume`.
+    pub is_held: bool,
     /// The reason why the service waits or has failed.
     pub message: String,
 }
