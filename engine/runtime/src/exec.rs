@@ -129,7 +129,7 @@ impl Runtime for BuiltinExec {
         // descriptors.
         process::hide_from_tracers().map_err(|error| cannot("prevent tracing", &error))?;
         let single = SingleThread::prove().map_err(|error| cannot("fork", &error))?;
-        let Fork::Parent(_) = single.fork().map_err(|error| cannot("fork", &error))? else {
+        let Fork::Parent(first) = single.fork().map_err(|error| cannot("fork", &error))? else {
             drop((messages, report, admit));
             let mut messages_end = Some(messages_end);
             let joined = join(&single, &prepared, &self.config.process, &streams, || {
@@ -153,7 +153,12 @@ impl Runtime for BuiltinExec {
         } = prepared;
         drop((messages_end, launch, streams));
 
-        match Messages::new(messages).receive() {
+        let message = Messages::new(messages).receive();
+        // The shim of a short program could end before the first child. That child would then count as a
+        // process of the container until the host's init reaps it.
+        let _ = process::wait_for(first);
+
+        match message {
             Ok(Message::Created(pid, _)) => {
                 if let Some(admit) = admit {
                     cgroup
