@@ -3,6 +3,7 @@
 
 pub mod builds;
 pub mod command;
+pub mod follower;
 pub mod image;
 pub mod lab;
 pub mod registry;

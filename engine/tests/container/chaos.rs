@@ -162,14 +162,14 @@ pub(crate) async fn killed_again_and_again(mut host: Host) -> Host {
     let listed = host.engine.containers().list(all).await.unwrap();
     println!("    {} containers after {ROUNDS} kills", listed.len());
     for container in listed {
-        let state = host.inspect(&container.id).await.state;
-        let alive = state.pid > 0 && Path::new(&format!("/proc/{}", state.pid)).exists();
-        assert_eq!(
-            alive,
-            state.status == "running",
-            "{} {state:?}",
-            container.id
-        );
+        // A process may exit at any moment, and the engine hears of it a little later.
+        let agrees = async || {
+            let state = host.inspect(&container.id).await.state;
+            let alive = state.pid > 0 && Path::new(&format!("/proc/{}", state.pid)).exists();
+            alive == (state.status == "running")
+        };
+        host.until("the status agrees with the process", agrees)
+            .await;
     }
     host
 }

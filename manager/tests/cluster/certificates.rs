@@ -374,14 +374,26 @@ async fn simultaneous_joins_do_not_exceed_the_uses_of_a_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_stays_down_is_removed_and_refused() {
-    let spec = ClusterSpec {
-        node_remove_after: Some(Duration::from_millis(300)),
-        ..test_spec()
-    };
-    let cluster = Cluster::with_spec(1, spec).await;
+    let cluster = Cluster::new(1).await;
     let worker = cluster.worker().await;
     let agent = Agent::connect(&worker, &cluster.addrs()[0]).await.unwrap();
     cluster.wait_node(worker.node_id(), NodeState::Ready).await;
+
+    // The limit also applies before a node's first session, so it is set only now.
+    let store = cluster.any().read().await.unwrap();
+    let stored = store.cluster().unwrap();
+    let update = ControlRequest::UpdateCluster {
+        version: stored.meta.version,
+        spec: Box::new(ClusterSpec {
+            node_remove_after: Some(Duration::from_millis(300)),
+            ..stored.spec.clone()
+        }),
+        rotate_worker_token: false,
+        rotate_manager_token: false,
+        rotate_unlock_key: false,
+        root: None,
+    };
+    cluster.any().control(update).await.unwrap();
     agent
         .send(ToManager::Goodbye(Goodbye { restarting: false }))
         .await;

@@ -21,7 +21,7 @@ fn an_image_of_one_node_runs_on_every_node() -> anyhow::Result<()> {
     let before = lab.sent_bytes("w2")?;
     lab.ok(
         "m1",
-        &format!("service create -d --mode global --name all {NAME} sleep 1000"),
+        &format!("service create -d --mode global --stop-signal KILL --name all {NAME} sleep 1000"),
     )?;
     converged(&lab, "m1", "all", "6/6")?;
     let copies = (lab.sent_bytes("w2")? - before) as f64 / LARGE as f64;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use shoal_tests::command::run;
+use shoal_tests::follower::Follower;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
 
@@ -60,12 +60,11 @@ fn the_logs_of_a_service_are_in_order_of_time() -> anyhow::Result<()> {
         tail.lines().count() == 7 && last(&tail) == last(&all),
         "{tail}"
     );
-    let socket = lab.socket("m1");
-    let follow = [
-        "5", "docker", "-H", &socket, "service", "logs", "-f", "--tail", "7", "l",
-    ];
-    let followed = run("timeout", &follow)?.out;
-    ensure!(followed.lines().count() == 7, "{followed}");
+    let follow = ["service", "logs", "-f", "--timestamps", "--tail", "7", "l"];
+    Follower::start(lab.docker_command("m1", &follow))?
+        .until("the follower has just the last lines", |text| {
+            text.lines().count() == 7 && last(text) == last(&all)
+        })?;
 
     // A node is gone. Its task is named once, and the others have their lines.
     lab.shoal(&["kill", "-9", "w1"])?.ok()?;
@@ -110,27 +109,17 @@ fn a_follower_gets_the_lines_of_later_tasks() -> anyhow::Result<()> {
         &["sh", "-c", "echo round $ROUND; exec sleep 1000"],
     )?;
     converged(&lab, "m1", "l", "2/2")?;
-    let output = tempfile::NamedTempFile::new()?;
-    let mut follower = lab.docker_command("m1", &["service", "logs", "-f", "--raw", "l"]);
-    let mut follower = follower.stdout(output.reopen()?).spawn()?;
-    let shows = |expected: &str| {
-        until(60, "the follower has the lines", || {
-            let lines = std::fs::read_to_string(output.path())?;
-            ensure!(lines == expected, "{lines}");
-            Ok(())
-        })
-    };
-    let followed = shows("round 1\nround 1\n")
-        .and_then(|_| {
-            lab.ok(
-                "m1",
-                "service update -d --no-resolve-image --env-add ROUND=2 l",
-            )
-        })
-        .and_then(|_| shows("round 1\nround 1\nround 2\nround 2\n"));
-    follower.kill()?;
-    follower.wait()?;
-    followed?;
+    let follower =
+        Follower::start(lab.docker_command("m1", &["service", "logs", "-f", "--raw", "l"]))?;
+    let shows =
+        |expected: &str| follower.until("the follower has the lines", |text| text == expected);
+    shows("round 1\nround 1\n")?;
+    lab.ok(
+        "m1",
+        "service update -d --no-resolve-image --env-add ROUND=2 l",
+    )?;
+    shows("round 1\nround 1\nround 2\nround 2\n")?;
+    drop(follower);
 
     // A nightly prune takes the logs of old tasks, which is no failure.
     lab.ok("w1", "container prune -f")?;
@@ -149,22 +138,13 @@ fn follow_deleted_tasks(lab: &Lab) -> anyhow::Result<()> {
     lab.service("m1", "quiet", options, &["sh", "-c", script])?;
     converged(lab, "m1", "quiet", "4/4")?;
     let tasks = lab.ok("m1", "service ps -q --no-trunc quiet")?;
-    let output = tempfile::NamedTempFile::new()?;
-    let mut follower = lab.docker_command("m1", &["service", "logs", "-f", "quiet"]);
-    let mut follower = follower.stdout(output.reopen()?).spawn()?;
-    let shows = |word: &str, count: usize| {
-        until(60, "the follower has the lines", || {
-            let lines = std::fs::read_to_string(output.path())?;
-            ensure!(lines.matches(word).count() == count, "{lines}");
-            Ok(())
-        })
-    };
-    let followed = shows("| hello", 2)
-        .and_then(|_| lab.ok("m1", "service scale -d quiet=0"))
-        .and_then(|_| shows("| bye", 4));
-    follower.kill()?;
-    follower.wait()?;
-    followed?;
+    let follower = Follower::start(lab.docker_command("m1", &["service", "logs", "-f", "quiet"]))?;
+    follower.until("two tasks greet", |text| {
+        text.matches("| hello").count() == 2
+    })?;
+    lab.ok("m1", "service scale -d quiet=0")?;
+    follower.until("all tasks end", |text| text.matches("| bye").count() == 4)?;
+    drop(follower);
 
     // A slower client would ask only now.
     until(60, "the tasks are deleted", || {

@@ -65,7 +65,10 @@ fn hosts_and_clients_may_have_the_addresses_of_tasks() -> anyhow::Result<()> {
 
     // The companion relays IPv6.
     let over_ipv6 = || fetch(&lab, "w1", "http://[::1]:8080/");
-    ensure!(over_ipv6()? != over_ipv6()?, "one task gets all clients");
+    until(20, "the relay knows both tasks", || {
+        ensure!(over_ipv6()? != over_ipv6()?, "one task gets all clients");
+        Ok(())
+    })?;
 
     let link = "ip -o link | grep -o 'ing_[0-9a-f]*'";
     shell(&lab, "w1", &format!("ip route flush dev $({link})"))?;
@@ -275,7 +278,7 @@ fn the_mesh_leads_only_to_healthy_tasks_and_not_from_one_to_another() -> anyhow:
     let address = "inspect -f {{.NetworkSettings.Networks.ingress.IPAMConfig.IPv4Address}}";
     let address = lab.ok("m1", &format!("{address} {sick}"))?;
     let from = |container| lab.docker("m1", &["exec", container, "wget", "-qO-", &address]);
-    from(sick)?.ok()?;
+    until(20, "the server listens", || from(sick)?.ok().map(drop))?;
     from(sound)?.refused()?;
 
     lab.ok("m1", &format!("exec {sick} touch /sick"))?;

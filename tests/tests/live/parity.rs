@@ -1,15 +1,12 @@
 //! Tests details in which Shoal's clusters must behave like those of dockerd.
 
-use std::io::Read;
-use std::process::Stdio;
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use serde_json::json;
 use shoal_tests::command::run;
+use shoal_tests::follower::Follower;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::{Lab, binary};
-use shoal_tests::wait::{pause, until};
+use shoal_tests::wait::until;
 
 use super::service::converged;
 
@@ -198,7 +195,7 @@ fn a_completed_rollback_is_a_success() -> anyhow::Result<()> {
     lab.load_image(&["m1"])?;
     lab.ok(
         "m1",
-        &format!("service create -d --name web {NAME} sleep 1000"),
+        &format!("service create -d --name web --stop-signal KILL {NAME} sleep 1000"),
     )?;
     converged(&lab, "m1", "web", "1/1")?;
     let socket = lab.socket("m1");
@@ -248,42 +245,27 @@ fn logs_are_followed_through_a_restart_of_the_nodes_daemon() -> anyhow::Result<(
     ];
     lab.docker("m1", &create)?.ok()?;
     converged(&lab, "m1", "talk", "1/1")?;
-    let mut following = lab
-        .docker_command("m1", &["service", "logs", "-f", "--raw", "talk"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    pause(Duration::from_secs(1));
+    let follower =
+        Follower::start(lab.docker_command("m1", &["service", "logs", "-f", "--raw", "talk"]))?;
+    follower.until("the first line arrives", |text| !text.is_empty())?;
     lab.shoal(&["kill", "w1", "-9"])?.ok()?;
     lab.shoal(&["start", "w1"])?.ok()?;
-    pause(Duration::from_secs(5));
-    let seen_until: u64 = lab
-        .ok("m1", "service logs --raw --tail 1 talk")?
-        .lines()
-        .filter_map(|line| line.strip_prefix("line ")?.trim().parse().ok())
-        .max()
-        .context("no last line")?;
+    let mut written = 0;
+    until(30, "the node sends logs again", || {
+        let last = lab.ok("m1", "service logs --raw --tail 1 talk")?;
+        written = last.trim_start_matches("line ").parse::<u64>()?;
+        Ok(())
+    })?;
     let typo = ["service", "logs", "--tail", "1k", "talk"];
     let refusal = lab.docker("m1", &typo)?.refused()?;
     ensure!(refusal.contains("tail value must be"), "{refusal}");
-    pause(Duration::from_secs(1));
-    following.kill()?;
-    let mut text = String::new();
-    following
-        .stdout
-        .take()
-        .context("no output")?
-        .read_to_string(&mut text)?;
-    drop(following.wait());
+    let later = format!("line {}\n", written + 5);
+    let text = follower.until("later lines arrive", |text| text.contains(&later))?;
+    drop(follower);
     let numbers: Vec<u64> = text
         .lines()
         .filter_map(|line| line.strip_prefix("line ")?.trim().parse().ok())
         .collect();
-    ensure!(
-        numbers.last().is_some_and(|last| *last >= seen_until),
-        "the log ends at {:?}: {text}",
-        numbers.last()
-    );
     let gap = numbers.windows(2).find(|pair| pair[1] != pair[0] + 1);
     ensure!(gap.is_none(), "a line is missing or repeated at {gap:?}");
     lab.down()

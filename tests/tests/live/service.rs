@@ -1,8 +1,11 @@
 //! Tests the most common uses of a cluster: services, networks, secrets, nodes and logs.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, ensure};
 use serde_json::json;
 use shoal_tests::command::run;
+use shoal_tests::follower::Follower;
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
@@ -60,7 +63,7 @@ fn a_service_runs_scales_updates_and_is_removed() -> anyhow::Result<()> {
     lab.service(
         "m1",
         "web",
-        "--replicas 3 -p 8080:80 --network app --rollback-parallelism 4",
+        "--replicas 3 -p 8080:80 --network app --rollback-parallelism 4 --rollback-monitor 200ms",
         &["sh", "-c", PAGE],
     )?;
     converged(&lab, "m3", "web", "3/3")?;
@@ -68,19 +71,12 @@ fn a_service_runs_scales_updates_and_is_removed() -> anyhow::Result<()> {
     // The routing mesh must forward requests on each node to all tasks.
     for host in ["m1", "w2"] {
         let url = format!("http://{}:8080/", node_address(&lab, host)?);
-        until(10, "the page is available through the routing mesh", || {
-            fetch(&lab, "m3", &url).map(drop)
+        until(20, "the routing mesh leads to all tasks", || {
+            let pages = (0..6).map(|_| fetch(&lab, "m3", &url));
+            let pages: BTreeSet<_> = pages.collect::<Result<_, _>>()?;
+            ensure!(pages.len() == 3, "{host} leads to {pages:?}");
+            Ok(())
         })?;
-        let mut seen: Vec<String> = (0..30)
-            .filter_map(|_| fetch(&lab, "m3", &url).ok())
-            .collect();
-        seen.sort();
-        seen.dedup();
-        ensure!(
-            seen.len() == 3,
-            "the mesh on {host} reaches {} of 3 tasks",
-            seen.len()
-        );
     }
 
     // The CLI connected to a follower must show the progress.
@@ -97,8 +93,12 @@ fn a_service_runs_scales_updates_and_is_removed() -> anyhow::Result<()> {
         updated.contains("overall progress: "),
         "no progress: {updated}"
     );
-    let state = lab.ok("m1", "service inspect web --format {{.UpdateStatus.State}}")?;
-    ensure!(state == "completed", "update is {state}");
+    // The docker CLI also ends when its own monitoring period is over.
+    until(20, "the update completes", || {
+        let state = lab.ok("m1", "service inspect web --format {{.UpdateStatus.State}}")?;
+        ensure!(state == "completed", "{state}");
+        Ok(())
+    })?;
     let running = lab.ok("m1", "service ps web --filter desired-state=running -q")?;
     ensure!(running.lines().count() == 8, "expected eight running tasks");
 
@@ -173,9 +173,9 @@ fn names_resolve_and_the_client_keeps_its_address() -> anyhow::Result<()> {
         // Host names are known on all nodes, but do not add to the address of a service. A service
         // without tasks has an address, but not under an alias that leads to tasks.
         for name in ["on-m1", "on-w1", "on-w2", "db", "shared", "idle"] {
-            let found = inside(&format!(
-                "nslookup {name} 127.0.0.11 | grep -c '^Address.*10\\.'"
-            ))?;
+            let count = format!("nslookup {name} 127.0.0.11 | grep -c '^Address.*10\\.'");
+            until(10, "the name resolves", || inside(&count).map(drop))?;
+            let found = inside(&count)?;
             ensure!(found == "1", "{name} has {found} addresses on {host}");
         }
         let mut seen: Vec<String> = (0..20)
@@ -242,7 +242,7 @@ fn secrets_and_configs_reach_only_their_tasks() -> anyhow::Result<()> {
                  \"password\"}} {{env \"A\"}}";
     shoal_tests::command::run_with_input(template, text)?.ok()?;
     let options = "--constraint node.role==worker --secret password --config motd --config page \
-        --label tier=front -e A=b";
+        --label tier=front -e A=b --update-monitor 200ms";
     lab.service("m1", "s", options, &["sleep", "1000"])?;
     converged(&lab, "m1", "s", "1/1")?;
     let container = lab.ok("w1", "ps -q")?;
@@ -427,22 +427,15 @@ fn service_logs_contain_all_tasks() -> anyhow::Result<()> {
     let (status, answer) = lab.request("POST", "m1", "/services/create", &spec.to_string())?;
     ensure!(status == 201, "{status} {answer}");
     converged(&lab, "m1", "r", "1/1")?;
-    let socket = lab.socket("m1");
-    let follow = ["12", "docker", "-H", &socket, "service", "logs", "-f", "r"];
-    let followed = std::thread::scope(|scope| {
-        let following = scope.spawn(|| run("timeout", &follow));
-        lab.ok("m1", "service scale -d r=6")?;
-        let followed = following.join();
-        followed.map_err(|_| anyhow::anyhow!("the thread has ended"))?
-    })?;
-    let mut tasks: Vec<_> = followed
-        .out
-        .lines()
-        .filter_map(|line| line.split(' ').next())
-        .collect();
-    tasks.sort_unstable();
-    tasks.dedup();
-    ensure!(tasks.len() == 6, "{tasks:?}");
+    let follower = Follower::start(lab.docker_command("m1", &["service", "logs", "-f", "r"]))?;
+    let tasks = |text: &str| {
+        let names = text.lines().filter_map(|line| line.split(' ').next());
+        names.collect::<BTreeSet<_>>().len()
+    };
+    follower.until("the first task is followed", |text| tasks(text) == 1)?;
+    lab.ok("m1", "service scale -d r=6")?;
+    follower.until("all tasks are followed", |text| tasks(text) == 6)?;
+    drop(follower);
     lab.down()
 }
 
@@ -450,7 +443,7 @@ fn service_logs_contain_all_tasks() -> anyhow::Result<()> {
 fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
     let lab = Lab::up("stay", 1, 0)?;
     lab.load_image(&["m1"])?;
-    lab.service("m1", "s", "", &["sleep", "1000"])?;
+    lab.service("m1", "s", "--update-monitor 1s", &["sleep", "1000"])?;
     converged(&lab, "m1", "s", "1/1")?;
     let old = lab.ok("m1", "ps -q --filter name=s")?;
     lab.ok("m1", "service update --force --stop-grace-period 1s s")?;
@@ -476,8 +469,11 @@ fn a_container_of_a_finished_task_stays_stopped() -> anyhow::Result<()> {
     lab.ok("m1", "service update --secret-add key s")?;
     let with_secret = lab.ok("m1", "ps -q --filter name=s")?;
     lab.ok("m1", "service update --secret-rm key s")?;
-    let refusal = lab.docker("m1", &["start", &with_secret])?.refused()?;
-    ensure!(refusal.contains("service update --force s"), "{refusal}");
+    until(20, "the finished task has no secret any more", || {
+        let refusal = lab.docker("m1", &["start", &with_secret])?.refused()?;
+        ensure!(refusal.contains("service update --force s"), "{refusal}");
+        Ok(())
+    })?;
     lab.down()
 }
 
@@ -498,6 +494,13 @@ fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Resul
             Ok(())
         })
     };
+    // The short limit holds only while the worker is dead, so a busy machine loses no node.
+    let down_after = |time: &str| {
+        lab.own_cli("m1", &format!("swarm update --node-down-after {time}"))?
+            .ok()
+    };
+    let lose_worker = || down_after("2s").and_then(|_| lab.shoal(&["kill", "-9", "w1"])?.ok());
+    let start_worker = || down_after("1m").and_then(|_| lab.shoal(&["start", "w1"])?.ok());
     lab.ok("m1", "network create -d overlay back")?;
     lab.service(
         "m1",
@@ -508,7 +511,7 @@ fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Resul
     log_is("start")?;
 
     // The cluster deletes the tasks of a lost node together with their network.
-    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
+    lose_worker()?;
     lab.ok("m1", "service rm db")?;
     lab.ok("m1", "network rm back")?;
     until(60, "the task is deleted", || {
@@ -519,17 +522,17 @@ fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Resul
         Ok(())
     })?;
     lab.service("m1", "db", flags, &["sh", "-c", script])?;
-    lab.shoal(&["start", "w1"])?.ok()?;
+    start_worker()?;
     log_is("start\nclean\nstart")?;
 
     // The cluster replaces the task of a lost node, and can place the new one only there.
-    lab.shoal(&["kill", "-9", "w1"])?.ok()?;
+    lose_worker()?;
     until(60, "the task is replaced", || {
         let states = lab.ok("m1", "service ps --format {{.CurrentState}} db")?;
         ensure!(states.contains("Pending"), "{states}");
         Ok(())
     })?;
-    lab.shoal(&["start", "w1"])?.ok()?;
+    start_worker()?;
     log_is("start\nclean\nstart\nclean\nstart")?;
 
     lab.ok("w1", "swarm leave")?;

@@ -330,6 +330,12 @@ fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
     lab.service("m1", "s", with_data, &["sleep", "100000"])?;
     converged(lab, "m1", "web", "4/4")?;
     converged(lab, "m1", "agent", "5/5")?;
+    for host in HOSTS {
+        let address = format!("{}:8080", lab.address(host)?).parse()?;
+        until(30, "all tasks listen", || {
+            (0..4).try_for_each(|_| ask(address))
+        })?;
+    }
     let before = steady(&cluster);
     ensure!(before.len() == 9, "{before:?}");
 

@@ -288,8 +288,11 @@ fn requests_of_simple_clients_are_understood() -> anyhow::Result<()> {
     logged("up\n")?;
     curl("/containers/web/kill", &["-d", "signal=HUP"])?;
     logged("reloaded")?;
-    let events = curl("/events?since=0", &["--max-time", "1"])?;
-    ensure!(events.contains(r#""Action":"start""#), "{events}");
+    until(20, "past events arrive", || {
+        let events = curl("/events?since=0", &["--max-time", "1"])?;
+        ensure!(events.contains(r#""Action":"start""#), "{events}");
+        Ok(())
+    })?;
     let volume = curl("/volumes/create", &["-X", "POST"])?;
     ensure!(volume.starts_with("HTTP/1.1 201"), "{volume}");
 
