@@ -76,11 +76,38 @@ need_python_clients() {
   fi
 }
 
+# Prints the dependencies of Debian packages whose names match a pattern: dependencies PATTERN PACKAGE...
+dependencies() { LC_ALL=C apt-cache depends "${@:2}" | sed -n 's/^ *Depends: //p' | grep -E "$1" | sort -u; }
+
+# Unpacks PostgreSQL and nginx for the images of tests, and installs only their libraries. Installing the
+# packages themselves would start both servers on this machine.
+need_servers() {
+  local postgres packages libraries file
+  SHOAL_SERVERS=$(target_folder)/tools/servers
+  export SHOAL_SERVERS
+  if [ ! -e "$SHOAL_SERVERS/complete" ]; then
+    say "unpacking PostgreSQL and nginx"
+    apt-get update -qq
+    postgres=$(dependencies '^postgresql-[0-9]+$' postgresql)
+    packages=("$postgres" "${postgres/-/-client-}" nginx)
+    rm -rf "$SHOAL_SERVERS"
+    mkdir -p "$SHOAL_SERVERS"
+    (cd "$SHOAL_SERVERS" && apt-get download -qq "${packages[@]}")
+    for file in "$SHOAL_SERVERS"/*.deb; do dpkg-deb --extract "$file" "$SHOAL_SERVERS"; done
+    # Only PostgreSQL's optional compiler of queries needs LLVM, which is large.
+    dependencies '^z?lib' "${packages[@]}" | grep -v llvm >"$SHOAL_SERVERS/libraries"
+    touch "$SHOAL_SERVERS/complete"
+  fi
+  mapfile -t libraries <"$SHOAL_SERVERS/libraries"
+  need redis-tools "${libraries[@]}"
+}
+
 need_live() {
   need_root "the live tests"
   need_hosts
   # docker.io provides dockerd for comparisons and a second version of docker's command line.
-  need runc docker.io docker-registry skopeo umoci podman containerd criu git redis-tools golang-cfssl
+  need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl
+  need_servers
   need_python_clients
   if has micromamba; then need_build_clients; fi
 }

@@ -7,6 +7,7 @@ pub mod follower;
 pub mod image;
 pub mod lab;
 pub mod registry;
+pub mod servers;
 pub mod wait;
 
 #[cfg(test)]

@@ -45,6 +45,7 @@ mod repair;
 mod rollouts;
 mod roots;
 mod service;
+mod shop;
 mod stopped;
 mod survive;
 mod upgrade;
