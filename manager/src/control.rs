@@ -80,19 +80,31 @@ fn reply_to_mark(id: u128, reply: &Reply) -> RequestMark {
         Reply::Config(id) => (Some(ObjectKey::Config(*id)), Vec::new()),
         Reply::Node(id) => (Some(ObjectKey::Node(*id)), Vec::new()),
         Reply::Cluster(id) => (Some(ObjectKey::Cluster(*id)), Vec::new()),
+        Reply::Stack { warnings, .. } => (None, warnings.clone()),
+    };
+    let revision = match reply {
+        Reply::Stack { revision, .. } => Some(*revision),
+        _ => None,
     };
     RequestMark {
         id,
         object,
         warnings,
+        revision,
     }
 }
 
 fn mark_to_reply(mark: &RequestMark) -> Reply {
+    if let Some(revision) = mark.revision {
+        let warnings = mark.warnings.clone();
+        return Reply::Stack { revision, warnings };
+    }
+
     match mark.object {
-        None | Some(ObjectKey::Task(_) | ObjectKey::Tag(_) | ObjectKey::KeptImage(_)) => {
-            Reply::Done
-        }
+        None
+        | Some(
+            ObjectKey::Task(_) | ObjectKey::Tag(_) | ObjectKey::KeptImage(_) | ObjectKey::Stack(_),
+        ) => Reply::Done,
         Some(ObjectKey::Service(id)) => Reply::Service(id, mark.warnings.clone()),
         Some(ObjectKey::Network(id)) => Reply::Network(id),
         Some(ObjectKey::Attachment(id)) => Reply::Attachment(id),
@@ -403,6 +415,21 @@ pub(crate) fn no_leader(reason: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_deployment_names_the_revision_of_its_first_attempt() {
+        let warnings = vec!["careful".to_owned()];
+        for reply in [
+            Reply::Stack {
+                revision: 7,
+                warnings,
+            },
+            Reply::Done,
+        ] {
+            let stored = codec::encode(&reply_to_mark(1, &reply));
+            assert_eq!(mark_to_reply(&codec::decode(&stored).unwrap()), reply);
+        }
+    }
 
     #[test]
     fn a_later_attempt_does_not_hide_a_full_disk() {

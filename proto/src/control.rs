@@ -1,6 +1,7 @@
 //! Requests that change the cluster. Every manager accepts them; followers forward them to the
 //! leader.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::rollout::Steering;
 use crate::spec::{
     ClusterSpec, ConfigSpec, Labels, NetworkSpec, NodeSpec, SecretSpec, ServiceSpec,
 };
+use crate::stack::StackService;
 
 /// A request to change the cluster. `version` is the version of the object on which the change is
 /// based.
@@ -46,6 +48,15 @@ pub enum ControlRequest {
     },
     /// Removes a service and its tasks.
     RemoveService(ServiceId),
+    /// Begins a deployment. Needs `Feature::Stacks`, as all requests about stacks do.
+    DeployStack(Box<StackRequest>),
+    RollbackStack {
+        name: String,
+        /// Number of the revision; `None` selects the last one that has worked.
+        to: Option<u64>,
+    },
+    /// Removes the stack with this name, and those of its members that nothing else uses.
+    RemoveStack(String),
     CreateNetwork(Box<NetworkSpec>),
     /// Removes a network that is not in use.
     RemoveNetwork(NetworkId),
@@ -128,6 +139,21 @@ pub enum ControlRequest {
     },
     /// Status reports from agents, collected by a dispatcher. Not part of the user API.
     Report(Vec<Report>),
+}
+
+/// The desired objects of a stack. The leader gives each of them the label of the stack.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackRequest {
+    pub name: String,
+    /// The specs refer to secrets and configs by name alone, because the leader chooses their versions.
+    pub services: Vec<StackService>,
+    /// The stack's own networks, each under a provisional id by which the specs refer to it.
+    pub networks: BTreeMap<NetworkId, NetworkSpec>,
+    pub secrets: Vec<SecretSpec>,
+    pub configs: Vec<ConfigSpec>,
+    /// Whether members of the stack that the request lacks are removed.
+    pub prune: bool,
 }
 
 /// The requested connection of a container to a network.
@@ -221,4 +247,9 @@ pub enum ControlResponse {
     Config(Arc<Config>),
     Node(Arc<Node>),
     Cluster(Arc<Cluster>),
+    Stack {
+        /// The revision that the request deploys; 0 after a removal.
+        revision: u64,
+        warnings: Vec<String>,
+    },
 }

@@ -192,6 +192,7 @@ mod tests {
             id,
             object: None,
             warnings: Vec::new(),
+            revision: None,
         });
         BatchBody {
             fence,
@@ -247,6 +248,7 @@ mod tests {
                 id,
                 object: None,
                 warnings: Vec::new(),
+                revision: None,
             });
         }
 

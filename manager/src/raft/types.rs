@@ -36,6 +36,9 @@ pub struct RequestMark {
     pub object: Option<ObjectKey>,
     /// Warnings in the response.
     pub warnings: Vec<String>,
+    /// The revision in the response; `None` unless the request concerns a stack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
 }
 
 /// The payload of an entry. The proposer encodes it once, and then only the bytes are copied.
