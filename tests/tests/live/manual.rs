@@ -13,7 +13,14 @@ use tempfile::TempDir;
 use page::Step;
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
-const TUTORIALS: [&str; 5] = ["first-cluster", "services", "updates", "nodes", "site"];
+const TUTORIALS: [&str; 6] = [
+    "first-cluster",
+    "services",
+    "updates",
+    "nodes",
+    "site",
+    "first-stack",
+];
 /// Names and example addresses of the hosts in the pages.
 const HOSTS: [(&str, &str); 3] = [
     ("m1", "192.0.2.1"),
