@@ -4,6 +4,7 @@
 //!   request, and `context.rs` finds the files.
 //! - `daemon.rs` connects the crate `shoal-build-client`, which speaks the protocol, with this one.
 //! - `shell.rs` enters a failed step, and `result.rs` reports the result.
+//! - `service.rs` gives the flags for a service of a Compose project.
 
 mod cache;
 mod context;
@@ -14,14 +15,18 @@ mod origin;
 mod outputs;
 mod private;
 mod result;
+pub(crate) mod service;
 mod settings;
 mod shell;
 
 use std::collections::BTreeMap;
+use std::io::Cursor;
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use serde_json::Value;
 use shoal_build_client::connection::Connection;
 use shoal_build_client::debug::Debugger;
@@ -43,6 +48,7 @@ use daemon::Api;
 pub(crate) use flags::BuildArgs;
 use layout::Layout;
 use result::Question;
+use service::Member;
 use settings::Surroundings;
 use shell::Shell;
 
@@ -59,6 +65,11 @@ fn variable(name: &str) -> Option<String> {
 
 impl BuildArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        Box::pin(self.run_as(context, None)).await
+    }
+
+    /// Runs the build alone, or as one of the builds of a Compose project.
+    async fn run_as(self, context: &Context, member: Option<Member<'_>>) -> anyhow::Result<()> {
         self.classic.check()?;
         self.warn_of_builder();
         let question = Question::parse(&self)?;
@@ -67,10 +78,12 @@ impl BuildArgs {
             Some(_) => Vec::new(),
             None => outputs::exports(&self)?,
         };
-        let mut inputs = Inputs::open(&self.context, self.file.as_deref(), std::io::stdin())?;
-        inputs.add_named(&self.build_context)?;
+        let inputs = self.inputs(member.as_ref().and_then(|member| member.dockerfile))?;
         let caches = Caches::open(&self.cache_from, &self.cache_to)?;
-        let secrets = Secrets::new(private::secrets(&self.secret, &variable)?)?;
+        let secrets = Secrets::new(match &member {
+            Some(member) => member.secrets.clone(),
+            None => private::secrets(&self.secret, &variable)?,
+        })?;
         let agents = private::agents(&self.ssh, &self.context, &variable)?;
         let entitlements = settings::entitlements(&self)?;
         let layout = Layout::create(&mut exports)?;
@@ -114,15 +127,11 @@ impl BuildArgs {
         let id = new_id();
         let session = new_id();
         let _open = session::open(&api, &session, &inputs.shared_key, services).await?;
-        let outcome = follow(
-            &connection,
-            &build,
-            &id,
-            &session,
-            mode,
-            self.invoke.as_deref(),
-        )
-        .await?;
+        let invoke = self.invoke.as_deref();
+        let outcome = match &member {
+            Some(member) => follow_member(&connection, &build, &id, &session, member).await?,
+            None => follow(&connection, &build, &id, &session, mode, invoke).await?,
+        };
         caches.finish(&outcome.response)?;
         if let Some(layout) = layout {
             layout.finish(&outcome.response)?;
@@ -134,6 +143,16 @@ impl BuildArgs {
             Some(question) => question.print(&outcome.metadata),
             None => reports.write(&connection, &id, &outcome.response).await,
         }
+    }
+
+    /// Finds the files of the build. `dockerfile` is a text that replaces the Dockerfile.
+    fn inputs(&self, dockerfile: Option<&str>) -> anyhow::Result<Inputs> {
+        let mut inputs = match dockerfile {
+            Some(text) => Inputs::open(&self.context, Some("-"), Cursor::new(text.to_owned()))?,
+            None => Inputs::open(&self.context, self.file.as_deref(), std::io::stdin())?,
+        };
+        inputs.add_named(&self.build_context)?;
+        Ok(inputs)
     }
 
     fn warn_of_builder(&self) {
@@ -229,6 +248,42 @@ fn failed(status: Status) -> anyhow::Error {
     fail(1, failure::explain(&status))
 }
 
+/// Waits for the result of a build, and for the last messages about its steps.
+async fn with_progress(
+    mut solve: Pin<&mut impl Future<Output = Result<Outcome, Status>>>,
+    mut progress: Pin<&mut impl Future<Output = ()>>,
+) -> Result<Outcome, Status> {
+    tokio::select! {
+        solved = &mut solve => {
+            // A broken connection must not hold the result back.
+            let _ = tokio::time::timeout(LAST_MESSAGES, progress).await;
+            solved
+        }
+        () = &mut progress => solve.await,
+    }
+}
+
+/// Runs a build whose display other builds share. A handler for ctrl-c would outlast the build, and
+/// the rest of the command could not be interrupted. So the signal is left to the caller.
+async fn follow_member(
+    connection: &Connection,
+    build: &Build,
+    id: &str,
+    session: &str,
+    member: &Member<'_>,
+) -> anyhow::Result<Outcome> {
+    let progress = pin!(async {
+        if let Ok(messages) = run::statuses(connection, id).await {
+            let messages = messages.map_ok(|message| member.name_steps(message));
+            let _ = member.display.follow(messages).await;
+        }
+    });
+    let mut solve = Box::pin(run::run(connection, build, id, session, None));
+    with_progress(solve.as_mut(), progress)
+        .await
+        .map_err(failed)
+}
+
 /// Runs a build, and shows its steps. The first ctrl-c cancels the build, and the second one does not wait for its end.
 async fn follow(
     connection: &Connection,
@@ -241,7 +296,7 @@ async fn follow(
     let display = Display::new(mode);
     let shell = invoke.map(|invoke| Shell::new(invoke, &display));
     let debugger = shell.as_ref().map(|shell| shell as &dyn Debugger);
-    let mut progress = std::pin::pin!(async {
+    let mut progress = pin!(async {
         // A build that fails at once has no steps, and its error tells the reason.
         if let Ok(messages) = run::statuses(connection, id).await {
             let _ = display.follow(messages).await;
@@ -250,16 +305,7 @@ async fn follow(
     let mut solve = Box::pin(run::run(connection, build, id, session, debugger));
 
     let solved = tokio::select! {
-        solved = async {
-            tokio::select! {
-                solved = &mut solve => {
-                    // A broken connection must not hold the result back.
-                    let _ = tokio::time::timeout(LAST_MESSAGES, &mut progress).await;
-                    solved
-                }
-                () = &mut progress => (&mut solve).await,
-            }
-        } => Some(solved),
+        solved = with_progress(solve.as_mut(), progress.as_mut()) => Some(solved),
         _ = tokio::signal::ctrl_c() => None,
     };
     let Some(solved) = solved else {

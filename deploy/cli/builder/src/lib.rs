@@ -22,4 +22,5 @@ pub mod session;
 
 pub use shoal_buildkit::control::StatusResponse;
 
+pub use shoal_syntax::ignore::Ignore;
 pub use shoal_syntax::is_archive;

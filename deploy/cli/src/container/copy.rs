@@ -1,6 +1,6 @@
 //! The `cp` command: copies files between a container and the local machine.
 
-mod pack;
+pub(crate) mod pack;
 mod plan;
 mod unpack;
 
@@ -43,19 +43,19 @@ Examples:
 pub(crate) struct CopyArgs {
     /// Archive mode (copy all uid/gid information)
     #[arg(short, long)]
-    archive: bool,
+    pub(crate) archive: bool,
     /// Always follow symbolic links in SRC_PATH
     #[arg(short = 'L', long)]
-    follow_link: bool,
+    pub(crate) follow_link: bool,
     /// Suppress progress output during copy
     #[arg(short, long)]
-    quiet: bool,
+    pub(crate) quiet: bool,
     /// Source: CONTAINER:PATH, a local path, or - for STDIN
     #[arg(value_name = "SOURCE", allow_hyphen_values = true)]
-    source: String,
+    pub(crate) source: String,
     /// Destination: CONTAINER:PATH, a local path, or - for STDOUT
     #[arg(value_name = "DESTINATION", allow_hyphen_values = true)]
-    destination: String,
+    pub(crate) destination: String,
 }
 
 impl CopyArgs {
@@ -185,7 +185,7 @@ impl CopyArgs {
 }
 
 /// Splits an argument `CONTAINER:PATH`. Returns `None` for a local path.
-fn in_container(argument: &str) -> Option<(&str, &str)> {
+pub(crate) fn in_container(argument: &str) -> Option<(&str, &str)> {
     if argument.starts_with('/') || argument.starts_with('.') {
         return None;
     }

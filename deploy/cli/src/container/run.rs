@@ -242,38 +242,61 @@ impl RunArgs {
         )
         .await
         .map_err(|error| before_start(error, 125))?;
-        if self.detach || !(attached.stdin || attached.stdout || attached.stderr) {
-            return self.in_background(context, &id).await;
-        }
-
-        let hijacked = attach_to(context, &id, attached, keys.as_deref(), false)
-            .await
-            .map_err(|error| before_start(error, 125))?;
-        let condition = if self.options.rm {
-            "removed"
-        } else {
-            "next-exit"
-        };
-
-        let exit = wait_for(context, &id, condition)
-            .await
-            .map_err(|error| before_start(error, 125))?;
-        self.start(context, &id).await?;
-        let streams = Streams {
-            stdin: attached.stdin,
+        let launch = Launch {
+            attached,
             tty: self.options.tty,
+            removes: self.options.rm,
+            keys,
             detach_keys,
         };
+        if self.detach || !(attached.stdin || attached.stdout || attached.stderr) {
+            launch.start(context, &id).await?;
+            return output::line(id);
+        }
 
-        foreground(context, &id, hijacked, streams, exit, proxy).await
+        launch.start_attached(context, &id, proxy).await?.await
     }
+}
 
-    async fn in_background(&self, context: &Context, id: &str) -> anyhow::Result<()> {
+/// The first start of a container that `run` or `compose run` has created.
+pub(crate) struct Launch {
+    pub(crate) attached: Attached,
+    pub(crate) tty: bool,
+    /// Whether the daemon removes the container after its exit.
+    pub(crate) removes: bool,
+    /// The keys that detach, as the user names them. `None` selects the default.
+    pub(crate) keys: Option<String>,
+    /// The bytes that a terminal sends for `keys`.
+    pub(crate) detach_keys: Vec<u8>,
+}
+
+impl Launch {
+    /// Starts the container, and returns the future of [`foreground`].
+    pub(crate) async fn start_attached(
+        self,
+        context: &Context,
+        id: &str,
+        proxy: Option<SignalProxy>,
+    ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>>> {
+        let hijacked = attach_to(context, id, self.attached, self.keys.as_deref(), false)
+            .await
+            .map_err(|error| before_start(error, 125))?;
+        let condition = if self.removes { "removed" } else { "next-exit" };
+
+        let exit = wait_for(context, id, condition)
+            .await
+            .map_err(|error| before_start(error, 125))?;
         self.start(context, id).await?;
-        output::line(id)
+        let streams = Streams {
+            stdin: self.attached.stdin,
+            tty: self.tty,
+            detach_keys: self.detach_keys,
+        };
+
+        Ok(foreground(context, id, hijacked, streams, exit, proxy))
     }
 
-    async fn start(&self, context: &Context, id: &str) -> anyhow::Result<()> {
+    pub(crate) async fn start(&self, context: &Context, id: &str) -> anyhow::Result<()> {
         let Err(error) = context
             .client
             .post(format!("/containers/{id}/start"))
@@ -283,7 +306,7 @@ impl RunArgs {
             return Ok(());
         };
 
-        if self.options.rm {
+        if self.removes {
             // The daemon removes a `--rm` container only after the container has run, so a failed
             // start needs an explicit removal.
             remove(context, id).await;
@@ -295,7 +318,7 @@ impl RunArgs {
 }
 
 /// Attaches to the standard streams of a container, which may be running or not yet started.
-pub(super) async fn attach_to(
+pub(crate) async fn attach_to(
     context: &Context,
     id: &str,
     attached: Attached,
@@ -316,10 +339,10 @@ pub(super) async fn attach_to(
 
 /// Pending response of the API's wait route. Requesting it before the container starts ensures that
 /// the exit is not missed.
-pub(super) struct Exit(http::Response<hyper::body::Incoming>);
+pub(crate) struct Exit(http::Response<hyper::body::Incoming>);
 
 /// Requests the exit status of a container. `condition` is `not-running`, `next-exit` or `removed`.
-pub(super) async fn wait_for(context: &Context, id: &str, condition: &str) -> anyhow::Result<Exit> {
+pub(crate) async fn wait_for(context: &Context, id: &str, condition: &str) -> anyhow::Result<Exit> {
     context
         .client
         .post(format!("/containers/{}/wait", escape(id)))
@@ -331,7 +354,7 @@ pub(super) async fn wait_for(context: &Context, id: &str, condition: &str) -> an
 
 impl Exit {
     /// Waits for the container and returns its exit code.
-    pub(super) async fn code(self) -> anyhow::Result<i32> {
+    pub(crate) async fn code(self) -> anyhow::Result<i32> {
         use http_body_util::BodyExt as _;
         let lost = |error| {
             let message = "Error waiting for container: the daemon has closed the connection; the container may still run";

@@ -64,7 +64,7 @@ pub(super) fn chosen(image: &str, all_tags: bool, to: To) -> anyhow::Result<Name
 
 /// Pulls an image, or all images of the repository if the name has neither a tag nor a digest. The
 /// daemon stops the transfer when this process ends.
-async fn pull(
+pub(crate) async fn pull(
     context: &Context,
     name: Name<'_>,
     platform: Option<&str>,

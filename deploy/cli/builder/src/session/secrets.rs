@@ -19,6 +19,8 @@ pub enum Secret {
     File(PathBuf),
     /// Name of an environment variable.
     Variable(String),
+    /// The content itself, such as that of a variable from a Compose project's `.env`.
+    Value(String),
 }
 
 /// The secrets that the build may have, by their ids.
@@ -61,6 +63,7 @@ impl shoal_buildkit::secrets::secrets_server::Secrets for Secrets {
             Secret::File(path) => tokio::fs::read(path)
                 .await
                 .map_err(|error| failed("read the secret in", path, &error))?,
+            Secret::Value(content) => content.clone().into_bytes(),
             Secret::Variable(name) => std::env::var_os(name)
                 .map(OsString::into_vec)
                 .ok_or_else(missing)?,

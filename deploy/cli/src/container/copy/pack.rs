@@ -17,11 +17,29 @@ const QUEUE: usize = 16;
 /// Size of a chunk in bytes.
 const CHUNK: usize = 128 * 1024;
 
-type Chunks = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
+pub(crate) type Chunks = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// Packs the file or directory at `path` under `name`. Returns the archive as a stream and a
 /// counter of its bytes.
 pub(super) fn pack(path: PathBuf, name: String) -> (Chunks, Arc<AtomicU64>) {
+    stream(move |archive| add_tree(archive, &path, Path::new(&name), &mut HashMap::new()))
+}
+
+/// Packs each local path under the name beside it. The contents of folders are left out.
+pub(crate) fn pack_entries(entries: Vec<(PathBuf, PathBuf)>) -> Chunks {
+    let fill = move |archive: &mut tar::Builder<Sender>| {
+        let mut linked = HashMap::new();
+        for (path, name) in &entries {
+            add(archive, path, name, &mut linked)?;
+        }
+        Ok(())
+    };
+    stream(fill).0
+}
+
+fn stream(
+    fill: impl FnOnce(&mut tar::Builder<Sender>) -> io::Result<()> + Send + 'static,
+) -> (Chunks, Arc<AtomicU64>) {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let bytes = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&bytes);
@@ -32,7 +50,7 @@ pub(super) fn pack(path: PathBuf, name: String) -> (Chunks, Arc<AtomicU64>) {
             count,
         });
         archive.follow_symlinks(false);
-        let added = add(&mut archive, &path, Path::new(&name), &mut HashMap::new());
+        let added = fill(&mut archive);
         if let Err(error) = &added {
             archive.get_ref().fail(error);
         }
@@ -47,16 +65,37 @@ pub(super) fn pack(path: PathBuf, name: String) -> (Chunks, Arc<AtomicU64>) {
     (Box::pin(stream), bytes)
 }
 
-/// Adds a file, or a folder with its contents. `linked` has the first name of each file with several, by
-/// device and inode.
+/// Adds a file, or a folder with its contents.
+fn add_tree(
+    archive: &mut tar::Builder<Sender>,
+    path: &Path,
+    name: &Path,
+    linked: &mut HashMap<(u64, u64), PathBuf>,
+) -> io::Result<()> {
+    let with_path = |error: io::Error| error_at(path, &error);
+    add(archive, path, name, linked)?;
+    if path.symlink_metadata().map_err(with_path)?.is_dir() {
+        let entries = std::fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        for entry in entries.map_err(with_path)? {
+            add_tree(
+                archive,
+                &entry.path(),
+                &name.join(entry.file_name()),
+                linked,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds one entry. `linked` has the first name of each file with several, by device and inode.
 fn add(
     archive: &mut tar::Builder<Sender>,
     path: &Path,
     name: &Path,
     linked: &mut HashMap<(u64, u64), PathBuf>,
 ) -> io::Result<()> {
-    let with_path =
-        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let with_path = |error: io::Error| error_at(path, &error);
     let metadata = std::fs::symlink_metadata(path).map_err(with_path)?;
     if metadata.file_type().is_socket() {
         return Ok(());
@@ -81,21 +120,11 @@ fn add(
             .append_data(&mut header, name, io::empty())
             .map_err(with_path);
     }
-    archive
-        .append_path_with_name(path, name)
-        .map_err(with_path)?;
-    if metadata.is_dir() {
-        let entries = std::fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        for entry in entries.map_err(with_path)? {
-            add(
-                archive,
-                &entry.path(),
-                &name.join(entry.file_name()),
-                linked,
-            )?;
-        }
-    }
-    Ok(())
+    archive.append_path_with_name(path, name).map_err(with_path)
+}
+
+fn error_at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Returns the type of entry for a pipe or a device.
