@@ -41,7 +41,7 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
 use nix::unistd::{Gid, Uid, setgid};
-use shoal_api::Dump;
+use shoal_api::{Dump, Listener};
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
 use shoal_kit::entropy::Entropy;
@@ -103,7 +103,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let metrics = metrics.await.transpose()?;
     let listeners = sockets::bind(&settings).await?;
     let shutdown = CancellationToken::new();
-    let engine = open_engine(&settings).await?;
+    let engine = open_engine(&settings, &listeners).await?;
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
     let describe: Dump = {
         let engine = engine.clone();
@@ -227,13 +227,17 @@ async fn open_node(
     node
 }
 
-async fn open_engine(settings: &Settings) -> anyhow::Result<Engine> {
+async fn open_engine(settings: &Settings, listeners: &[Listener]) -> anyhow::Result<Engine> {
     // After `Group=docker` in a unit, or `newgrp`, new files in images and containers would belong
     // to that group. The sockets exist by now, and keep it.
     if Uid::effective().is_root() && Gid::effective().as_raw() != 0 {
         setgid(Gid::from_raw(0)).context("cannot change to the group root")?;
     }
-    let engine = Engine::open(settings.engine.clone())
+    let options = EngineOptions {
+        api_sockets: listeners.iter().filter_map(sockets::path).collect(),
+        ..settings.engine.clone()
+    };
+    let engine = Engine::open(options)
         .await
         .context("cannot open the engine")?;
     if let Err(error) = sockets::check_addresses(settings) {

@@ -193,7 +193,7 @@ impl Executor for EngineExecutor {
         let options = self.shared.engine.options();
         let plugins = ["bridge", "host", "none", "overlay"]
             .map(|driver| ("Network".to_owned(), driver.to_owned()));
-        let logs = ["journald", "json-file", "local", "none", "syslog"]
+        let logs = container::validate::logging::DRIVERS
             .map(|driver| ("Log".to_owned(), driver.to_owned()));
         Ok(NodeDescription {
             hostname: info.name,

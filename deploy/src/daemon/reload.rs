@@ -96,6 +96,7 @@ impl Reloader {
             debug: wanted.debug,
             containers: wanted.containers.clone(),
             build_steps: wanted.build_steps.clone(),
+            map_docker_paths: wanted.map_docker_paths,
             live_restore: wanted.live_restore,
             ..(*current).clone()
         };

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -58,6 +58,14 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
         }
     }
     Ok(bound)
+}
+
+/// Returns the file of a unix socket, also of one that a service manager has passed.
+pub(super) fn path(listener: &Listener) -> Option<PathBuf> {
+    let Listener::Unix(socket, _) = listener else {
+        return None;
+    };
+    std::path::absolute(socket.local_addr().ok()?.as_pathname()?).ok()
 }
 
 /// Listens at an address, also at one of IPv4 that the host lacks: it may be that of a bridge which the engine

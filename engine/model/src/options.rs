@@ -57,6 +57,9 @@ pub struct EngineOptions {
     pub named_resources: shoal_proto::spec::NamedResources,
     /// Folders in which the engine looks for volume plugins.
     pub plugin_folders: Vec<PathBuf>,
+    /// Unix sockets on which the daemon serves the API. The first one stands in for Docker's socket.
+    pub api_sockets: Vec<PathBuf>,
+    pub map_docker_paths: MapDockerPaths,
     /// Whether the engine, when it starts, also starts the containers that should run according to
     /// their restart policies.
     pub starts_containers: bool,
@@ -66,6 +69,15 @@ pub struct EngineOptions {
     /// Version that `docker version` shows.
     pub version: String,
     pub clock: Arc<dyn Clock>,
+}
+
+/// The cases in which a bind mount of Docker's socket or data gets the engine's own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MapDockerPaths {
+    /// The source does not exist on the host.
+    Missing,
+    Always,
+    Never,
 }
 
 /// Options of the networks on this host, mostly of the default bridge.
@@ -304,6 +316,8 @@ impl Default for EngineOptions {
             generic_resources: BTreeMap::new(),
             named_resources: BTreeMap::new(),
             plugin_folders: Vec::new(),
+            api_sockets: Vec::new(),
+            map_docker_paths: MapDockerPaths::Missing,
             starts_containers: true,
             live_restore: true,
             version: DOCKER_RELEASE.to_owned(),

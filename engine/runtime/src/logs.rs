@@ -3,6 +3,8 @@
 //! stopped.
 
 pub mod file;
+pub mod fluentd;
+pub mod gelf;
 pub mod journald;
 pub mod json_file;
 pub mod lines;

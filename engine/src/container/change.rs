@@ -52,6 +52,7 @@ pub(crate) async fn rename(
     inner.containers.release(&old, &container.id);
     network::rename(inner, container);
     container.store().await;
+    super::log_metadata::update(container).await;
     network::rename_attachments(inner, container);
     links::rename(inner, &old, name).await;
     super::tell(

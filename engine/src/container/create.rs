@@ -17,6 +17,7 @@ use crate::volume::LOCAL;
 use shoal_image::ImageRecord;
 use shoal_image::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
+use shoal_model::options::EngineOptions;
 use shoal_model::{CreateRequest, CreateResponse, HostConfig, VolumeCreate};
 
 /// Number of generated names to try before falling back to a name that contains the id.
@@ -190,8 +191,8 @@ fn plan(
         host_config.volumes_from.as_deref().unwrap_or_default(),
     )?;
 
-    let data_root = &inner.options.data_root;
-    let mut mounts = mounts::plan(&config, &host_config, data_root, writable_below, inherited)?;
+    let mut mounts = mounts::plan(&config, &host_config, &options, writable_below, inherited)?;
+    warnings.extend(docker_warnings(&options, id, &mounts));
     image_mounts::resolve(inner, id, &mut mounts)?;
     choose_hostname(inner, id, &host_config, &mut config);
 
@@ -240,6 +241,14 @@ fn plan(
     network::replace_ids(inner, &mut record);
 
     Ok((record, warnings))
+}
+
+/// Returns the warnings about mounts of Docker's paths. Logs them, too, because a task has no client.
+fn docker_warnings(options: &EngineOptions, id: &str, all: &[MountRecord]) -> Vec<String> {
+    all.iter()
+        .filter_map(|mount| mounts::docker_paths::warning(options, mount))
+        .inspect(|warning| tracing::warn!(container = id, "{warning}"))
+        .collect()
 }
 
 fn choose_hostname(

@@ -31,7 +31,7 @@ pub(crate) fn fill_in(defaults: &ContainerDefaults, host: &mut HostConfig) {
         default_driver.clone_into(&mut host.log_config.kind);
     }
     let is_default = host.log_config.kind == default_driver;
-    let has_cache = matches!(&*host.log_config.kind, "syslog" | "journald");
+    let has_cache = validate::logging::is_remote(&host.log_config.kind);
     for (name, value) in &defaults.log.config {
         if is_default || has_cache && name.starts_with("cache-") {
             host.log_config

@@ -289,7 +289,7 @@ fn protect(tree: &OwnedFd, record: &MountRecord) -> std::io::Result<()> {
 /// Opens the mount namespace of a container's process. Returns `None` if the process has exited. If
 /// the kernel has reused `pid` for another process, that process is not in the container's cgroup,
 /// and the result is `None` as well.
-fn mounts_of(id: &str, pid: u32) -> Option<OwnedFd> {
+pub(super) fn mounts_of(id: &str, pid: u32) -> Option<OwnedFd> {
     let process = namespace::open_process(pid).ok()?;
     let mounts = std::fs::File::open(format!("/proc/{pid}/ns/mnt")).ok()?;
     let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;

@@ -133,6 +133,7 @@ pub(crate) fn prepare_disk(
         inner.id_map(&record.host_config),
     )?;
 
+    super::log_metadata::write(&record, &container.folder);
     apparmor::load_for(&record.host_config)?;
     cgroup::activate_parent(inner, &record);
     let rootfs = inner.snapshots.describe(&record.id)?;
@@ -318,12 +319,7 @@ pub(super) fn bind_source(mount: &MountRecord, map: Option<&IdMap>) -> Result<Pa
     if source.exists() {
         return Ok(source);
     }
-    if !mount.create_source {
-        return Err(Failure::invalid(format!(
-            "invalid mount config for type \"bind\": bind source path does not exist: {}",
-            mount.source
-        )));
-    }
+    super::mounts::check_source(mount)?;
 
     let created = match map.map(IdMap::root) {
         None => std::fs::create_dir_all(&source),

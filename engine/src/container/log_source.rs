@@ -1,6 +1,7 @@
 //! Maps a container's log options to the shim's log destination, and to the file from which `docker
 //! logs` reads.
 
+use std::collections::BTreeMap;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,9 +15,8 @@ use shoal_proto::go_template::Template;
 use super::record::Record;
 use super::validate::logging::{Address, Driver, LogOptions};
 use crate::container::log_reader::LogFormat;
-use shoal_runtime::logs::journald;
 use shoal_runtime::logs::remote::Target;
-use shoal_runtime::logs::syslog;
+use shoal_runtime::logs::{fluentd, gelf, journald, syslog};
 use shoal_runtime::shim::config::{LogFile, LogSink};
 use shoal_runtime::shim::protocol::LOG_FAILURE;
 
@@ -44,83 +44,102 @@ pub(crate) fn readable(record: &Record, folder: &Path) -> Option<(PathBuf, LogFo
         Driver::None => None,
         Driver::JsonFile => Some((json_file(folder, &record.id), LogFormat::JsonLines)),
         Driver::Local => Some((folder.join(LOCAL_FILE), LogFormat::Local)),
-        Driver::Syslog { .. } | Driver::Journald => options
-            .cached
-            .then(|| (folder.join(CACHE_FILE), LogFormat::Local)),
+        Driver::Syslog { .. } | Driver::Journald | Driver::Gelf { .. } | Driver::Fluentd { .. } => {
+            options
+                .cached
+                .then(|| (folder.join(CACHE_FILE), LogFormat::Local))
+        }
     }
 }
 
-/// Returns the log destination for the shim. Resolves the host name of a remote syslog service,
+/// Returns the log destination for the shim. Resolves the host name of a log service,
 /// which may take time. Blocks.
 pub(crate) fn sink(record: &Record, folder: &Path, hostname: &str) -> Result<LogSink, Failure> {
     let options = LogOptions::read(&record.host_config.log_config)?;
-    let file = |path: PathBuf| LogFile {
-        path,
-        max_size_bytes: options.max_size_bytes,
-        max_file: options.max_file,
-        compress: options.compress,
-    };
+    let mut attributes = attributes(record, &options)?;
+    let buffer = options.buffer;
+    let cache = options
+        .cached
+        .then(|| log_file(&options, folder.join(CACHE_FILE)));
+    let own_tag = own_tag(record, &options, &attributes, hostname)?;
+    let tag = own_tag.as_deref().unwrap_or(short(&record.id)).to_owned();
 
-    let attributes = attributes(record, &options)?;
-    let cache = options.cached.then(|| file(folder.join(CACHE_FILE)));
-    let tag = |default: &str| {
-        tag(
-            &tag_data(record, &attributes, hostname),
-            options
-                .tag
-                .as_deref()
-                .filter(|tag| !tag.is_empty())
-                .unwrap_or(default),
-        )
-    };
-
-    Ok(match &options.driver {
+    Ok(match options.driver.clone() {
         Driver::None => LogSink::None,
         Driver::JsonFile => {
-            let mut attributes = attributes.clone();
-            if options.tag.as_ref().is_some_and(|tag| !tag.is_empty()) {
-                attributes.push(("tag".to_owned(), tag("")?));
-            }
+            attributes.extend(own_tag.map(|tag| ("tag".to_owned(), tag)));
             LogSink::JsonFile {
-                file: file(json_file(folder, &record.id)),
+                file: log_file(&options, json_file(folder, &record.id)),
                 attributes,
-                buffer: options.buffer,
+                buffer,
             }
         }
         Driver::Local => LogSink::Local {
-            file: file(folder.join(LOCAL_FILE)),
-            buffer: options.buffer,
+            file: log_file(&options, folder.join(LOCAL_FILE)),
+            buffer,
         },
         Driver::Syslog {
             address,
             format,
             facility,
-        } => {
-            let settings = syslog::Settings {
-                target: target(address)?,
-                format: *format,
-                facility: *facility,
-                tag: tag("{{.ID}}")?,
+        } => LogSink::Syslog {
+            settings: syslog::Settings {
+                target: target(&address)?,
+                format,
+                facility,
+                tag,
                 hostname: hostname.to_owned(),
-            };
-            LogSink::Syslog {
-                settings,
-                buffer: options.buffer,
-                cache,
-            }
+            },
+            buffer,
+            cache,
+        },
+        Driver::Journald if !Path::new(journald::SOCKET).exists() => {
+            return Err(failed("journald is not enabled on this host"));
         }
-        Driver::Journald => {
-            if !Path::new(journald::SOCKET).exists() {
-                return Err(failed("journald is not enabled on this host"));
-            }
-            let fields = journal_fields(record, &tag("{{.ID}}")?, attributes);
-            LogSink::Journald {
-                fields,
-                buffer: options.buffer,
-                cache,
-            }
-        }
+        Driver::Journald => LogSink::Journald {
+            fields: journal_fields(record, &tag, attributes),
+            buffer,
+            cache,
+        },
+        Driver::Gelf {
+            address,
+            outage,
+            compression,
+        } => LogSink::Gelf {
+            settings: gelf::Settings {
+                target: target(&address)?,
+                outage,
+                compression,
+                fields: gelf_fields(record, hostname, tag, attributes),
+            },
+            buffer,
+            cache,
+        },
+        Driver::Fluentd {
+            address,
+            outage,
+            has_nanoseconds,
+        } => LogSink::Fluentd {
+            settings: fluentd::Settings {
+                target: target(&address)?,
+                outage,
+                tag,
+                has_nanoseconds,
+                fields: fluentd_fields(record, attributes),
+            },
+            buffer,
+            cache,
+        },
     })
+}
+
+fn log_file(options: &LogOptions, path: PathBuf) -> LogFile {
+    LogFile {
+        path,
+        max_size_bytes: options.max_size_bytes,
+        max_file: options.max_file,
+        compress: options.compress,
+    }
 }
 
 fn failed(reason: impl std::fmt::Display) -> Failure {
@@ -137,7 +156,9 @@ fn target(address: &Address) -> Result<Target, Failure> {
             None => (host.trim_matches(['[', ']']), SYSLOG_PORT).to_socket_addrs(),
         }
         .map_err(|error| failed(format_args!("cannot find {host}: {}", chain(&error))))?;
-        let found: Vec<_> = found.collect();
+        let mut found: Vec<_> = found.collect();
+        // If no probe decides, `localhost` means IPv4, where published ports are.
+        found.sort_by_key(|one| !(one.is_ipv4() && one.ip().is_loopback()));
         let first = found.first().copied();
         let first = first.ok_or_else(|| failed(format_args!("{host} has no address")))?;
         // A service often listens on only one address of its name, such as the IPv4 one of `localhost`.
@@ -181,7 +202,7 @@ fn attributes(record: &Record, options: &LogOptions) -> Result<Vec<(String, Stri
                 .is_some_and(|pattern| pattern.is_match(name))
     };
 
-    let mut found = std::collections::BTreeMap::new();
+    let mut found = BTreeMap::new();
     for (label, value) in &record.config.labels {
         if wanted(&options.labels, &label_pattern, label) {
             found.insert(label.clone(), value.clone());
@@ -201,6 +222,41 @@ fn attributes(record: &Record, options: &LogOptions) -> Result<Vec<(String, Stri
     }
 
     Ok(found.into_iter().collect())
+}
+
+fn gelf_fields(
+    record: &Record,
+    hostname: &str,
+    tag: String,
+    attributes: Vec<(String, String)>,
+) -> BTreeMap<String, String> {
+    let own = [
+        ("host", hostname.to_owned()),
+        ("_command", command_line(record)),
+        ("_container_id", record.id.clone()),
+        ("_container_name", record.name.clone()),
+        ("_created", record.created.to_string()),
+        ("_image_id", record.image.to_string()),
+        ("_image_name", record.image_name()),
+        ("_tag", tag),
+    ];
+
+    let mut fields = BTreeMap::from(own.map(|(name, value)| (name.to_owned(), value)));
+    for (name, value) in attributes {
+        fields.insert(
+            format!("_{}", name.strip_prefix('_').unwrap_or(&name)),
+            value,
+        );
+    }
+    fields
+}
+
+fn fluentd_fields(record: &Record, attributes: Vec<(String, String)>) -> BTreeMap<String, String> {
+    let own = [
+        ("container_id".to_owned(), record.id.clone()),
+        ("container_name".to_owned(), format!("/{}", record.name)),
+    ];
+    own.into_iter().chain(attributes).collect()
 }
 
 fn journal_fields(
@@ -240,18 +296,28 @@ pub(crate) fn journal_attributes(record: &Record) -> Vec<(String, String)> {
 }
 
 /// Expands the template of a log tag, such as `{{.Name}}`. Supports the same fields as dockerd.
-fn tag(fields: &Value, template: &str) -> Result<String, Failure> {
-    let expanded = Template::parse(template).and_then(|template| template.strict().render(fields));
-    expanded.map_err(|reason| failed(format_args!("log-tag: {reason}")))
+/// Returns `None` if the container has no template.
+fn own_tag(
+    record: &Record,
+    options: &LogOptions,
+    attributes: &[(String, String)],
+    hostname: &str,
+) -> Result<Option<String>, Failure> {
+    let template = options.tag.as_deref().unwrap_or_default();
+    if template.is_empty() || options.driver == Driver::None {
+        return Ok(None);
+    }
+
+    let fields = tag_data(record, attributes, hostname);
+    let expanded = Template::parse(template).and_then(|template| template.strict().render(&fields));
+    expanded
+        .map(Some)
+        .map_err(|reason| failed(format_args!("log-tag: {reason}")))
 }
 
 fn tag_data(record: &Record, attributes: &[(String, String)], hostname: &str) -> Value {
     let image = record.image.to_string();
     let image_digest = image.trim_start_matches("sha256:");
-    let command: Vec<&str> = std::iter::once(&record.path)
-        .chain(&record.args)
-        .map(String::as_str)
-        .collect();
     json!({
         "ID": short(&record.id),
         "FullID": record.id,
@@ -259,7 +325,7 @@ fn tag_data(record: &Record, attributes: &[(String, String)], hostname: &str) ->
         "ImageID": short(image_digest),
         "ImageFullID": image,
         "ImageName": record.image_name(),
-        "Command": command.join(" "),
+        "Command": command_line(record),
         "ContainerID": record.id,
         "ContainerName": format!("/{}", record.name),
         "ContainerEntrypoint": record.path,
@@ -274,6 +340,11 @@ fn tag_data(record: &Record, attributes: &[(String, String)], hostname: &str) ->
         "ExtraAttributes": Value::from_iter(attributes.iter().cloned()),
         "Hostname": hostname,
     })
+}
+
+fn command_line(record: &Record) -> String {
+    let words = std::iter::once(&record.path).chain(&record.args);
+    Vec::from_iter(words.map(String::as_str)).join(" ")
 }
 
 /// Returns the first 12 characters of an id, as docker shows it.

@@ -1,14 +1,18 @@
 //! Builds the list of a container's mounts from the options `-v`, `--mount` and `--volumes-from`
 //! and from the image's volumes.
 
+pub(crate) mod docker_paths;
 mod propagation;
 mod typed;
+
+pub(super) use typed::check_source;
 
 use std::path::{Component, Path, PathBuf};
 
 use shoal_proto::error::Failure;
 
 use super::record::{MountKind, MountRecord};
+use shoal_model::options::EngineOptions;
 use shoal_model::{ContainerConfig, HostConfig};
 
 const PROPAGATIONS: &[&str] = &[
@@ -18,7 +22,7 @@ const PROPAGATIONS: &[&str] = &[
 /// Returns all mounts of a container, sorted so that a parent directory comes before its
 /// subdirectories.
 ///
-/// `data_root` is the engine's own folder. [`CreateRequest`](shoal_model::CreateRequest) explains
+/// [`CreateRequest`](shoal_model::CreateRequest) explains
 /// `writable_below`. `inherited` are the mounts from `--volumes-from`. Anonymous volumes get their
 /// names later: see [`MountRecord::anonymous`].
 ///
@@ -27,7 +31,7 @@ const PROPAGATIONS: &[&str] = &[
 pub fn plan(
     config: &ContainerConfig,
     host: &HostConfig,
-    data_root: &Path,
+    options: &EngineOptions,
     writable_below: bool,
     inherited: Vec<MountRecord>,
 ) -> Result<Vec<MountRecord>, Failure> {
@@ -44,7 +48,9 @@ pub fn plan(
         .filter(|mount| mount.kind == MountKind::Bind)
     {
         bind.writable_below |= writable_below && !bind.writable;
-        propagation::settle(data_root, bind)?;
+        docker_paths::map(options, bind)?;
+        check_source(bind)?;
+        propagation::settle(&options.data_root, bind)?;
     }
     let tmpfs = host.tmpfs.iter().flatten().map(|(path, _)| path);
     tmpfs
@@ -87,6 +93,8 @@ pub fn plan(
         }
     }
 
+    let second = docker_paths::at_real_paths(&mounts);
+    mounts.extend(second);
     mounts.sort_by_cached_key(|mount| {
         (
             mount.destination.matches('/').count(),
@@ -285,8 +293,8 @@ mod tests {
         host: &HostConfig,
         writable_below: bool,
     ) -> Result<Vec<MountRecord>, Failure> {
-        let data_root = Path::new("/var/lib/shoal");
-        super::plan(config, host, data_root, writable_below, Vec::new())
+        let options = EngineOptions::default();
+        super::plan(config, host, &options, writable_below, Vec::new())
     }
 
     fn bind(text: &str) -> MountRecord {
@@ -432,7 +440,8 @@ mod tests {
         let host: HostConfig = serde_json::from_value(host).unwrap();
         let inherited = inherit(&[bind("one:/b"), bind("two:/c"), bind("three:/c")], false);
         let config = ContainerConfig::default();
-        let mounts = super::plan(&config, &host, Path::new("/d"), false, inherited).unwrap();
+        let mounts =
+            super::plan(&config, &host, &EngineOptions::default(), false, inherited).unwrap();
         assert_eq!(mounts[0].volume, "former");
         let left =
             Vec::from_iter(uncovered(&mounts, &host).map(|mount| (&*mount.volume, mount.no_copy)));

@@ -142,6 +142,9 @@ pub struct MountRecord {
     /// Source path on the host. For a volume, the volume's directory; empty until the volume is
     /// created. For an image mount, the reference of the image.
     pub source: String,
+    /// Docker's path that the request has named, if `source` stands in for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_source: Option<String>,
     /// Volume name; empty if the mount is not a volume.
     #[serde(default)]
     pub volume: String,
@@ -207,6 +210,7 @@ impl MountRecord {
         Self {
             kind,
             source: source.into(),
+            docker_source: None,
             volume: String::new(),
             anonymous: false,
             destination: destination.into(),

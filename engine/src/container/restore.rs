@@ -56,7 +56,10 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let reader = Arc::clone(inner);
     let records = tokio::task::spawn_blocking(move || read_records(&reader)).await;
     let records = records.map_err(|error| Failure::internal(&error))??;
-    for record in records {
+    for mut record in records {
+        for mount in &mut record.mounts {
+            super::mounts::docker_paths::follow(&inner.options, mount);
+        }
         let folder = inner.container_folder(&record.id);
         if let Err(failure) = inner.containers.reserve(&record.name, &record.id) {
             tracing::error!(
@@ -97,6 +100,7 @@ pub(crate) async fn restore(inner: &Arc<Inner>) -> Result<(), Failure> {
     let blocking = Arc::clone(inner);
     let cleaned = tokio::task::spawn_blocking(move || {
         blocking.volumes.unmount_unused();
+        super::socket_mounts::renew(&blocking);
         repair_snapshots(&blocking);
         report_ownerless(&blocking);
     });

@@ -3,6 +3,7 @@
 //! AppArmor profiles are read in `apparmor`, and paths of the system that a container may reach in
 //! `validate/fill_in`.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use shoal_model::HostConfig;
@@ -10,7 +11,11 @@ use shoal_model::go_json;
 use shoal_model::options::{ContainerDefaults, SeccompDefault};
 use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::spec::SecurityOption;
 use shoal_runtime::spec::SeccompChoice;
+
+/// This file exists while SELinux is enabled, also in permissive mode.
+const SELINUX_MODE: &str = "/sys/fs/selinux/enforce";
 
 /// Security settings of a container, from its options and the daemon's defaults.
 #[derive(Debug)]
@@ -25,7 +30,7 @@ impl Security {
     /// Reads the options. As in dockerd, `:` may replace `=`.
     ///
     /// # Errors
-    /// An option is unknown, has an invalid value, or asks for an SELinux label.
+    /// An option is unknown, has an invalid value, or asks for a label on a host with SELinux.
     pub(super) fn read(defaults: &ContainerDefaults, host: &HostConfig) -> Result<Self, Failure> {
         let mut security = Self {
             writable_cgroups: None,
@@ -65,21 +70,26 @@ impl Security {
             ("seccomp", "builtin") => self.seccomp = SeccompChoice::Default,
             ("seccomp", profile) => self.seccomp = seccomp_profile(profile)?,
             ("apparmor", _) | ("systempaths", "unconfined") | ("label", "" | "disable") => {}
-            // SELinux labels are not supported. Fail, because a container without the label would
-            // run without the requested protection.
-            ("label", _) => {
-                return Err(Failure::new(
-                    ErrorKind::NotImplemented,
-                    format!(
-                        "SELinux labels are not supported: {option}; leave it out, or use an \
-                         AppArmor or seccomp profile"
-                    ),
-                ));
+            ("label", part) if SecurityOption::is_selinux_label(part) => {
+                check_label(option, Path::new(SELINUX_MODE).exists())?;
             }
             _ => return Err(invalid(2)),
         }
         Ok(())
     }
+}
+
+/// Without SELinux, a label means nothing. With it, the container would run without the requested protection,
+/// because the engine sets no labels.
+fn check_label(option: &str, has_selinux: bool) -> Result<(), Failure> {
+    if !has_selinux {
+        return Ok(());
+    }
+    let message = format!(
+        "SELinux labels are not supported on a host with SELinux: {option}; leave it out, or use \
+         a seccomp profile"
+    );
+    Err(Failure::new(ErrorKind::NotImplemented, message))
 }
 
 /// Checks the security options of a container in combination with the daemon's defaults.
@@ -155,6 +165,19 @@ mod tests {
     }
 
     #[test]
+    fn labels_are_accepted_only_without_selinux() {
+        for option in ["label=type:spc_t", "label:level:s0:c1,c2"] {
+            assert_eq!(read(&[option]).is_err(), Path::new(SELINUX_MODE).exists());
+            assert!(
+                check_label(option, true)
+                    .unwrap_err()
+                    .message
+                    .contains(option)
+            );
+        }
+    }
+
+    #[test]
     fn invalid_options_are_refused() {
         for (option, text) in [
             ("colour", "invalid --security-opt 1: \"colour\""),
@@ -168,11 +191,7 @@ mod tests {
                 "writable-cgroups=",
                 "invalid --security-opt 2: \"writable-cgroups=\"",
             ),
-            (
-                "label=type:x",
-                "SELinux labels are not supported: label=type:x; leave it out, or use an AppArmor \
-                 or seccomp profile",
-            ),
+            ("label=x", "invalid --security-opt 2: \"label=x\""),
         ] {
             assert_eq!(read(&[option]).unwrap_err().message, text);
         }

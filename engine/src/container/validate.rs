@@ -193,7 +193,7 @@ fn storage_options(host: &HostConfig) -> Result<(), Failure> {
 
 /// Returns warnings about options that are valid but have no effect or are dangerous.
 fn warnings(host: &HostConfig) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = logging::ignored(&host.log_config);
     let binds_ports = host.port_bindings.iter().flatten().next().is_some();
     if binds_ports && host.network_mode == "host" {
         warnings.push("Published ports are discarded when using host network mode".to_owned());

@@ -1,11 +1,13 @@
 //! The engine's answers to `docker info` and `docker version`.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Inner;
 use crate::container::defaults;
 use crate::container::lifecycle::Phase;
+use crate::container::mounts::docker_paths;
 use crate::container::validate::Support;
 use crate::stats::{Cgroups, host_memory};
 use shoal_model::options::{EngineOptions, SeccompDefault, host_name};
@@ -93,7 +95,7 @@ pub(super) fn info(inner: &Arc<Inner>) -> EngineInfo {
         default_address_pools: address_pools(options),
         warnings: None,
     };
-    info.warnings = warnings(&info, options, inner.networks.firewall_warnings());
+    info.warnings = warnings(&info, options, inner);
     info
 }
 
@@ -109,11 +111,7 @@ fn address_pools(options: &EngineOptions) -> Vec<AddressPoolInfo> {
 
 /// Returns warnings about the host, and about features that the options switch off. They have dockerd's
 /// wording where dockerd has the same warning.
-fn warnings(
-    info: &EngineInfo,
-    options: &EngineOptions,
-    firewall: Vec<&str>,
-) -> Option<Vec<String>> {
+fn warnings(info: &EngineInfo, options: &EngineOptions, inner: &Inner) -> Option<Vec<String>> {
     let local = &options.local_networks;
     let missing = [
         (!info.memory_limit, "No memory limit support"),
@@ -145,14 +143,32 @@ fn warnings(
              no masquerading, and published ports hide the addresses of their clients",
         ),
     ];
+    let of_mounts = mount_warnings(inner, options);
     let warnings: Vec<_> = missing
         .iter()
         .filter(|(is_missing, _)| *is_missing)
         .map(|(_, text)| *text)
-        .chain(firewall)
+        .chain(inner.networks.firewall_warnings())
+        .chain(of_mounts.iter().map(String::as_str))
         .map(|text| format!("WARNING: {text}"))
         .collect();
     (!warnings.is_empty()).then_some(warnings)
+}
+
+/// Returns a warning for each of Docker's paths that running containers have mounted.
+fn mount_warnings(inner: &Inner, options: &EngineOptions) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for container in inner.containers.all() {
+        if container.phase().has_process() {
+            let mounts = container.record().mounts.clone();
+            found.extend(
+                mounts
+                    .iter()
+                    .filter_map(|mount| docker_paths::warning(options, mount)),
+            );
+        }
+    }
+    found
 }
 
 /// Returns whether less than 16 MiB or 100 files are left. File systems without such a limit report a total of 0.

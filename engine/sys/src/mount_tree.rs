@@ -12,6 +12,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Statx, StatxFlags, statx};
@@ -206,6 +207,44 @@ pub fn copy_from(namespace: OwnedFd, wanted: Vec<PathBuf>) -> io::Result<ClonedM
 /// Opens the root of another mount namespace. `/proc/PID/root` shows less if the process has called `chroot`.
 pub fn root_of(namespace: OwnedFd) -> io::Result<Directory> {
     on_own_thread(move || enter(&namespace).map(Directory::from))
+}
+
+/// Replaces the socket that is mounted at `destination` in another mount namespace by the caller's socket `source`.
+/// Does nothing if `destination` is that socket already, or is no socket.
+pub fn replace_socket(
+    namespace: OwnedFd,
+    source: &Path,
+    destination: PathBuf,
+    writable: bool,
+) -> io::Result<()> {
+    let socket = rustix::fs::open(source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let wanted = crate::fs::metadata(&socket)?;
+    let mount = clone_mount(socket.as_fd(), false)?;
+    if !writable {
+        let read_only = MountChange {
+            set: libc::MOUNT_ATTR_RDONLY,
+            ..MountChange::default()
+        };
+        read_only.apply(&mount)?;
+    }
+
+    let descriptors = rustix::fs::open("/proc/self/fd", directory_flags(), Mode::empty())?;
+    on_own_thread(move || {
+        let root = Directory::from(enter(&namespace)?);
+        let old = root.open_any(&destination, true)?;
+        let found = crate::fs::metadata(&old)?;
+        if !found.file_type().is_socket()
+            || (found.dev(), found.ino()) == (wanted.dev(), wanted.ino())
+        {
+            return Ok(());
+        }
+
+        // The kernel mounts nothing on a deleted file, so the old mount goes first. It is named by its descriptor,
+        // because the processes of the namespace can change the path.
+        fchdir(&descriptors)?;
+        unmount(old.as_raw_fd().to_string(), UnmountFlags::DETACH)?;
+        attach(&root, &Part { mount, destination }, None)
+    })
 }
 
 /// Moves the calling thread into a mount namespace for good, and opens the root of the namespace.

@@ -9,7 +9,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::host::{LABELS, SERVICE_PRIVILEGES};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::spec::{ClusterSpec, ServicePrivileges, ServiceSpec, TaskSpec};
+use shoal_proto::spec::{ClusterSpec, LogDriver, ServicePrivileges, ServiceSpec, TaskSpec};
 use shoal_proto::task_state::TaskState;
 
 use crate::store::Store;
@@ -79,6 +79,10 @@ pub fn check_service_level(
         }
     }
 
+    check_log_driver(
+        spec.task.log_driver.as_ref(),
+        own.and_then(|own| own.spec.task.log_driver.as_ref()),
+    )?;
     let container = &spec.task.container;
     if let Some(plugin) = container.volume_plugins().next() {
         return Err(too_early(&format!("the volume driver {plugin:?}")));
@@ -88,16 +92,31 @@ pub fn check_service_level(
         .map_or(Ok(()), |option| Err(too_early(option)))
 }
 
-/// Fails if an update of the cluster changes the setting below its level. The API asks this, too.
+/// Fails if a spec changes to a log driver that older releases lack.
+fn check_log_driver(wanted: Option<&LogDriver>, stored: Option<&LogDriver>) -> Result<(), Failure> {
+    match wanted {
+        Some(driver) if driver.is_newer() && wanted != stored => {
+            Err(too_early(&format!("the log driver {}", driver.name)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if an update of the cluster changes a setting below its level. The API asks this, too.
 pub fn check_cluster_level(spec: &ClusterSpec, store: &Store) -> Result<(), Failure> {
+    if store.allows(Feature::HostOptions) {
+        return Ok(());
+    }
+
+    let stored = store.cluster().map(|cluster| &cluster.spec);
     let value = spec.labels.get(SERVICE_PRIVILEGES);
-    let stored = store
-        .cluster()
-        .and_then(|cluster| cluster.spec.labels.get(SERVICE_PRIVILEGES));
-    if !store.allows(Feature::HostOptions) && value.is_some() && value != stored {
+    if value.is_some() && value != stored.and_then(|old| old.labels.get(SERVICE_PRIVILEGES)) {
         return Err(too_early(SERVICE_PRIVILEGES));
     }
-    Ok(())
+    check_log_driver(
+        spec.default_log_driver.as_ref(),
+        stored.and_then(|old| old.default_log_driver.as_ref()),
+    )
 }
 
 /// Fails if an update of the cluster would forbid the options of a service. Its tasks would keep their access, and

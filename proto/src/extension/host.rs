@@ -187,6 +187,9 @@ fn security_option(text: &str) -> Option<SecurityOption> {
             ("writable-cgroups", value) => SecurityOption::WritableCgroups(boolean::parse(value)?),
             ("systempaths", "unconfined") => SecurityOption::UnmaskedSystemPaths,
             ("label", "disable") => SecurityOption::SelinuxDisabled,
+            ("label", part) if SecurityOption::is_selinux_label(part) => {
+                SecurityOption::SelinuxLabel(part.to_owned())
+            }
             ("apparmor", "" | "true") => return None,
             ("apparmor", profile) => SecurityOption::Apparmor(profile.to_owned()),
             ("seccomp", "builtin") => SecurityOption::Seccomp(SeccompMode::Default),
@@ -222,7 +225,7 @@ mod tests {
             (GPUS, "-1"),
             (GPUS, "device="),
             (SECURITY_OPT, "seccomp=profile.json"),
-            (SECURITY_OPT, "label=user:a"),
+            (SECURITY_OPT, "label=colour:a"),
             (SECURITY_OPT, "apparmor"),
             (SHM_SIZE, "99999999p"),
             (BLKIO_WEIGHT, "9"),
@@ -257,6 +260,7 @@ mod tests {
                 "none",
             ),
             (SECURITY_OPT, profile.as_str(), "none"),
+            (SECURITY_OPT, "label:type:spc_t", "none"),
             (SHM_SIZE, "1g", "none"),
             (DEVICE_WRITE_BPS, "/dev/sda:1mb", "none"),
         ] {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerSpec, ReadOnlyDepth, SeccompMode};
+use super::{ContainerSpec, LogDriver, ReadOnlyDepth, SeccompMode};
 
 /// Names of generic resources by kind, such as those of a node's graphics cards.
 pub type NamedResources = BTreeMap<String, BTreeSet<String>>;
@@ -59,18 +59,29 @@ pub enum SecurityOption {
     /// The name of a profile on the node, or `unconfined`.
     Apparmor(String),
     SelinuxDisabled,
+    /// A part of a label, such as `type:spc_t`. Only nodes without SELinux run such a task.
+    SelinuxLabel(String),
     UnmaskedSystemPaths,
     WritableCgroups(bool),
 }
 
 impl SecurityOption {
+    /// Returns whether the text is a part of an SELinux label, such as `level:s0:c1,c2`.
+    pub fn is_selinux_label(text: &str) -> bool {
+        let (part, value) = text.split_once(':').unwrap_or_default();
+        matches!(part, "user" | "role" | "type" | "level" | "filetype") && !value.is_empty()
+    }
+
     /// Returns whether the option lifts a protection that Swarm's `Privileges` cannot lift.
     pub const fn is_privilege(&self) -> bool {
         match self {
             Self::NoNewPrivileges(is_on) => !*is_on,
             Self::WritableCgroups(is_on) => *is_on,
             Self::UnmaskedSystemPaths => true,
-            Self::Seccomp(_) | Self::Apparmor(_) | Self::SelinuxDisabled => false,
+            Self::Seccomp(_)
+            | Self::Apparmor(_)
+            | Self::SelinuxDisabled
+            | Self::SelinuxLabel(_) => false,
         }
     }
 }
@@ -136,6 +147,13 @@ impl Gpus {
     /// Returns whether [`Self::Reserved`] takes generic resources of this kind. NVIDIA's guides use the longer name.
     pub fn is_kind(kind: &str) -> bool {
         kind.eq_ignore_ascii_case("gpu") || kind.eq_ignore_ascii_case("nvidia-gpu")
+    }
+}
+
+impl LogDriver {
+    /// Returns whether the driver needs `Feature::HostOptions`.
+    pub fn is_newer(&self) -> bool {
+        matches!(self.name.as_str(), "fluentd" | "gelf")
     }
 }
 

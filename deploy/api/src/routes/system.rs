@@ -108,7 +108,7 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
             "Volume": volume_drivers,
             "Network": ["bridge", "host", "null", "overlay"],
             "Authorization": null,
-            "Log": ["journald", "json-file", "local", "none", "syslog"],
+            "Log": shoal_engine::container::validate::logging::DRIVERS,
         },
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": registry_config(&facts),

@@ -213,7 +213,12 @@ fn nothing_is_filled_in_unless_asked() {
 /// Specs that are refused, with the status and a part of the message.
 const REFUSED: &[(&str, u16, &str)] = &[
     (
-        r#"{"TaskTemplate":{"ContainerSpec":{},"LogDriver":{"Name":"fluentd"}}}"#,
+        r#"{"TaskTemplate":{"ContainerSpec":{},"LogDriver":{"Name":"gelf"}}}"#,
+        400,
+        "gelf-address is a required",
+    ),
+    (
+        r#"{"TaskTemplate":{"ContainerSpec":{},"LogDriver":{"Name":"splunk"}}}"#,
         400,
         "the drivers are json-file",
     ),

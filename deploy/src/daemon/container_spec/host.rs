@@ -80,6 +80,7 @@ fn security_option(option: &SecurityOption) -> String {
         SecurityOption::Seccomp(SeccompMode::Unconfined) => "seccomp=unconfined".to_owned(),
         SecurityOption::Seccomp(SeccompMode::Custom(profile)) => format!("seccomp={profile}"),
         SecurityOption::Apparmor(profile) => format!("apparmor={profile}"),
+        SecurityOption::SelinuxLabel(part) => format!("label={part}"),
         SecurityOption::SelinuxDisabled => "label=disable".to_owned(),
         SecurityOption::UnmaskedSystemPaths => "systempaths=unconfined".to_owned(),
         SecurityOption::WritableCgroups(is_on) => format!("writable-cgroups={is_on}"),

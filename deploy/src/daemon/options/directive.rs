@@ -235,6 +235,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Real-time runtime of the parent cgroup"),
     directive("cdi-spec-dirs", List, Start, "Folder of CDI specifications").flag("cdi-spec-dir"),
     directive("plugin-dirs", List, Start, "Folder of volume plugins").flag("plugin-dir"),
+    directive("map-docker-paths", Text, Reload,
+        "Give bind mounts of /var/run/docker.sock and /var/lib/docker this daemon's socket and \
+         data: missing (if the source does not exist), always or never [default: missing]"),
     // Options for local networks.
     directive("bridge", Text, Start,
         "Existing bridge to use as the default bridge; none disables the default bridge")

@@ -15,7 +15,7 @@ use shoal_engine::builder::history::HistoryLimits;
 use shoal_engine::model::{LogConfig, Ulimit};
 use shoal_engine::options::AddressPool;
 use shoal_engine::options::{
-    ContainerDefaults, DefaultBridge, LocalNetworkOptions, SeccompDefault,
+    ContainerDefaults, DefaultBridge, LocalNetworkOptions, MapDockerPaths, SeccompDefault,
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
@@ -275,6 +275,7 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         generic_resources,
         named_resources,
         plugin_folders: plugin_folders(reader),
+        map_docker_paths: map_docker_paths(reader)?,
         ..EngineOptions::default()
     };
     if let Some(name) = reader.text("default-runtime") {
@@ -304,6 +305,15 @@ fn engine(reader: &Reader<'_>, debug: bool) -> anyhow::Result<EngineOptions> {
         }
     }
     Ok(options)
+}
+
+fn map_docker_paths(reader: &Reader<'_>) -> anyhow::Result<MapDockerPaths> {
+    Ok(match reader.text("map-docker-paths").as_deref() {
+        None | Some("missing") => MapDockerPaths::Missing,
+        Some("always") => MapDockerPaths::Always,
+        Some("never") => MapDockerPaths::Never,
+        Some(other) => bail!("invalid map-docker-paths {other:?}: use missing, always or never"),
+    })
 }
 
 /// Returns the id map for containers in user namespaces, or `None` without `--userns-remap`.

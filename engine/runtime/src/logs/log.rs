@@ -9,6 +9,7 @@ use shoal_engine_sys::process::SingleThread;
 use shoal_proto::time::Timestamp;
 
 use super::file::RotatedFile;
+use super::gelf::Gelf;
 use super::journald::Journald;
 use super::json_file::{JsonFileLog, Stream};
 use super::lines::{LineCutter, MAX_MESSAGE_BYTES, Message};
@@ -135,6 +136,34 @@ impl Log {
                     settings.target.clone(),
                     *buffer,
                     Box::new(Syslog::new(settings)),
+                )?;
+                (cache(file)?, Some(remote))
+            }
+            LogSink::Gelf {
+                settings,
+                buffer,
+                cache: file,
+            } => {
+                let encoder = Box::new(Gelf::new(settings)?);
+                let remote = Remote::connect_with(
+                    settings.target.clone(),
+                    *buffer,
+                    settings.outage,
+                    encoder,
+                )?;
+                (cache(file)?, Some(remote))
+            }
+            LogSink::Fluentd {
+                settings,
+                buffer,
+                cache: file,
+            } => {
+                let encoder = Box::new(settings.clone());
+                let remote = Remote::connect_with(
+                    settings.target.clone(),
+                    *buffer,
+                    settings.outage,
+                    encoder,
                 )?;
                 (cache(file)?, Some(remote))
             }

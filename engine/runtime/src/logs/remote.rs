@@ -4,7 +4,7 @@
 //! The shim has only one thread, so nothing in this module blocks after the first connection. If a
 //! connected service does not accept messages, the container waits, as in dockerd's `blocking`
 //! mode. In `non-blocking` mode, or while the service is disconnected, messages that do not fit the
-//! queue are dropped. The shim reconnects at once, and then tries every second. The daemon's log gets
+//! queue are dropped. The shim reconnects at once, and then tries again after each pause. The daemon's log gets
 //! one warning for an outage, and the number of dropped lines.
 
 use std::collections::VecDeque;
@@ -34,7 +34,6 @@ const FINISH_TIMEOUT_SECONDS: i64 = 8;
 const AWAY_TIMEOUT_SECONDS: i64 = 2;
 /// A message takes at most so many times the memory that it counts for in non-blocking mode.
 const MAX_OVERHEAD: usize = 16;
-const RETRY: Duration = Duration::from_secs(1);
 /// Time limit for a later TCP connection. The kernel's own attempts would soon be a minute apart.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -69,11 +68,37 @@ impl Buffer {
     }
 }
 
+/// The behaviour while a log service is away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutagePolicy {
+    /// Whether the container starts without a connection.
+    pub connects_later: bool,
+    /// Pause between two attempts to connect.
+    pub retry_pause: Duration,
+    /// Number of queued messages from which new ones are dropped. With `None`, only their size counts.
+    pub max_messages: Option<usize>,
+}
+
+impl Default for OutagePolicy {
+    fn default() -> Self {
+        Self {
+            connects_later: false,
+            retry_pause: Duration::from_secs(1),
+            max_messages: None,
+        }
+    }
+}
+
 /// Encodes log messages in the format of a log service.
 pub(super) trait Encoder: std::fmt::Debug {
     /// Returns whether the log service does not get this message.
     fn skips(&self, _entry: &Entry<'_>) -> bool {
         false
+    }
+
+    /// Returns the size of the datagrams into which an encoded message is cut.
+    fn datagram_bytes(&self) -> usize {
+        usize::MAX
     }
 
     /// Encodes a message, including the delimiter that the log service expects.
@@ -87,6 +112,7 @@ pub(crate) struct Remote {
     /// that process cannot be replaced.
     target: Option<Target>,
     buffer: Buffer,
+    outage: OutagePolicy,
     encoder: Box<dyn Encoder>,
     socket: Option<Socket>,
     /// Encoded messages, each with the bytes that it counts for.
@@ -123,25 +149,35 @@ impl Remote {
                 return Err(io::Error::from(error));
             }
         }
-        Ok(Self::with(Some(target), socket, buffer, encoder))
+        Ok(Self::with(Some(target), Some(socket), buffer, encoder))
+    }
+
+    /// Connects to the log service at once or later, as `outage` says.
+    pub(super) fn connect_with(
+        target: Target,
+        buffer: Buffer,
+        outage: OutagePolicy,
+        encoder: Box<dyn Encoder>,
+    ) -> io::Result<Self> {
+        let remote = match outage.connects_later {
+            true => Self::with(Some(target), None, buffer, encoder),
+            false => Self::connect(target, buffer, encoder)?,
+        };
+        Ok(Self { outage, ..remote })
     }
 
     /// Sends messages over a connected, non-blocking stream.
     pub(super) fn over(fd: OwnedFd, buffer: Buffer, encoder: Box<dyn Encoder>) -> Self {
-        Self::with(
-            None,
-            Socket {
-                fd,
-                is_stream: true,
-            },
-            buffer,
-            encoder,
-        )
+        let socket = Socket {
+            fd,
+            is_stream: true,
+        };
+        Self::with(None, Some(socket), buffer, encoder)
     }
 
     fn with(
         target: Option<Target>,
-        socket: Socket,
+        socket: Option<Socket>,
         buffer: Buffer,
         encoder: Box<dyn Encoder>,
     ) -> Self {
@@ -149,14 +185,15 @@ impl Remote {
             target,
             buffer,
             encoder,
-            socket: Some(socket),
+            outage: OutagePolicy::default(),
             queue: VecDeque::new(),
             queued_bytes: 0,
             sent: 0,
-            retry_at: None,
+            retry_at: socket.is_none().then_some(Timestamp::ZERO),
             is_away: false,
             losses: Losses::default(),
-            has_worked: true,
+            has_worked: socket.is_some(),
+            socket,
         }
     }
 
@@ -182,7 +219,12 @@ impl Remote {
                 .len()
                 .max(message.len().div_ceil(MAX_OVERHEAD)),
         };
-        let fits = self.queue.is_empty() || self.queued_bytes + size <= self.limit();
+        let has_room = self.queued_bytes + size <= self.limit()
+            && self
+                .outage
+                .max_messages
+                .is_none_or(|max| self.queue.len() < max);
+        let fits = self.queue.is_empty() || has_room;
         // In blocking mode, the message is queued even if the queue is full. The caller checks
         // `is_full` between pieces of output, and one piece can contain many messages.
         if fits || self.may_block() {
@@ -252,10 +294,10 @@ impl Remote {
         }
         while let (Some(socket), Some((message, _))) = (&self.socket, self.queue.front()) {
             let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
-            match rustix::net::send(&socket.fd, &message[self.sent..], flags) {
-                Ok(count) if socket.is_stream && self.sent + count < message.len() => {
-                    self.sent += count
-                }
+            let rest = &message[self.sent..];
+            let piece = &rest[..rest.len().min(self.encoder.datagram_bytes())];
+            match rustix::net::send(&socket.fd, piece, flags) {
+                Ok(count) if count < rest.len() => self.sent += count,
                 Ok(_) | Err(rustix::io::Errno::MSGSIZE) => self.sent_first(),
                 Err(rustix::io::Errno::INTR) => {}
                 Err(rustix::io::Errno::AGAIN | rustix::io::Errno::NOBUFS) => break,
@@ -293,7 +335,7 @@ impl Remote {
         // again from its beginning.
         self.sent = 0;
         self.socket = None;
-        self.retry_at = Some(now.after(RETRY));
+        self.retry_at = Some(now.after(self.outage.retry_pause));
         match std::mem::replace(&mut self.is_away, true) {
             true => Ok(()),
             false => Err(error),
@@ -509,6 +551,33 @@ mod tests {
             .unwrap();
         let length = service.recv(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"two\n");
+    }
+
+    #[test]
+    fn a_service_that_starts_after_the_container_gets_the_queued_messages() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let outage = OutagePolicy {
+            connects_later: true,
+            retry_pause: Duration::from_secs(7),
+            max_messages: Some(2),
+        };
+        let target = Target::Unix(vec![path.clone()]);
+        let mut remote =
+            Remote::connect_with(target, Buffer::Blocking, outage, Box::new(Plain)).unwrap();
+        remote.push(&entry(b"one"), Timestamp(0)).unwrap_err();
+        remote.push(&entry(b"two"), Timestamp(0)).unwrap();
+        assert_eq!(remote.send_at(), Some(Timestamp::from_seconds(7)));
+        remote.push(&entry(b"three"), Timestamp(0)).unwrap();
+        assert_eq!(remote.losses.take_all(), 1);
+
+        let service = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        remote.send(Timestamp::from_seconds(7)).unwrap();
+        drop(remote);
+        assert_eq!(
+            io::read_to_string(service.accept().unwrap().0).unwrap(),
+            "one\ntwo\n"
+        );
     }
 
     #[test]

@@ -110,6 +110,13 @@ impl Syslog {
     }
 }
 
+pub(super) const fn severity(stream: Stream) -> u8 {
+    match stream {
+        Stream::Stdout => INFORMATION,
+        Stream::Stderr => ERROR,
+    }
+}
+
 /// Formats a time with its offset from UTC, or with `Z` if the offset is zero.
 fn zoned(time: &ZonedDateTime, format: &str) -> String {
     let distance = if time.offset().is_zero() {
@@ -126,12 +133,9 @@ impl Encoder for Syslog {
     }
 
     fn encode(&self, entry: &Entry<'_>, now: Timestamp) -> Vec<u8> {
-        let severity = if entry.stream == Stream::Stderr {
-            ERROR
-        } else {
-            INFORMATION
-        };
-        let mut message = self.head(self.facility << 3 | severity, now).into_bytes();
+        let mut message = self
+            .head(self.facility << 3 | severity(entry.stream), now)
+            .into_bytes();
         message.extend_from_slice(entry.message.bytes);
         message.push(b'\n');
         message

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::time::Timestamp;
 
 use crate::logs::remote::Buffer;
-use crate::logs::syslog;
+use crate::logs::{fluentd, gelf, syslog};
 use shoal_model::remap::IdMap;
 use shoal_model::rootfs::RootfsMount;
 
@@ -79,6 +79,18 @@ pub enum LogSink {
         /// Queue for messages that wait to be sent.
         buffer: Buffer,
         /// File in the `local` format that keeps a copy of the log for `docker logs`.
+        cache: Option<LogFile>,
+    },
+    /// A server for GELF, such as Graylog or Logstash.
+    Gelf {
+        settings: gelf::Settings,
+        buffer: Buffer,
+        cache: Option<LogFile>,
+    },
+    /// Fluentd or Fluent Bit.
+    Fluentd {
+        settings: fluentd::Settings,
+        buffer: Buffer,
         cache: Option<LogFile>,
     },
     /// The systemd journal.

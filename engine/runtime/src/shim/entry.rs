@@ -155,13 +155,26 @@ fn log_failure(sink: &LogSink, error: &io::Error) -> RuntimeFailure {
     let what = match sink {
         LogSink::Syslog { settings, .. } => match &settings.target {
             Target::Unix(_) => "Unix syslog delivery error".to_owned(),
-            Target::Udp(address) => format!("dial udp {address}"),
-            Target::Tcp(address) => format!("dial tcp {address}"),
+            target => dial(target),
         },
+        LogSink::Gelf { settings, .. } => dial(&settings.target),
+        LogSink::Fluentd { settings, .. } => dial(&settings.target),
         LogSink::Journald { .. } => "cannot reach the journal".to_owned(),
         _ => "cannot open the log".to_owned(),
     };
     RuntimeFailure::other(format!("{LOG_FAILURE}: {what}: {error}"))
+}
+
+/// Names an attempt to connect in dockerd's words.
+fn dial(target: &Target) -> String {
+    match target {
+        Target::Unix(paths) => {
+            let paths = Vec::from_iter(paths.iter().map(|path| path.to_string_lossy()));
+            format!("dial unix {}", paths.join(", "))
+        }
+        Target::Udp(address) => format!("dial udp {address}"),
+        Target::Tcp(address) => format!("dial tcp {address}"),
+    }
 }
 
 fn exec_parts(dir: &Path) -> Result<Parts, RuntimeFailure> {

@@ -104,14 +104,18 @@ fn from_bind(
     // Every kernel that Shoal supports can do this. As with dockerd, mounts that arrive later by
     // propagation keep their own flags.
     record.writable_below = options.read_only_non_recursive;
-    if !record.create_source && !Path::new(&record.source).exists() {
-        return Err(wrong(&format!(
-            "bind source path does not exist: {}",
-            record.source
-        )));
-    }
-
     Ok(record)
+}
+
+/// Fails if the source of a bind mount is missing and will not be created.
+pub(crate) fn check_source(bind: &MountRecord) -> Result<(), Failure> {
+    if bind.create_source || Path::new(&bind.source).exists() {
+        return Ok(());
+    }
+    Err(Failure::invalid(format!(
+        "invalid mount config for type \"bind\": bind source path does not exist: {}",
+        bind.source
+    )))
 }
 
 fn from_volume(
@@ -237,7 +241,8 @@ mod tests {
                 "invalid mount config for type \"npipe\": mount type unknown",
             ),
         ] {
-            assert_eq!(parse(&mount).unwrap_err().message, text);
+            let checked = parse(&mount).and_then(|record| check_source(&record));
+            assert_eq!(checked.unwrap_err().message, text);
         }
         let mut tmpfs = mount("tmpfs", "", "/x");
         tmpfs.tmpfs_options = Some(TmpfsOptions {

@@ -1,15 +1,30 @@
 //! Parses the options of log drivers. Error messages match dockerd's.
 
+mod fluentd;
+mod gelf;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use shoal_proto::boolean;
 use shoal_proto::error::Failure;
 use shoal_proto::size;
 
 use shoal_model::LogConfig;
-use shoal_runtime::logs::remote::Buffer;
+use shoal_runtime::logs::gelf::Compression;
+use shoal_runtime::logs::remote::{Buffer, OutagePolicy};
 use shoal_runtime::logs::syslog::{FACILITIES, Format};
+
+pub const DRIVERS: [&str; 7] = [
+    "fluentd",
+    "gelf",
+    "journald",
+    "json-file",
+    "local",
+    "none",
+    "syslog",
+];
 
 const SELECTION: &[&str] = &["labels", "labels-regex", "env", "env-regex", "tag"];
 const FILES: &[&str] = &["max-size", "max-file", "compress"];
@@ -26,6 +41,8 @@ const MODE: &[&str] = &["mode", "max-buffer-size"];
 const LOCAL_SIZE: u64 = 20 << 20;
 const LOCAL_FILES: u32 = 5;
 const BUFFER_BYTES: u64 = 1 << 20;
+/// With a shorter pause between its attempts to connect, a shim would keep a processor busy.
+const SHORTEST_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Log driver with its specific options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,9 +62,37 @@ pub enum Driver {
     },
     /// Sends the log to systemd's journal.
     Journald,
+    /// Sends the log to a server for GELF.
+    Gelf {
+        address: Address,
+        outage: OutagePolicy,
+        compression: Compression,
+    },
+    /// Sends the log to Fluentd or Fluent Bit.
+    Fluentd {
+        address: Address,
+        outage: OutagePolicy,
+        has_nanoseconds: bool,
+    },
 }
 
-/// Address of a syslog service.
+/// Returns whether the driver of this name sends the log to a service, and so can keep a copy.
+pub(crate) fn is_remote(kind: &str) -> bool {
+    matches!(kind, "fluentd" | "gelf" | "journald" | "syslog")
+}
+
+/// Returns a warning for each option that is accepted without an effect.
+pub(super) fn ignored(log: &LogConfig) -> Vec<String> {
+    let names = fluentd::IGNORED.iter().chain(gelf::IGNORED);
+    names
+        .filter(|name| log.config.contains_key(**name))
+        .map(|name| {
+            format!("The log option {name} has no effect: the driver never gives up on its server")
+        })
+        .collect()
+}
+
+/// Address of a log service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
     /// The usual socket of this host's syslog service.
@@ -102,7 +147,14 @@ impl LogOptions {
     pub fn read(log: &LogConfig) -> Result<Self, Failure> {
         let given = &log.config;
         let driver = driver(&log.kind, given)?;
-        let service = matches!(driver, Driver::Syslog { .. } | Driver::Journald);
+        let service = is_remote(&log.kind);
+        let is_async = matches!(&driver, Driver::Fluentd { outage, .. } if outage.connects_later);
+        let buffer = match buffer(given)? {
+            Buffer::Blocking if is_async => Buffer::Dropping {
+                max_bytes: BUFFER_BYTES,
+            },
+            buffer => buffer,
+        };
         let prefix = if service { "cache-" } else { "" };
         let cached = service && !switch(given, "cache-disabled")?.unwrap_or(false);
         let (max_size_bytes, max_file, compress) = files(&driver, given, prefix)?;
@@ -119,7 +171,7 @@ impl LogOptions {
             max_file,
             compress,
             cached,
-            buffer: buffer(given)?,
+            buffer,
             labels: names("labels"),
             labels_regex: given.get("labels-regex").cloned(),
             env: names("env"),
@@ -140,6 +192,14 @@ fn driver(kind: &str, given: &Given) -> Result<Driver, Failure> {
         "" | "json-file" => (unknown(&[SELECTION, FILES, CACHE, MODE]), Driver::JsonFile),
         "local" => (unknown(&[FILES, CACHE, MODE]), Driver::Local),
         "journald" => (unknown(&[SELECTION, CACHE, MODE]), Driver::Journald),
+        "gelf" => (
+            unknown(&[SELECTION, CACHE, MODE, gelf::OPTIONS, gelf::IGNORED]),
+            gelf::driver(given)?,
+        ),
+        "fluentd" => (
+            unknown(&[SELECTION, CACHE, MODE, fluentd::OPTIONS, fluentd::IGNORED]),
+            fluentd::driver(given)?,
+        ),
         "syslog" => {
             if let Some(name) = given.keys().find(|name| name.starts_with("syslog-tls-")) {
                 return invalid(format!(
@@ -152,7 +212,7 @@ fn driver(kind: &str, given: &Given) -> Result<Driver, Failure> {
         other => {
             return invalid(format!(
                 "error looking up logging plugin {other}: plugin \"{other}\" not found: the drivers \
-                 are json-file, local, journald, syslog and none"
+                 are json-file, local, journald, syslog, gelf, fluentd and none"
             ));
         }
     };
@@ -233,6 +293,53 @@ fn host_and_port(rest: &str) -> String {
     format!("{host}{address}")
 }
 
+/// Returns `host:port` for an address without its scheme, or `None` if the address is invalid.
+fn endpoint(rest: &str, default_port: Option<u16>) -> Option<String> {
+    let address = host_and_port(rest);
+    let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (address.as_str(), default_port?),
+    };
+    let is_ipv6 = host.starts_with('[') && host.ends_with(']');
+    let is_name = !host.is_empty() && !host.contains([':', ' ', '[', ']']);
+    (port != 0 && (is_ipv6 || is_name)).then(|| format!("{host}:{port}"))
+}
+
+/// Parses an option. Returns `None` if it is missing or empty. `expected` describes the valid values.
+fn value<T>(
+    given: &Given,
+    name: &str,
+    expected: &str,
+    parse: fn(&str) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let Some(text) = given.get(name).filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    match parse(text) {
+        None => invalid(format!(
+            "invalid value for log opt '{name}': \"{text}\": use {expected}"
+        )),
+        parsed => Ok(parsed),
+    }
+}
+
+fn number(given: &Given, name: &str) -> Result<Option<u32>, Failure> {
+    value(given, name, "a whole number from 0", |text| {
+        text.parse().ok()
+    })
+}
+
+/// Returns the policy with this pause between attempts to connect, or with the default one.
+fn retrying(pause: Option<Duration>) -> OutagePolicy {
+    let default = OutagePolicy::default();
+    OutagePolicy {
+        retry_pause: pause
+            .unwrap_or(default.retry_pause)
+            .max(SHORTEST_RETRY_PAUSE),
+        ..default
+    }
+}
+
 /// Returns the size limit, the maximum number and the compression setting of log files. `prefix` is
 /// the common prefix of the option names.
 fn files(
@@ -279,13 +386,7 @@ fn files(
 
 /// Parses a boolean option. Accepts the same values as Go's `ParseBool`.
 fn switch(given: &Given, name: &str) -> Result<Option<bool>, Failure> {
-    match given.get(name).map(String::as_str) {
-        None | Some("") => Ok(None),
-        Some(text) if let Some(on) = boolean::parse(text) => Ok(Some(on)),
-        Some(text) => invalid(format!(
-            "invalid value for log opt '{name}': \"{text}\": use true or false"
-        )),
-    }
+    value(given, name, "true or false", |text| boolean::parse(text))
 }
 
 /// Parses the options for the buffer between the container and the log driver.
@@ -313,7 +414,7 @@ fn buffer(given: &Given) -> Result<Buffer, Failure> {
 mod tests {
     use super::*;
 
-    fn read(kind: &str, options: &[(&str, &str)]) -> Result<LogOptions, Failure> {
+    pub(super) fn read(kind: &str, options: &[(&str, &str)]) -> Result<LogOptions, Failure> {
         let config = options
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
@@ -413,7 +514,7 @@ mod tests {
                 "nope",
                 &[],
                 "error looking up logging plugin nope: plugin \"nope\" not found: the drivers are \
-                 json-file, local, journald, syslog and none",
+                 json-file, local, journald, syslog, gelf, fluentd and none",
             ),
             (
                 "json-file",

@@ -138,7 +138,10 @@ fn a_service_that_was_created_while_the_setting_fell_gets_no_node() {
 
 #[test]
 fn older_managers_and_workers_get_no_new_option() {
-    for spec in [labelled(SHM_SIZE, "1g"), with_tmpfs("exec")] {
+    let with_fluentd = with_task(replicated("web", 1), |task| {
+        task.log_driver.get_or_insert_default().name = "fluentd".into()
+    });
+    for spec in [labelled(SHM_SIZE, "1g"), with_tmpfs("exec"), with_fluentd] {
         let mut world = World::with_level(1, 2);
         assert!(refusal(&mut world, spec.clone()).contains("upgraded"));
         assert!(allow(&mut world, "all").is_err());

@@ -37,7 +37,7 @@ pub(super) struct Needs {
     pub(super) image: String,
     /// A feature without which a node would refuse the task.
     pub(super) feature: Option<Feature>,
-    /// Whether the task has options that a node without `Feature::HostOptions` would ignore.
+    /// Whether the task has options that a node without `Feature::HostOptions` would ignore or refuse.
     pub(super) has_host_options: bool,
     pub(super) volume_plugins: Vec<String>,
 }
@@ -47,6 +47,11 @@ impl Needs {
         let reserved = &task.spec.resources.reservations;
         let placement = &task.spec.placement;
         let container = &task.spec.container;
+        let log_driver = task
+            .spec
+            .log_driver
+            .as_ref()
+            .or(task.default_log_driver.as_deref());
         Self {
             nano_cpus: reserved.nano_cpus,
             memory_bytes: reserved.memory_bytes,
@@ -57,7 +62,9 @@ impl Needs {
             max_replicas: placement.max_replicas,
             image: with_short_digest(&task.spec.container.image).to_owned(),
             feature: None,
-            has_host_options: container.host.is_some() || container.newer_mount_option().is_some(),
+            has_host_options: container.host.is_some()
+                || container.newer_mount_option().is_some()
+                || log_driver.is_some_and(|driver| driver.is_newer()),
             volume_plugins: container.volume_plugins().map(str::to_owned).collect(),
         }
     }

@@ -50,7 +50,8 @@ pub(super) fn task_spec(
     {
         // Whether the other options fit together depends on the defaults of each node.
         let mut config = driver.options.clone();
-        config.retain(|name, _| name.starts_with("syslog-"));
+        let prefixes = ["fluentd-", "gelf-", "syslog-"];
+        config.retain(|name, _| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         LogOptions::read(&LogConfig {
             kind: driver.name.clone(),
             config,
