@@ -150,6 +150,10 @@ pub struct Step {
     pub phase: StepPhase,
     /// `None` while the service does not exist.
     pub service: Option<ServiceId>,
+    /// The `spec_version` that the step gave the service; 0 while the step waits.
+    pub spec_version: u64,
+    /// Version of the store when the step began; 0 while the step waits.
+    pub since_version: u64,
     /// Whether the service still has to restart because of a dependency, even if its spec is unchanged.
     pub is_forced: bool,
     /// Cause of a failure, as text for users.

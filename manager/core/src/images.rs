@@ -47,6 +47,17 @@ pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {
                 .push(spec);
         }
     }
+
+    // A stack also needs the images of services that wait for their turn, or that only its rollback has.
+    for stack in store.stacks() {
+        let revisions = std::iter::once(&stack.revision).chain(stack.last_good());
+        for spec in revisions.flat_map(|revision| revision.spec.service_specs()) {
+            images
+                .entry(spec.task.container.image.as_str())
+                .or_default()
+                .push(spec);
+        }
+    }
     images
 }
 

@@ -44,6 +44,7 @@ mod rollout;
 mod scenario;
 mod scheduler;
 mod slot;
+pub mod stack;
 pub mod store;
 pub mod tags;
 #[cfg(test)]

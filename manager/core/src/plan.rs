@@ -5,7 +5,7 @@ mod batch;
 
 use std::collections::BTreeMap;
 
-use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::id::{NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::time::Timestamp;
 
@@ -40,6 +40,8 @@ pub enum Due {
     Node(NodeId),
     /// The tasks that wait for a node.
     Placement,
+    /// A stack whose deployment monitors a task, or waits for one until a deadline.
+    Stack(StackId),
 }
 
 /// An action that is not possible yet, with the reason.

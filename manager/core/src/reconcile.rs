@@ -6,7 +6,8 @@
 //! new service its tasks, their addresses and their nodes. The first planner marks the tasks of
 //! lost nodes as orphaned, so that the later planners can replace them. After a plan was applied,
 //! another pass over all objects finds nothing to do unless time has passed; a property test checks
-//! this.
+//! this. Stacks are the exception: their planner comes last, and acts like a user whose requests the next pass
+//! carries out.
 //!
 //! With one loop for each planner, a new service would take three raft entries instead of one.
 //! Removals are planned before placements, so that new tasks can use the freed resources.
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId};
+use shoal_proto::id::{IdSource, NetworkId, NodeId, ServiceId, StackId};
 use shoal_proto::object::{Slot, Task};
 use shoal_proto::time::Timestamp;
 
@@ -28,7 +29,7 @@ use crate::plan::{Due, Plan, SlotKey};
 use crate::rollout::rebalance;
 use crate::slot::Freshness;
 use crate::store::Store;
-use crate::{allocator, drain, enforcer, job, orchestrator, reaper, scheduler};
+use crate::{allocator, drain, enforcer, job, orchestrator, reaper, scheduler, stack};
 
 /// The objects that a pass of the planners has to check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -40,6 +41,7 @@ pub struct Dirty {
     pub slots: BTreeSet<SlotKey>,
     pub nodes: BTreeSet<NodeId>,
     pub networks: BTreeSet<NetworkId>,
+    pub stacks: BTreeSet<StackId>,
     /// Services with new tasks that need an address or a node.
     pub groups: BTreeSet<ServiceId>,
     /// Whether addresses, ports or node resources were released, so that waiting tasks may fit now.
@@ -95,6 +97,9 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     let removed = networks_to_delete(store, &dirty);
     enforcer::orphan_on_networks(&mut draft, &removed);
     reaper::delete_networks(&mut draft, &removed);
+    for id in &dirty.stacks {
+        stack::reconcile(&mut draft, *id);
+    }
     draft.finish()
 }
 

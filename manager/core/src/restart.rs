@@ -26,7 +26,7 @@ use crate::store::Store;
 /// A task that fails within this time after its start counts as crashed.
 const CRASH_WINDOW: Duration = Duration::from_secs(10);
 /// Longest restart delay, unless the restart policy itself demands a longer one.
-const LONGEST_DELAY: Duration = Duration::from_secs(60);
+pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// Initial delay for a crashing task whose policy has no delay; it doubles with every crash.
 const SHORTEST_CRASH_DELAY: Duration = Duration::from_millis(250);
 /// Time that a replacement waits for its predecessor to stop, in addition to the stop grace period.

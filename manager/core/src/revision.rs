@@ -5,14 +5,17 @@ mod history;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
+use shoal_proto::id::ServiceId;
 use shoal_proto::object::{Service, UpdateState, UpdateStatus};
 use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
-use shoal_proto::spec::ServiceSpec;
+use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use crate::direction::{canaries, hold};
+use crate::slot::Origin;
 use crate::store::Store;
 use crate::{job, validate};
+pub(crate) use history::is_same;
 pub use history::{current, scaled_like};
 
 /// The occasion of a rollback, which also names its target.
@@ -36,6 +39,48 @@ fn next_spec_version(service: &Service) -> u64 {
     service.spec_version.max(service.previous_spec_version) + 1
 }
 
+/// Returns a new service with its first spec, which the caller has validated.
+pub(crate) fn first(store: &Store, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Service {
+    // The first placement uses all present nodes, so none of them starts a rebalancing.
+    let rebalance = spec.rebalances.then(|| Rebalance {
+        covers_version: store.version(),
+        ..Rebalance::default()
+    });
+    let mut service = Service {
+        id,
+        rebalance,
+        spec,
+        spec_version: 1,
+        image_since: now,
+        ..Service::default()
+    };
+    job::accept_spec(None, &mut service, now);
+    service
+}
+
+/// Fails if new replicas would have to run a spec that waits for its promotion.
+pub(crate) fn check_growth(
+    store: &Store,
+    service: &Arc<Service>,
+    spec: &ServiceSpec,
+) -> Result<(), Failure> {
+    if let ServiceMode::Replicated { replicas: old } = service.spec.mode
+        && let ServiceMode::Replicated { replicas: new } = spec.mode
+        && let Some(allowed) = canaries(service).and(spec.canaries)
+        && new > old.max(allowed)
+        && matches!(
+            Origin::of_empty_slots(store, service),
+            Origin::EmptySlot { spec_of: None }
+        )
+    {
+        return Err(Failure::conflict(format!(
+            "service {} cannot start further tasks of its old version: promote its update or roll it back first",
+            spec.name
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the service with a new spec, which the caller has validated.
 pub(crate) fn update(
     store: &Store,
@@ -44,7 +89,7 @@ pub(crate) fn update(
     now: Timestamp,
 ) -> Service {
     let mut updated = Service::clone(service);
-    let is_repeated = history::is_same(&service.spec, &spec);
+    let is_repeated = is_same(&service.spec, &spec);
     let keeps_tasks = !changes_tasks(&service.spec, &spec);
     if !keeps_tasks {
         updated.spec_version = next_spec_version(service);

@@ -29,7 +29,7 @@ use crate::direction::{hold, is_going_back};
 pub(crate) use failure::{deadline, evidence};
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
-pub(crate) use reason::reason;
+pub(crate) use reason::{error, reason};
 pub(crate) use replace::{is_image_proven, keeps_old_task, replace};
 pub(crate) use status::{conclude, has_new_failures, judge};
 

@@ -7,17 +7,14 @@ use shoal_proto::extension::{Extended, VOLUME_AFFINITY, host};
 use shoal_proto::id::{IdSource, ServiceId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
-use shoal_proto::rollout::Rebalance;
-use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec, UpdateOrder};
+use shoal_proto::spec::{RegistryAuth, ServiceSpec, UpdateOrder};
 use shoal_proto::time::Timestamp;
 
 use super::{Planned, Reply, check_version, name_conflict, one};
 use crate::allocator::uses_ingress;
 use crate::change::Change;
 use crate::constraint::{platform_fits, platform_names};
-use crate::direction::canaries;
 use crate::revision::{self, Rollback};
-use crate::slot::Origin;
 use crate::store::{Store, host_ports};
 use crate::{job, validate};
 
@@ -135,45 +132,13 @@ pub(super) fn create(
     let (spec, mut warnings) = storable(store, spec);
     warnings.extend(volume_advice(store, &spec));
     let id = ServiceId::generate(ids);
-    // The first placement uses all present nodes, so none of them starts a rebalancing.
-    let rebalance = spec.rebalances.then(|| Rebalance {
-        covers_version: store.version(),
-        ..Rebalance::default()
-    });
-    let mut service = Service {
-        id,
-        rebalance,
-        spec,
-        spec_version: 1,
-        image_since: now,
-        ..Service::default()
-    };
-    job::accept_spec(None, &mut service, now);
+    let service = revision::first(store, id, spec, now);
     Ok(one(Change::create(service), Reply::Service(id, warnings)))
 }
 
 pub(super) fn find(store: &Store, id: ServiceId) -> Result<&Arc<Service>, Failure> {
     let found = store.service(id).filter(|service| !service.pending_delete);
     found.ok_or_else(|| Failure::not_found(format!("service {id} not found")))
-}
-
-/// Fails if new replicas would have to run a spec that waits for its promotion.
-fn check_growth(store: &Store, service: &Arc<Service>, spec: &ServiceSpec) -> Result<(), Failure> {
-    if let ServiceMode::Replicated { replicas: old } = service.spec.mode
-        && let ServiceMode::Replicated { replicas: new } = spec.mode
-        && let Some(allowed) = canaries(service).and(spec.canaries)
-        && new > old.max(allowed)
-        && matches!(
-            Origin::of_empty_slots(store, service),
-            Origin::EmptySlot { spec_of: None }
-        )
-    {
-        return Err(Failure::conflict(format!(
-            "service {} cannot start further tasks of its old version: promote its update or roll it back first",
-            spec.name
-        )));
-    }
-    Ok(())
 }
 
 pub(super) fn update(
@@ -187,7 +152,7 @@ pub(super) fn update(
     check_version(store, service, version)?;
     validate::service_update(service, spec, store)?;
     let (spec, warnings) = storable(store, spec);
-    check_growth(store, service, &spec)?;
+    revision::check_growth(store, service, &spec)?;
     let updated = revision::update(store, service, spec, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }

@@ -1,21 +1,27 @@
 //! Derives from the changes of the store which objects the planners have to check.
 
+use std::collections::BTreeSet;
+
+use shoal_proto::id::StackId;
 use shoal_proto::object::{Network, Node, Service, Task};
 use shoal_proto::spec::Availability;
 use shoal_proto::task_state::TaskState;
 
 use super::Dirty;
-use crate::change::Object;
+use crate::change::{Object, ObjectKey};
 use crate::plan::{Due, SlotKey};
 use crate::restart::is_gone;
 use crate::slot::is_runnable;
-use crate::store::{Event, Store};
+use crate::store::{Event, Store, stack_name};
 use crate::{allocator, drain, update};
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
     pub fn of(store: &Store, events: &[Event]) -> Self {
-        let mut dirty = Self::default();
+        let mut dirty = Self {
+            stacks: stacks_of(store, events),
+            ..Self::default()
+        };
         for event in events {
             match (&event.before, &event.after) {
                 // Planners use only the settings of the cluster, not its tokens or removed nodes.
@@ -54,7 +60,7 @@ impl Dirty {
 
                 // The released address may be given to a waiting task.
                 (Some(Object::Attachment(_)), None) => dirty.capacity = true,
-                (_, Some(Object::Tag(_) | Object::KeptImage(_))) => {}
+                (_, Some(Object::Tag(_) | Object::KeptImage(_) | Object::Stack(_))) => {}
                 (_, None | Some(Object::Secret(_) | Object::Config(_) | Object::Attachment(_))) => {
                 }
             }
@@ -76,6 +82,9 @@ impl Dirty {
                 self.nodes.insert(id);
             }
             Due::Placement => self.capacity = true,
+            Due::Stack(id) => {
+                self.stacks.insert(id);
+            }
         }
     }
 
@@ -86,6 +95,7 @@ impl Dirty {
             Due::Slot(key) => self.slots.contains(&key) || self.services.contains(&key.service),
             Due::Node(id) => self.nodes.contains(&id),
             Due::Placement => self.capacity,
+            Due::Stack(id) => self.stacks.contains(&id),
         }
     }
 
@@ -105,6 +115,7 @@ impl Dirty {
                 .filter_map(|task| task.node_id),
         );
         self.networks = store.networks().map(|network| network.id).collect();
+        self.stacks = store.stacks().map(|stack| stack.id()).collect();
         self.slots.clear();
         self.capacity = true;
     }
@@ -235,6 +246,37 @@ impl Dirty {
             );
         }
     }
+}
+
+/// Returns the stacks that have changed, or whose members or tasks have.
+fn stacks_of(store: &Store, events: &[Event]) -> BTreeSet<StackId> {
+    let mut stacks = BTreeSet::new();
+    if store.stacks().next().is_none() {
+        return stacks;
+    }
+
+    let mut services = BTreeSet::new();
+    for object in events
+        .iter()
+        .flat_map(|event| event.before.iter().chain(&event.after))
+    {
+        match object {
+            Object::Task(task) => {
+                services.insert(task.service_id);
+            }
+            Object::Stack(stack) => {
+                stacks.insert(stack.id());
+            }
+            member => stacks.extend(stack_name(member).map(StackId::of)),
+        }
+    }
+    for service in services
+        .into_iter()
+        .filter_map(|id| store.get(ObjectKey::Service(id)))
+    {
+        stacks.extend(stack_name(&service).map(StackId::of));
+    }
+    stacks
 }
 
 /// Returns whether the difference between the two states of a node affects any planner.

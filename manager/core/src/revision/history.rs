@@ -22,7 +22,7 @@ const FORMER_SPECS: usize = 9;
 const LARGEST_HISTORY_BYTES: usize = 512 << 10;
 
 /// Returns whether two specs are equal, apart from the notes of the API.
-pub(super) fn is_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+pub(crate) fn is_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let noted = ServiceSpec {
         digest_source: new.digest_source,
         lone_amount: new.lone_amount,

@@ -26,7 +26,7 @@ impl Slots {
         slots
     }
 
-    fn read(store: &Store, service: ServiceId) -> Self {
+    pub(crate) fn read(store: &Store, service: ServiceId) -> Self {
         let mut tasks: Vec<Arc<Task>> = store.tasks_of_service(service).cloned().collect();
         if tasks
             .first()

@@ -17,7 +17,8 @@ pub(crate) fn reason(store: &Store, task: &Task) -> String {
     )
 }
 
-fn error(task: &Task) -> String {
+/// Returns the error of a task that has failed or is overdue.
+pub(crate) fn error(task: &Task) -> String {
     let status = &task.status;
     match status.state {
         _ if !status.error.is_empty() => status.error.clone(),
