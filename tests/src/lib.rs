@@ -6,6 +6,7 @@ pub mod command;
 pub mod follower;
 pub mod image;
 pub mod lab;
+pub mod mounts;
 pub mod registry;
 pub mod servers;
 pub mod wait;

@@ -1,7 +1,6 @@
 //! The engine's answers to `docker info` and `docker version`.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Inner;

@@ -132,6 +132,7 @@ const TESTS: &[(&str, Test)] = tests![
     logging::packed_files_are_read,
     logging::a_tail_ends_where_the_log_ended,
     logging::services_get_what_logs_shows,
+    logging::gelf_and_fluentd_get_the_containers_fields,
     logging::the_journal_gets_messages_and_fields,
     logging::a_service_that_is_not_there_fails_the_start,
     sessions::execs_read_the_specification_once,

@@ -1,6 +1,8 @@
 //! Tests of the log drivers, and of reading the log with each of them.
 
 use std::collections::BTreeMap;
+use std::io::Read;
+use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 
 use futures::StreamExt;
@@ -292,6 +294,54 @@ pub(crate) async fn a_service_that_is_not_there_fails_the_start(host: Host) -> H
         assert!(!failure.message.contains("OCI runtime"), "{failure}");
         assert!(failure.message.contains(&expected), "{kind}: {failure}");
         assert_eq!(host.status(&id).await, "created");
+    }
+    host
+}
+
+pub(crate) async fn gelf_and_fluentd_get_the_containers_fields(host: Host) -> Host {
+    let containers = host.engine.containers();
+    for (kind, expected) in [
+        (
+            "gelf",
+            [
+                &br#""short_message":"hello""#[..],
+                br#""_container_name":"gelf""#,
+                br#""_tag":"app.gelf""#,
+            ],
+        ),
+        (
+            "fluentd",
+            [
+                &b"\xa3log\xa5hello"[..],
+                b"container_name\xa8/fluentd",
+                b"\x93\xabapp.fluentd",
+            ],
+        ),
+    ] {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let option = format!("{kind}-address");
+        let address = format!("tcp://{}", server.local_addr().unwrap());
+        let options = [
+            (option.as_str(), address.as_str()),
+            ("tag", "app.{{.Name}}"),
+        ];
+        let id = host
+            .create(kind, &["echo", "hello"], with(kind, &options))
+            .await;
+        let ended = containers.begin_wait(&id, WaitCondition::NextExit).unwrap();
+        containers.start(&id).await.unwrap();
+        ended.await;
+
+        let mut heard = Vec::new();
+        server.accept().unwrap().0.read_to_end(&mut heard).unwrap();
+        for part in expected {
+            assert!(
+                heard.windows(part.len()).any(|window| window == part),
+                "{}",
+                heard.escape_ascii()
+            );
+        }
+        assert_eq!(host.output(&id).await, "hello\n");
     }
     host
 }

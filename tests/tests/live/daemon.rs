@@ -4,6 +4,7 @@
 mod checkpoint;
 mod client;
 mod devices;
+mod docker_paths;
 mod firewall;
 mod folders;
 mod habits;

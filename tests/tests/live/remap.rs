@@ -1,59 +1,31 @@
 //! Tests a cluster whose nodes run containers in user namespaces (`--userns-remap`).
 
 use std::os::unix::fs::MetadataExt;
-use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use shoal_tests::command::{command, run_with_input};
+use shoal_tests::command::run_with_input;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
+use shoal_tests::mounts::with_own_mounts;
 use shoal_tests::wait::until;
 
 use super::service::{PAGE, converged, fetch, node_address};
 
-/// Environment variable that is set when the test runs with its own `/etc/subuid` and
-/// `/etc/subgid`.
-const INSIDE: &str = "SHOAL_TEST_REMAPPED";
 /// User whose subordinate ids the containers use, and the first of these ids.
 const USER: &str = "nobody";
 const FIRST: u32 = 300_000;
 const HOSTS: [&str; 2] = ["m1", "w1"];
 
-/// Runs the test again in a mount namespace with its own `/etc/subuid` and `/etc/subgid`, so that
-/// the files of the machine do not change.
-fn again_with_ranges(test: &str) -> anyhow::Result<()> {
-    // With the propagation `slave`, later mounts of the machine become visible in the new
-    // namespace, but mounts in the namespace do not affect the machine.
-    let script = "file=$(mktemp) && echo $0 >$file && mount --bind $file /etc/subuid && mount \
-        --bind $file /etc/subgid && rm $file && exec \"$@\"";
-    let again = command(
-        "unshare",
-        &["--mount", "--propagation", "slave", "sh", "-c", script],
-    )
-    .arg(format!("{USER}:{FIRST}:65536"))
-    .arg(std::env::current_exe()?)
-    .args(["--exact", test, "--nocapture"])
-    .env(INSIDE, "1")
-    .stderr(Stdio::inherit())
-    .output()?;
-    let told = String::from_utf8_lossy(&again.stdout);
-    ensure!(
-        again.status.success(),
-        "{test} failed in the new mount namespace: {told}"
-    );
-    // The test program also succeeds if no test has the given name.
-    ensure!(
-        told.contains("1 passed"),
-        "{test} did not run in the new mount namespace: {told}"
-    );
-    Ok(())
-}
-
 #[test]
 fn tasks_run_in_user_namespaces() -> anyhow::Result<()> {
-    if std::env::var_os(INSIDE).is_none() {
-        return again_with_ranges("remap::tasks_run_in_user_namespaces");
-    }
+    let own_ranges = format!(
+        "file=$(mktemp); echo {USER}:{FIRST}:65536 >$file
+        mount --bind $file /etc/subuid; mount --bind $file /etc/subgid; rm $file"
+    );
+    with_own_mounts(&own_ranges, run_remapped_tasks)
+}
+
+fn run_remapped_tasks() -> anyhow::Result<()> {
     let remapped = format!("--userns-remap={USER}:nogroup");
     let lab = Lab::up_with("remap", 1, 1, &["--daemon-argument", &remapped])?;
     lab.load_image(&HOSTS)?;

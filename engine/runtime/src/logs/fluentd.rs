@@ -41,7 +41,7 @@ impl Settings {
         }
 
         let partial = partial_fields(entry);
-        let mut record = BTreeMap::new();
+        let mut record: BTreeMap<&str, &[u8]> = BTreeMap::new();
         record.extend(
             self.fields
                 .iter()

@@ -386,7 +386,7 @@ fn files(
 
 /// Parses a boolean option. Accepts the same values as Go's `ParseBool`.
 fn switch(given: &Given, name: &str) -> Result<Option<bool>, Failure> {
-    value(given, name, "true or false", |text| boolean::parse(text))
+    value(given, name, "true or false", boolean::parse)
 }
 
 /// Parses the options for the buffer between the container and the log driver.
