@@ -136,7 +136,7 @@ impl ManagerHandle {
         service: Option<&Service>,
     ) -> Result<Option<Resolution>, Failure> {
         let store = self.local();
-        let is_alone = store.nodes().len() == 1;
+        let is_alone = store.nodes().len() == 1 && !question.needs_digest;
         if !is_alone && !exchanges_images(&store) {
             return Ok(None);
         }

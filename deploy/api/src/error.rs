@@ -53,6 +53,14 @@ impl ApiError {
         }
     }
 
+    /// Names the part of the request to which the error belongs.
+    pub(crate) fn about(self, subject: &str) -> Self {
+        Self {
+            status: self.status,
+            message: format!("{subject}: {}", self.message),
+        }
+    }
+
     pub fn status(&self) -> StatusCode {
         self.status
     }

@@ -65,7 +65,16 @@ impl Request {
 
     /// Reads a JSON body and treats members that are `null` as absent.
     pub(crate) async fn json_without_nulls<T: DeserializeOwned>(&mut self) -> Result<T, ApiError> {
-        let mut value: Tree = self.json().await?;
+        self.json_without_nulls_up_to(JSON_LIMIT_BYTES).await
+    }
+
+    /// Like [`Self::json_without_nulls`], for a route with its own limit.
+    pub(crate) async fn json_without_nulls_up_to<T: DeserializeOwned>(
+        &mut self,
+        limit_bytes: usize,
+    ) -> Result<T, ApiError> {
+        self.check_content_type()?;
+        let mut value: Tree = decode_json(&self.body.read(limit_bytes).await?)?;
         value.strip_nulls();
         decode_value(value)
     }

@@ -4,7 +4,9 @@ use shoal_proto::object::{Config, Secret};
 
 use crate::context::Context;
 use crate::router::{Router, route};
-use crate::swarm::{admission, cluster, jobs, logs, nodes, payloads, rollouts, services, tasks};
+use crate::swarm::{
+    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks,
+};
 
 type Route = crate::router::Route<Context>;
 
@@ -36,9 +38,22 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(network_and_volume_routes());
     routes.extend(cluster_routes());
     routes.extend(object_routes());
+    routes.extend(stack_routes());
     routes.extend(build_routes());
     routes.extend(refused::routes());
     Router::new(routes)
+}
+
+fn stack_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/stacks" => stacks::list),
+        route!(GET "/shoal/v1/stacks/{id}" => stacks::inspect),
+        route!(DELETE "/shoal/v1/stacks/{id}" => stacks::remove),
+        route!(POST "/shoal/v1/stacks/{id}/plan" => stacks::plan),
+        route!(POST "/shoal/v1/stacks/{id}/deploy" => stacks::deploy),
+        route!(POST "/shoal/v1/stacks/{id}/rollback" => stacks::roll_back),
+        route!(GET "/shoal/v1/stacks/{id}/history" => stacks::history),
+    ]
 }
 
 fn system_routes() -> Vec<Route> {

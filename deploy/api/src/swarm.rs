@@ -15,6 +15,7 @@ pub(crate) mod nodes;
 pub(crate) mod payloads;
 pub(crate) mod rollouts;
 pub(crate) mod services;
+pub(crate) mod stacks;
 pub(crate) mod tasks;
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! first answer considers the service that got the tag last. An update decides again for its own service.
 
 mod answers;
+mod lookup;
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use shoal_proto::object::Service;
 use shoal_proto::spec::{Platform, ServiceSpec};
 
 pub(crate) use answers::{Answer, Answers};
+pub(crate) use lookup::{Found, ask, look_up};
 
 pub(crate) fn tag_name(reference: &Reference) -> TagName {
     TagName {
@@ -122,7 +124,7 @@ async fn resolve_again(
 }
 
 /// Replaces the digest and the platforms of a spec, as the command lines would have written them.
-fn pin(spec: &mut ServiceSpec, found: &ImageDescriptor) {
+pub(crate) fn pin(spec: &mut ServiceSpec, found: &ImageDescriptor) {
     if spec.task.container.image.split('@').nth(1) == Some(&found.digest) {
         return;
     }

@@ -19,6 +19,7 @@ mod report;
 mod resource;
 mod root;
 mod service;
+pub mod stack;
 mod steering;
 mod token;
 mod version;
@@ -71,6 +72,10 @@ pub enum Reply {
     Config(ConfigId),
     Node(NodeId),
     Cluster(ClusterId),
+    Stack {
+        revision: u64,
+        warnings: Vec<String>,
+    },
 }
 
 impl Reply {
@@ -116,6 +121,10 @@ impl Reply {
                 .cloned()
                 .map(ControlResponse::Cluster)
                 .ok_or_else(|| gone("cluster")),
+            Self::Stack { revision, warnings } => Ok(ControlResponse::Stack {
+                revision: *revision,
+                warnings: warnings.clone(),
+            }),
         }
     }
 }
@@ -146,6 +155,11 @@ pub fn plan_request(
             steering::steer(store, *id, *steering, context.now)
         }
         ControlRequest::RemoveService(id) => service::remove(store, *id),
+        ControlRequest::DeployStack(request) => stack::deploy(store, request, ids, context.now),
+        ControlRequest::RollbackStack { name, to } => {
+            stack::roll_back(store, name, *to, ids, context.now)
+        }
+        ControlRequest::RemoveStack(name) => stack::remove(store, name, context.now),
         ControlRequest::CreateNetwork(spec) => resource::create_network(store, spec, ids),
         ControlRequest::RemoveNetwork(id) => resource::remove_network(store, *id),
         ControlRequest::CreateSecret(spec) => resource::create_secret(store, spec, ids),

@@ -51,6 +51,8 @@ pub struct Question {
     pub refusal: Option<Failure>,
     /// Whether neither the client nor a service has a login for the registry.
     pub is_anonymous: bool,
+    /// Whether the tag gets a digest even in a cluster of one node, so that two builds of it can be told apart.
+    pub needs_digest: bool,
 }
 
 impl Question {
@@ -59,6 +61,7 @@ impl Question {
             tag,
             refusal: None,
             is_anonymous: true,
+            needs_digest: false,
         }
     }
 }

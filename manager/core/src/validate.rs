@@ -24,6 +24,8 @@ pub const LARGEST_SPEC: usize = 3 << 19;
 pub const SECRET_LIMIT: usize = 500 << 10;
 /// Largest config in bytes.
 pub const CONFIG_LIMIT: usize = 1_000 << 10;
+/// Longest name of a secret or config.
+pub(crate) const LONGEST_PAYLOAD_NAME: usize = 64;
 
 /// Fails unless `name` matches swarmkit's pattern `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and has at
 /// most 63 characters.
@@ -57,7 +59,11 @@ fn payload_name(name: &str) -> Result<(), Failure> {
     let inner = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    if name.len() > 64 || !inner || !edge(name.bytes().next()) || !edge(name.bytes().next_back()) {
+    if name.len() > LONGEST_PAYLOAD_NAME
+        || !inner
+        || !edge(name.bytes().next())
+        || !edge(name.bytes().next_back())
+    {
         return Err(Failure::invalid(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end \
              character must be [a-zA-Z0-9]",

@@ -288,7 +288,7 @@ pub(crate) async fn create(
 
 /// Waits while a removed network is in the way of the new one, as after `stack rm`. No list shows it
 /// while its tasks stop, so the client cannot wait for it.
-async fn await_removal(cluster: &Cluster, spec: &NetworkSpec) {
+pub(super) async fn await_removal(cluster: &Cluster, spec: &NetworkSpec) {
     // Afterwards, the manager refuses the network with the reason.
     let longest = Duration::from_secs(60);
     cluster

@@ -8,7 +8,7 @@ use shoal_engine::model::Filters;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::object::{Config, Secret};
-use shoal_proto::spec::{ConfigSpec, Labels, SecretSpec};
+use shoal_proto::spec::{ConfigSpec, Labels};
 
 use super::access::{Cluster, unexpected};
 use super::{convert, find, gate, model};
@@ -61,12 +61,7 @@ impl Payload for Secret {
     }
 
     fn create(spec: ConfigSpec) -> ControlRequest {
-        ControlRequest::CreateSecret(SecretSpec {
-            name: spec.name,
-            labels: spec.labels,
-            data: spec.data,
-            is_template: spec.is_template,
-        })
+        ControlRequest::CreateSecret(convert::secret_spec(spec))
     }
 
     fn created(response: &ControlResponse) -> Option<String> {

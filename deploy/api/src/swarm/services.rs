@@ -19,6 +19,7 @@ use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
+use super::convert::Resolve;
 use super::{convert, find, gate, jobs, model};
 use crate::context::Context;
 use crate::error::ApiError;
@@ -46,14 +47,17 @@ fn shown(store: &Store, service: &Service) -> model::Service {
 /// Returns whether a task counts as running. A task on a node that is down or disconnected does not
 /// count, because the task has been or will be replaced.
 fn runs(store: &Store, task: &Task) -> bool {
+    task.status.state == TaskState::Running && !lacks_node(store, task)
+}
+
+/// Returns whether a task has no node, or one that is down or disconnected.
+pub(super) fn lacks_node(store: &Store, task: &Task) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
-    let gone = node
-        .is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected));
-    task.status.state == TaskState::Running && !gone
+    node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
 /// Counts the running and the desired tasks of a service.
-fn status(store: &Store, service: &Service) -> model::ServiceStatus {
+pub(super) fn status(store: &Store, service: &Service) -> model::ServiceStatus {
     let mut status = model::ServiceStatus::default();
     // An update can keep the old task of a node until the new one is prepared.
     let mut nodes = BTreeSet::new();
@@ -136,16 +140,37 @@ fn tell_failure(service: &Service, shown: &mut model::Service) {
     }
 }
 
-async fn spec(
-    context: &Context,
-    store: &Store,
-    request: &mut Request,
-) -> Result<model::ServiceSpec, ApiError> {
+async fn spec(request: &mut Request) -> Result<model::ServiceSpec, ApiError> {
     let mut spec: model::ServiceSpec = request.json_without_nulls().await?;
     gate::service_spec(&mut spec, request.version);
+    Ok(spec)
+}
+
+/// Converts a spec, and refuses the settings that an older leader would drop. `own` is `None` for a new service.
+pub(super) fn converted(
+    context: &Context,
+    store: &Store,
+    resolve: &dyn Resolve,
+    mut spec: model::ServiceSpec,
+    own: Option<&Service>,
+) -> Result<ServiceSpec, ApiError> {
+    name_local_networks(context, resolve, &mut spec)?;
+    let spec = convert::service_spec(spec, resolve)?;
+    job::check_level(&spec, store)?;
+    check_service_level(&spec, own, store)?;
+    check_rollout_level(&spec, own, store)?;
+    Ok(spec)
+}
+
+/// Replaces this node's IDs of the networks `host` and `bridge` by their names, and refuses other local networks.
+fn name_local_networks(
+    context: &Context,
+    resolve: &dyn Resolve,
+    spec: &mut model::ServiceSpec,
+) -> Result<(), ApiError> {
     let networks = spec.networks.iter_mut();
     for network in networks.chain(&mut spec.task_template.networks) {
-        if find::network(store, &network.target).is_ok() {
+        if resolve.network(&network.target).is_ok() {
             continue;
         }
         let local = context.engine.networks().inspect(&network.target);
@@ -167,7 +192,7 @@ async fn spec(
         }
         network.target = local.name;
     }
-    Ok(spec)
+    Ok(())
 }
 
 /// Header with the credentials for the registry of a service's image.
@@ -175,7 +200,7 @@ const AUTH_HEADER: &str = "x-registry-auth";
 
 /// Adds the client's credentials for the image's registry to a spec. An update without credentials
 /// keeps those of `known`.
-fn add_credentials(spec: &mut ServiceSpec, header: &str, known: Option<&ServiceSpec>) {
+pub(super) fn add_credentials(spec: &mut ServiceSpec, header: &str, known: Option<&ServiceSpec>) {
     let auth = match header {
         "" => known.map(|known| known.task.container.registry_auth.clone()),
         header => Some(RegistryAuth::new(header)),
@@ -219,14 +244,11 @@ fn all_warnings(mut all: Vec<String>, own: Option<String>) -> Option<Vec<String>
 
 pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    let mut spec = spec(&context, &cluster, &mut request).await?;
+    let mut spec = spec(&mut request).await?;
     if spec.name.is_empty() {
         spec.name = free_name(&context, &cluster);
     }
-    let mut spec = convert::service_spec(spec, &*cluster)?;
-    job::check_level(&spec, &cluster)?;
-    check_service_level(&spec, None, &cluster)?;
-    check_rollout_level(&spec, None, &cluster)?;
+    let mut spec = converted(&context, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let warning = settle_image(&context, &cluster, request.is_of_cli(), &mut spec, None).await?;
     match cluster
@@ -259,15 +281,18 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let mut warning = None;
     let change = match request.query.text("rollback") {
         "" | "none" => {
-            let spec = spec(&context, &cluster, &mut request).await?;
+            let spec = spec(&mut request).await?;
             // An update must contain the service's name. Only `create` generates a name.
             if spec.name.is_empty() {
                 return Err(ApiError::invalid("meta: name must be provided"));
             }
-            let mut spec = Box::new(convert::service_spec(spec, &*cluster)?);
-            job::check_level(&spec, &cluster)?;
-            check_service_level(&spec, Some(&*service), &cluster)?;
-            check_rollout_level(&spec, Some(&*service), &cluster)?;
+            let mut spec = Box::new(converted(
+                &context,
+                &cluster,
+                &*cluster,
+                spec,
+                Some(&service),
+            )?);
             let known = match request.query.text("registryAuthFrom") {
                 "previous-spec" => service.previous_spec.as_deref(),
                 _ => Some(&service.spec),

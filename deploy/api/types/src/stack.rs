@@ -8,7 +8,7 @@
 //! | `POST /NAME/deploy` | a [`StackRequest`] as the body | [`StackAccepted`] |
 //! | `POST /NAME/rollback` | `to`: an optional revision | [`StackAccepted`] |
 //! | `GET /NAME/history` | | each kept [`StackRevision`], the oldest first |
-//! | `DELETE /NAME` | | nothing; `GET /NAME` answers 404 once the removal is complete |
+//! | `DELETE /NAME` | | [`StackAccepted`]; `GET /NAME` answers 404 once the tasks have stopped |
 
 use std::collections::BTreeMap;
 
@@ -44,6 +44,8 @@ pub struct StackService {
     pub registry_auth: String,
     /// Credentials that serve only to look up the image, and are not stored. If empty, `registry_auth` serves.
     pub lookup_auth: String,
+    /// Whether the file builds the image. Its tag then always gets a digest, so that a new build replaces the tasks.
+    pub is_built: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -115,16 +117,16 @@ pub enum StackAction {
     Orphan,
 }
 
-/// The answer to a deployment or a rollback, which the managers now carry out.
+/// The answer to a deployment, a rollback or a removal, which the managers now carry out.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackAccepted {
-    /// The revision to wait for. A higher number in [`Stack`] means that another deployment has replaced it.
+    /// The revision to wait for; 0 for a removal. A higher number in [`Stack`] means that another one has replaced it.
     pub revision: u64,
     pub warnings: Vec<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Stack {
     pub name: String,
@@ -138,7 +140,7 @@ pub struct Stack {
     pub cursor: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StackState {
     /// The stack consists only of labels, as `docker stack deploy` leaves it.
@@ -166,7 +168,7 @@ impl StackState {
 }
 
 /// The progress of one service in the newest revision.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StackProgress {
     pub name: String,
@@ -180,7 +182,7 @@ pub struct StackProgress {
     pub message: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StackPhase {
     /// The service waits for those on which it depends.
@@ -201,6 +203,6 @@ pub struct StackRevision {
     pub message: String,
     /// The revision that this one has restored; `None` if it is no rollback.
     pub rollback_to: Option<u64>,
-    /// Names of the services that differ from the revision before.
+    /// Names of the services that differ from the kept revision before.
     pub changed_services: Vec<String>,
 }

@@ -52,6 +52,17 @@ pub(super) fn create_network(
     spec: &NetworkSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
+    let network = new_network(store, spec, ids)?;
+    let reply = Reply::Network(network.id);
+    Ok(one(Change::create(network), reply))
+}
+
+/// Fails if the spec is invalid or its name is taken.
+pub(super) fn new_network(
+    store: &Store,
+    spec: &NetworkSpec,
+    ids: &mut dyn IdSource,
+) -> Result<Network, Failure> {
     let spec = NetworkSpec {
         driver: if spec.driver.is_empty() {
             "overlay".to_owned()
@@ -68,13 +79,11 @@ pub(super) fn create_network(
         )));
     }
 
-    let id = NetworkId::generate(ids);
-    let network = Network {
-        id,
+    Ok(Network {
+        id: NetworkId::generate(ids),
         spec,
         ..Network::default()
-    };
-    Ok(one(Change::create(network), Reply::Network(id)))
+    })
 }
 
 pub(super) fn remove_network(store: &Store, id: NetworkId) -> Result<Planned, Failure> {
@@ -100,20 +109,27 @@ pub(super) fn create_secret(
     spec: &SecretSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
+    let secret = new_secret(store, spec, ids)?;
+    let reply = Reply::Secret(secret.id);
+    Ok(one(Change::create(secret), reply))
+}
+
+/// Fails if the spec is invalid or its name is taken.
+pub(super) fn new_secret(
+    store: &Store,
+    spec: &SecretSpec,
+    ids: &mut dyn IdSource,
+) -> Result<Secret, Failure> {
     validate::secret(spec, store)?;
     if store.secret_by_name(&spec.name).is_some() {
         return Err(name_conflict("secret", &spec.name));
     }
 
-    let id = SecretId::generate(ids);
-    Ok(one(
-        Change::create(Secret {
-            id,
-            spec: spec.clone(),
-            ..Secret::default()
-        }),
-        Reply::Secret(id),
-    ))
+    Ok(Secret {
+        id: SecretId::generate(ids),
+        spec: spec.clone(),
+        ..Secret::default()
+    })
 }
 
 pub(super) fn update_secret(
@@ -148,20 +164,27 @@ pub(super) fn create_config(
     spec: &ConfigSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
+    let config = new_config(store, spec, ids)?;
+    let reply = Reply::Config(config.id);
+    Ok(one(Change::create(config), reply))
+}
+
+/// Fails if the spec is invalid or its name is taken.
+pub(super) fn new_config(
+    store: &Store,
+    spec: &ConfigSpec,
+    ids: &mut dyn IdSource,
+) -> Result<Config, Failure> {
     validate::config(spec, store)?;
     if store.config_by_name(&spec.name).is_some() {
         return Err(name_conflict("config", &spec.name));
     }
 
-    let id = ConfigId::generate(ids);
-    Ok(one(
-        Change::create(Config {
-            id,
-            spec: spec.clone(),
-            ..Config::default()
-        }),
-        Reply::Config(id),
-    ))
+    Ok(Config {
+        id: ConfigId::generate(ids),
+        spec: spec.clone(),
+        ..Config::default()
+    })
 }
 
 pub(super) fn update_config(

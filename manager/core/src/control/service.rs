@@ -20,7 +20,7 @@ use crate::{job, validate};
 
 /// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
 /// first level would drop registry credentials, and the stores would differ.
-fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
+pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<String>) {
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
@@ -65,7 +65,7 @@ fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
 }
 
 /// Returns advice for a new service that could leave its data behind, unless the user has chosen that.
-fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
+pub(super) fn volume_advice(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let is_default = spec.volume_affinity.is_none() && store.allows(Feature::VolumeAffinity);
     // Only the nodes know whether the data of a plugin follows its task.
     let has_plugin = spec.task.container.volume_plugins().next().is_some();

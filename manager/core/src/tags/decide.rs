@@ -8,7 +8,7 @@ use super::{Deployed, LatestTag, Question, Resolution, TagName, is_denied};
 /// The knowledge of the cluster about a tag.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Whether the cluster has a single node.
+    /// Whether the cluster has a single node, and the question allows an answer without a digest.
     pub is_alone: bool,
     /// Whether all managers have answered.
     pub is_complete: bool,

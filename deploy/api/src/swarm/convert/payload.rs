@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shoal_proto::object::{Config, Secret};
-use shoal_proto::spec::ConfigSpec;
+use shoal_proto::spec::{ConfigSpec, SecretSpec};
 
 use super::{decode_base64, unsupported};
 use crate::error::ApiError;
@@ -45,6 +45,16 @@ pub(crate) fn payload_spec(kind: &str, body: PayloadSpec) -> Result<ConfigSpec, 
         data,
         is_template: body.templating.is_some(),
     })
+}
+
+/// Turns the result of [`payload_spec`] into the spec of a secret.
+pub(crate) fn secret_spec(spec: ConfigSpec) -> SecretSpec {
+    SecretSpec {
+        name: spec.name,
+        labels: spec.labels,
+        data: spec.data,
+        is_template: spec.is_template,
+    }
 }
 
 /// Converts a secret. The API never shows its data.

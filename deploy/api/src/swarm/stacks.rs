@@ -1,0 +1,137 @@
+//! Routes of stacks. Docker has none; `deploy/api/types/src/stack.rs` lists them.
+
+mod images;
+mod plan;
+mod request;
+mod status;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_kit::blocking;
+use shoal_manager_core::control::stack::{check_level, not_found, preview};
+use shoal_manager_core::store::Store;
+use shoal_proto::control::{ControlRequest, ControlResponse};
+use shoal_proto::error::Failure;
+use shoal_proto::stack::NAMESPACE_LABEL;
+
+use super::access::{Cluster, unexpected};
+use super::model;
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::request::Request;
+use crate::response::{Response, json};
+
+type Answer = Result<Response, ApiError>;
+
+/// Longest time that a request waits for news of a stack.
+const LONGEST_WAIT: Duration = Duration::from_secs(20);
+
+async fn open(context: &Context) -> Result<Cluster, ApiError> {
+    let cluster = Cluster::open(context).await?;
+    check_level(&cluster)?;
+    Ok(cluster)
+}
+
+/// Sends a request to the leader, and answers with the warnings of both daemons.
+async fn submit(cluster: &Cluster, request: ControlRequest, own_warnings: Vec<String>) -> Answer {
+    match cluster.control(request).await? {
+        ControlResponse::Stack {
+            revision,
+            mut warnings,
+        } => {
+            warnings.extend(own_warnings);
+            json(&model::StackAccepted { revision, warnings })
+        }
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
+    submit(
+        &cluster,
+        ControlRequest::DeployStack(Box::new(wanted)),
+        warnings,
+    )
+    .await
+}
+
+pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
+
+    let store = cluster.manager().local();
+    let now = cluster.manager().now();
+    let mut ids = context.entropy.clone();
+    let work =
+        move || preview(&store, &wanted, &mut ids, now).map(|found| plan::shown(&store, found));
+    let mut shown = blocking::run(work)
+        .await
+        .map_err(|error| Failure::internal(&error))??;
+    shown.warnings.extend(warnings);
+    json(&shown)
+}
+
+pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer {
+    let parse = |text: &str| {
+        text.parse::<u64>()
+            .map_err(|_| ApiError::invalid(format!("invalid revision {text:?}: expected a number")))
+    };
+    let to = request.query.get("to").map(parse).transpose()?;
+    let name = request.id().to_owned();
+    let cluster = open(&context).await?;
+    submit(
+        &cluster,
+        ControlRequest::RollbackStack { name, to },
+        Vec::new(),
+    )
+    .await
+}
+
+pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
+    let name = request.id().to_owned();
+    let cluster = open(&context).await?;
+    submit(&cluster, ControlRequest::RemoveStack(name), Vec::new()).await
+}
+
+pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let labelled = cluster
+        .services()
+        .filter_map(|service| service.spec.labels.get(NAMESPACE_LABEL));
+    let names = BTreeSet::from_iter(cluster.stacks().map(|stack| &stack.name).chain(labelled));
+    let now = cluster.manager().now();
+    let stacks = names
+        .into_iter()
+        .filter_map(|name| status::stack(&cluster, name, now));
+    json(&Vec::from_iter(stacks))
+}
+
+pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = Cluster::open(&context).await?;
+    let manager = cluster.manager();
+    let name = request.id();
+    let seen = request.query.text("seen");
+    let shown = |store: &Store| status::stack(store, name, manager.now());
+    if !seen.is_empty() {
+        let is_known = |store: &Store| shown(store).is_some_and(|stack| stack.cursor == seen);
+        manager.wait_while(LONGEST_WAIT, is_known).await;
+    }
+    json(&shown(&manager.local()).ok_or_else(|| not_found(name))?)
+}
+
+pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
+    let cluster = open(&context).await?;
+    let name = request.id();
+    let has_services = cluster.stack_services(name).next().is_some();
+    match cluster.stack_by_name(name) {
+        Some(stack) => json(&status::history(stack)),
+        None if has_services => Err(ApiError::not_found(format!(
+            "stack {name} has no revisions until 'shoal stack deploy' takes it over"
+        ))),
+        None => Err(not_found(name).into()),
+    }
+}

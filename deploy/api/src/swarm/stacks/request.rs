@@ -1,0 +1,180 @@
+//! Converts the JSON of a stack, with the functions that convert single services, networks, secrets and configs.
+
+use std::collections::BTreeMap;
+
+use shoal_manager_core::store::Store;
+use shoal_proto::control::StackRequest;
+use shoal_proto::error::Failure;
+use shoal_proto::id::{ConfigId, NetworkId, SecretId};
+use shoal_proto::spec::{NetworkSpec, ServiceSpec};
+use shoal_proto::stack::{Condition, Dependency, StackService};
+
+use super::images::{self, Lookup};
+use crate::context::Context;
+use crate::error::ApiError;
+use crate::request::Request;
+use crate::swarm::access::Cluster;
+use crate::swarm::convert::{self, Resolve};
+use crate::swarm::{model, networks, services};
+
+/// Longest body in bytes. The new secrets and configs of a deployment travel in one entry of the log.
+const BODY_LIMIT_BYTES: usize = 8 << 20;
+
+/// Resolves the names in the services of a request, whose own objects may not exist yet.
+struct Names<'a> {
+    store: &'a Store,
+    networks: &'a BTreeMap<NetworkId, NetworkSpec>,
+}
+
+impl Resolve for Names<'_> {
+    fn network(&self, target: &str) -> Result<NetworkId, ApiError> {
+        match self.networks.iter().find(|(_, own)| own.name == target) {
+            Some((provisional, _)) => Ok(*provisional),
+            None => Resolve::network(self.store, target),
+        }
+    }
+
+    /// The leader finds secrets and configs by their names.
+    fn secret(&self, _: &str, _: &str) -> Result<SecretId, ApiError> {
+        Ok(SecretId::default())
+    }
+
+    fn config(&self, _: &str, _: &str) -> Result<ConfigId, ApiError> {
+        Ok(ConfigId::default())
+    }
+}
+
+/// Returns the request for the leader, and the warnings about its images.
+pub(super) async fn read(
+    context: &Context,
+    cluster: &Cluster,
+    request: &mut Request,
+) -> Result<(StackRequest, Vec<String>), ApiError> {
+    let body = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
+    let (mut wanted, lookups) = stack(context, cluster, request.id(), body)?;
+    let warnings = Box::pin(images::resolve(
+        context,
+        cluster,
+        &mut wanted.services,
+        &lookups,
+    ))
+    .await?;
+    for network in wanted.networks.values() {
+        networks::await_removal(cluster, network).await;
+    }
+    Ok((wanted, warnings))
+}
+
+/// Returns the request, and for each of its services the lookup that its image still needs.
+fn stack(
+    context: &Context,
+    store: &Store,
+    name: &str,
+    body: model::StackRequest,
+) -> Result<(StackRequest, Vec<Option<Lookup>>), ApiError> {
+    let mut wanted = StackRequest {
+        name: name.to_owned(),
+        prune: body.prune,
+        ..StackRequest::default()
+    };
+    let mut ids = context.entropy.clone();
+    for given in body.networks {
+        let subject = format!("network {}", given.name);
+        let spec = network(context, store, given).map_err(|error| error.about(&subject))?;
+        wanted.networks.insert(NetworkId::generate(&mut ids), spec);
+    }
+    for given in body.secrets {
+        let subject = format!("secret {}", given.name);
+        let spec =
+            convert::payload_spec("SecretSpec", given).map_err(|error| error.about(&subject))?;
+        wanted.secrets.push(convert::secret_spec(spec));
+    }
+    for given in body.configs {
+        let subject = format!("config {}", given.name);
+        let spec =
+            convert::payload_spec("ConfigSpec", given).map_err(|error| error.about(&subject))?;
+        wanted.configs.push(spec);
+    }
+
+    let names = Names {
+        store,
+        networks: &wanted.networks,
+    };
+    let mut lookups = Vec::new();
+    for given in &body.services {
+        let subject = format!("service {}", given.spec.name);
+        let known = known_spec(store, name, &given.spec.name);
+        let mut converted =
+            service(context, &names, given).map_err(|error| error.about(&subject))?;
+        services::add_credentials(&mut converted.spec, &given.registry_auth, known);
+        lookups.push(images::prepare(
+            &mut converted.spec,
+            known,
+            given,
+            body.resolve_image,
+        ));
+        wanted.services.push(converted);
+    }
+    Ok((wanted, lookups))
+}
+
+/// Returns the present spec of a service, or the planned one if the last deployment has not created the service.
+fn known_spec<'a>(store: &'a Store, stack: &str, name: &str) -> Option<&'a ServiceSpec> {
+    match store.service_by_name(name) {
+        Some(service) => Some(&service.spec),
+        None => Some(
+            &store
+                .stack_by_name(stack)?
+                .revision
+                .spec
+                .service(name)?
+                .spec,
+        ),
+    }
+}
+
+fn network(
+    context: &Context,
+    store: &Store,
+    given: model::NetworkCreate,
+) -> Result<NetworkSpec, ApiError> {
+    let local = context.engine.networks().inspect(&given.name);
+    let is_taken = local.is_ok_and(|found| found.scope == "local" && found.name == given.name);
+    if is_taken && store.network_by_name(&given.name).is_none() {
+        let advice = "a local network of this node has the name: remove it, for example with 'shoal compose down'";
+        return Err(Failure::conflict(advice).into());
+    }
+    convert::network_spec(given)
+}
+
+fn service(
+    context: &Context,
+    names: &Names<'_>,
+    given: &model::StackService,
+) -> Result<StackService, ApiError> {
+    let present = names
+        .store
+        .service_by_name(&given.spec.name)
+        .map(|service| &**service);
+    let depends_on = given
+        .depends_on
+        .iter()
+        .map(|(name, given)| (name.clone(), dependency(*given)));
+    Ok(StackService {
+        spec: services::converted(context, names.store, names, given.spec.clone(), present)?,
+        keeps_replicas: given.spec.mode.replicas().is_none(),
+        depends_on: depends_on.collect(),
+    })
+}
+
+const fn dependency(given: model::StackDependency) -> Dependency {
+    Dependency {
+        condition: match given.condition {
+            model::StackCondition::Started => Condition::Started,
+            model::StackCondition::Healthy => Condition::Healthy,
+            model::StackCondition::Completed => Condition::Completed,
+        },
+        is_optional: given.is_optional,
+        restarts: given.restarts,
+    }
+}

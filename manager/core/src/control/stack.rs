@@ -1,0 +1,262 @@
+//! Deploys, rolls back and removes stacks.
+//!
+//! ## Design notes
+//! A request is carried out on a copy of the store, by the functions that serve the requests for single objects. It
+//! becomes one entry with the new networks, secrets and configs and the new revision, so a refused request leaves
+//! nothing behind. The planner of stacks then changes the services. A [`preview`] takes the same steps, and drops the
+//! entry.
+
+mod batch;
+mod network;
+mod payload;
+mod room;
+mod services;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::control::StackRequest;
+use shoal_proto::error::Failure;
+use shoal_proto::id::IdSource;
+use shoal_proto::level::Feature;
+use shoal_proto::stack::StackSpec;
+use shoal_proto::time::Timestamp;
+
+use super::{Planned, Reply, resource, service};
+use crate::change::{Change, Expect, Object, ObjectKey};
+use crate::stack::{Action, Begun, Target, begin};
+use crate::store::Store;
+use batch::Batch;
+pub use batch::Effect;
+pub use room::Shortage;
+
+/// The result that a deployment would have.
+pub struct Preview {
+    /// The effects on networks, secrets and configs.
+    pub resources: Vec<Effect>,
+    /// The services in the order of their deployment.
+    pub services: Vec<(String, Action)>,
+    /// The tasks without a node, by the name of their service.
+    pub shortages: BTreeMap<String, Shortage>,
+    pub warnings: Vec<String>,
+    /// The store in which all services have their new specs.
+    pub after: Store,
+}
+
+/// Refuses stacks below their level. The API asks too, because an older leader could not even decode the request.
+pub fn check_level(store: &Store) -> Result<(), Failure> {
+    if store.allows(Feature::Stacks) {
+        return Ok(());
+    }
+    Err(Failure::invalid(
+        "stacks need level 3 of the cluster: upgrade all managers, and use 'docker stack' until then",
+    ))
+}
+
+pub fn not_found(name: &str) -> Failure {
+    Failure::not_found(format!("stack {name} not found"))
+}
+
+/// Names the object to which a failure belongs.
+fn about(kind: &str, name: &str, failure: &Failure) -> Failure {
+    Failure::new(failure.kind, format!("{kind} {name}: {failure}"))
+}
+
+fn check_names(request: &StackRequest) -> Result<(), Failure> {
+    let name = &request.name;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if !(1..=63).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        return Err(Failure::invalid(format!(
+            "invalid stack name {name:?}: use up to 63 letters, digits, '-' and '_'"
+        )));
+    }
+
+    let services = request
+        .services
+        .iter()
+        .map(|one| ("service", &one.spec.name));
+    let networks = request.networks.values().map(|one| ("network", &one.name));
+    let secrets = request.secrets.iter().map(|one| ("secret", &one.name));
+    let configs = request.configs.iter().map(|one| ("config", &one.name));
+    let mut seen = BTreeSet::new();
+    for (kind, member) in services.chain(networks).chain(secrets).chain(configs) {
+        if !seen.insert((kind, member)) {
+            return Err(Failure::invalid(format!(
+                "{kind} {member} is defined more than once"
+            )));
+        }
+    }
+    if seen.is_empty() {
+        return Err(Failure::invalid(format!(
+            "stack {name} defines no service, network, secret or config"
+        )));
+    }
+    Ok(())
+}
+
+/// Provides the networks, secrets and configs of a request, and begins its revision.
+fn prepare(
+    store: &Store,
+    request: &StackRequest,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<(Batch, Begun), Failure> {
+    check_level(store)?;
+    check_names(request)?;
+
+    let mut batch = Batch::new(store, &request.name, now);
+    let mut spec = StackSpec::default();
+    let mut networks = BTreeMap::new();
+    let mut by_name = Vec::from_iter(&request.networks);
+    by_name.sort_by(|a, b| a.1.name.cmp(&b.1.name));
+    for (provisional, wanted) in by_name {
+        let id = network::provide(&mut batch, wanted, ids)
+            .map_err(|failure| about("network", &wanted.name, &failure))?;
+        networks.insert(*provisional, id);
+        spec.networks.insert(id);
+    }
+    for wanted in &request.secrets {
+        let id = payload::provide_secret(&mut batch, wanted, ids)
+            .map_err(|failure| about("secret", &wanted.name, &failure))?;
+        spec.secrets.insert(wanted.name.clone(), id);
+    }
+    for wanted in &request.configs {
+        let id = payload::provide_config(&mut batch, wanted, ids)
+            .map_err(|failure| about("config", &wanted.name, &failure))?;
+        spec.configs.insert(wanted.name.clone(), id);
+    }
+    for wanted in &request.services {
+        let name = &wanted.spec.name;
+        let bound = services::bind(&batch, wanted, &networks, &spec)
+            .map_err(|failure| about("service", name, &failure))?;
+        spec.services.insert(name.clone(), bound);
+    }
+
+    let target = Target::File {
+        spec,
+        prune: request.prune,
+    };
+    let mut begun = begin(&batch.store, &request.name, target, now, ids)?;
+    begun.warnings.append(&mut batch.warnings);
+    add_service_warnings(&mut begun);
+    Ok((batch, begun))
+}
+
+/// Adds the warnings that `service create` and `service update` would give.
+fn add_service_warnings(begun: &mut Begun) {
+    let store = &begun.after;
+    for (name, action) in &begun.actions {
+        let is_touched = !matches!(action, Action::Unchanged | Action::Orphan);
+        let Some(found) = store.service_by_name(name).filter(|_| is_touched) else {
+            continue;
+        };
+        let (_, mut warnings) = service::storable(store, &found.spec);
+        if *action == Action::Create {
+            warnings.extend(service::volume_advice(store, &found.spec));
+        }
+        let named = warnings
+            .iter()
+            .map(|text| format!("service {name}: {text}"));
+        begun.warnings.extend(named);
+    }
+}
+
+fn planned(mut changes: Vec<Change>, begun: Begun) -> Planned {
+    changes.extend(begun.changes);
+    let reply = Reply::Stack {
+        revision: begun.revision,
+        warnings: begun.warnings,
+    };
+    Planned { changes, reply }
+}
+
+pub(super) fn deploy(
+    store: &Store,
+    request: &StackRequest,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<Planned, Failure> {
+    let (batch, begun) = prepare(store, request, ids, now)?;
+    Ok(planned(batch.changes, begun))
+}
+
+/// Returns the result that a deployment would have, or the failure with which it would be refused.
+pub fn preview(
+    store: &Store,
+    request: &StackRequest,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<Preview, Failure> {
+    let (mut batch, begun) = prepare(store, request, ids, now)?;
+    for (object, action) in &begun.leftovers {
+        let name = match object {
+            Object::Network(network) => &network.spec.name,
+            Object::Secret(secret) => &secret.spec.name,
+            Object::Config(config) => &config.spec.name,
+            _ => continue,
+        };
+        batch.note(object.key().kind(), name, *action);
+    }
+
+    Ok(Preview {
+        shortages: room::shortages(&begun.after, &request.name, ids, now)?,
+        resources: batch.effects,
+        services: begun.actions,
+        warnings: begun.warnings,
+        after: begun.after,
+    })
+}
+
+pub(super) fn roll_back(
+    store: &Store,
+    name: &str,
+    to: Option<u64>,
+    ids: &mut dyn IdSource,
+    now: Timestamp,
+) -> Result<Planned, Failure> {
+    check_level(store)?;
+    let begun = begin(store, name, Target::Rollback(to), now, ids)?;
+    Ok(planned(Vec::new(), begun))
+}
+
+/// Removes a stack, also one of `docker stack deploy`. A member that others use stays, with a warning.
+pub(super) fn remove(store: &Store, name: &str, now: Timestamp) -> Result<Planned, Failure> {
+    check_level(store)?;
+    let mut batch = Batch::new(store, name, now);
+    if let Some(stack) = store.stack_by_name(name) {
+        // If the deployment creates a service meanwhile, the request is planned again and removes that one, too.
+        batch.push(Change::Delete {
+            key: ObjectKey::Stack(stack.id()),
+            expect: Expect::Version(stack.meta.version),
+        })?;
+    } else if store.stack_members(name).next().is_none() {
+        return Err(not_found(name));
+    }
+
+    // The services come first, so they no longer count as users of the other members.
+    for member in store.stack_members(name) {
+        let removal = match member {
+            Object::Service(one) if !one.pending_delete => service::remove(&batch.store, one.id),
+            Object::Network(one) if !one.pending_delete => {
+                resource::remove_network(&batch.store, one.id)
+            }
+            Object::Secret(one) => resource::remove_secret(&batch.store, one.id),
+            Object::Config(one) => resource::remove_config(&batch.store, one.id),
+            _ => continue,
+        };
+        match removal {
+            Ok(removal) => batch.add(removal)?,
+            Err(failure) => batch.warnings.push(format!("not removed: {failure}")),
+        }
+    }
+
+    let reply = Reply::Stack {
+        revision: 0,
+        warnings: batch.warnings,
+    };
+    Ok(Planned {
+        changes: batch.changes,
+        reply,
+    })
+}
