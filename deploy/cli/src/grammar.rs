@@ -13,6 +13,7 @@ use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
 use super::refused::{self, RefusedArgs};
+use super::stack::StackArgs;
 use super::{
     completion, image, login, logout, manifest, manual, network, node, service, swarm, system,
     volume,
@@ -124,9 +125,7 @@ enum TopCommand {
     /// Run Compose projects (not available yet)
     #[command(hide = true)]
     Compose(RefusedArgs),
-    /// Manage stacks (not available yet)
-    #[command(hide = true)]
-    Stack(RefusedArgs),
+    Stack(Box<StackArgs>),
     /// Manage trust on images (not supported)
     #[command(hide = true)]
     Trust(RefusedArgs),
@@ -179,7 +178,7 @@ impl Cli {
             TopCommand::Plugin(args) => args.run(refused::PLUGIN),
             TopCommand::Search(args) => args.run(context).await,
             TopCommand::Compose(args) => args.run(refused::COMPOSE),
-            TopCommand::Stack(args) => args.run(refused::STACK),
+            TopCommand::Stack(args) => Box::pin(args.run(context)).await,
             TopCommand::Trust(args) => args.run(refused::TRUST),
             command => command.on_container().run(context).await,
         }
@@ -221,7 +220,10 @@ impl TopCommand {
 
 /// Commands in the top-level help, grouped by task.
 const OVERVIEW: [(&str, &[&str]); 5] = [
-    ("Cluster", &["swarm", "node", "service", "secret", "config"]),
+    (
+        "Cluster",
+        &["swarm", "node", "service", "stack", "secret", "config"],
+    ),
     (
         "Containers",
         &[

@@ -50,6 +50,7 @@ mod project;
 mod proxies;
 mod refused;
 mod service;
+mod stack;
 mod swarm;
 mod system;
 pub(crate) mod table;
@@ -238,6 +239,8 @@ mod tests {
             "service update --env-add A=1 --tty=false web",
             "service scale web=3 db=2",
             "service logs -f --tail 10 web",
+            "stack deploy -c a.yaml,b.yaml -c - --detach=false --resolve-image never --prune shop",
+            "stack rm --detach=false shop blog",
             "swarm init --advertise-addr eth0 --task-history-limit 1",
             "swarm join --token T 10.0.0.1:2377",
             "swarm join-token -q worker",

@@ -20,8 +20,6 @@ impl RefusedArgs {
     }
 }
 
-pub(crate) const STACK: &str =
-    "stacks are not available yet: use 'docker stack' with DOCKER_HOST, or 'shoal service create'";
 pub(crate) const COMPOSE: &str =
     "Compose is not built in yet: use 'docker compose' with DOCKER_HOST";
 pub(crate) const CLUSTER_VOLUME: &str =

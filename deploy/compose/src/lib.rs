@@ -27,6 +27,7 @@ mod project;
 mod render;
 mod shape;
 mod short;
+pub mod stack;
 mod support;
 mod text;
 mod units;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::object::Meta;
 
 mod admission;
+pub mod capability;
 mod cluster;
 mod container;
 mod document;

@@ -49,16 +49,6 @@ pub(crate) fn extra_host(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), bare.to_owned()))
 }
 
-/// Returns the full name of a capability: `net_admin` becomes `CAP_NET_ADMIN`.
-pub(crate) fn capability(text: &str) -> String {
-    let upper = text.trim().to_ascii_uppercase();
-    if upper == "ALL" || upper.starts_with("CAP_") {
-        upper
-    } else {
-        format!("CAP_{upper}")
-    }
-}
-
 /// Returns the last of the ulimits with each name.
 pub(crate) fn last_ulimits(flags: &[Ulimit]) -> Vec<Ulimit> {
     let mut limits: Vec<Ulimit> = Vec::new();
@@ -92,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_and_capabilities() {
+    fn extra_hosts() {
         assert_eq!(
             extra_host("db:10.0.0.1"),
             Ok(("db".to_owned(), "10.0.0.1".to_owned()))
@@ -103,8 +93,5 @@ mod tests {
         );
         assert_eq!(extra_host("db:host-gateway").unwrap().1, "host-gateway");
         assert!(extra_host("db").is_err() && extra_host(":1.2.3.4").is_err());
-        assert_eq!(capability("net_admin"), "CAP_NET_ADMIN");
-        assert_eq!(capability("cap_chown"), "CAP_CHOWN");
-        assert_eq!(capability("all"), "ALL");
     }
 }

@@ -5,6 +5,7 @@ use clap::Args;
 use shoal_api_types::{
     ConfigReference, ContainerSpec, EndpointSpec, Global, Mount, NetworkAttachmentConfig,
     Replicated, ReplicatedJob, SecretReference, ServiceMode, ServiceSpec, TaskSpec, Ulimit,
+    capability,
 };
 
 use super::flags::SpecFlags;
@@ -212,7 +213,8 @@ impl CreateArgs {
     }
 
     fn container(&self, resolved: &Resolved) -> anyhow::Result<ContainerSpec> {
-        let (capability_add, capability_drop) = capabilities(&self.cap_add, &self.cap_drop);
+        let (capability_add, capability_drop) =
+            capability::effective(&self.cap_add, &self.cap_drop);
         let mut container = ContainerSpec {
             image: with_tag(self.image.first().map_or("", String::as_str)),
             args: self.image.iter().skip(1).cloned().collect(),
@@ -240,7 +242,7 @@ impl CreateArgs {
 
 /// Returns an image's name with a tag. As in docker, `latest` is added to a name that has neither a
 /// tag nor a digest.
-pub(super) fn with_tag(image: &str) -> String {
+pub(crate) fn with_tag(image: &str) -> String {
     let (_, tag) = crate::image::split_name(image);
     let is_id = image.len() == 64 && image.chars().all(|character| character.is_ascii_hexdigit());
     if !tag.is_empty() || image.contains('@') || is_id {
@@ -248,36 +250,4 @@ pub(super) fn with_tag(image: &str) -> String {
     } else {
         format!("{image}:latest")
     }
-}
-
-/// Returns whether a value of `--cap-add` or `--cap-drop` empties the list.
-pub(super) fn is_reset(flag: &str) -> bool {
-    flag.trim().eq_ignore_ascii_case("RESET")
-}
-
-/// Normalizes the flags `--cap-add` and `--cap-drop` as docker does. Full names are sorted and
-/// unique, `ALL` replaces all other names, and a capability that is both added and dropped is
-/// added.
-pub(super) fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
-    let names = |flags: &[String]| {
-        let names: std::collections::BTreeSet<String> = flags
-            .iter()
-            .filter(|flag| !is_reset(flag))
-            .map(|flag| limit::capability(flag))
-            .collect();
-        if names.contains("ALL") {
-            std::collections::BTreeSet::from(["ALL".to_owned()])
-        } else {
-            names
-        }
-    };
-
-    let add = names(add);
-    let drop = names(drop);
-
-    let drop = drop
-        .into_iter()
-        .filter(|name| !add.contains(name))
-        .collect();
-    (add.into_iter().collect(), drop)
 }

@@ -29,9 +29,15 @@ const LISTING: Listing = Listing {
 #[command(after_help = "Example:
   shoal service ls --filter mode=global --format '{{.Name}}: {{.Replicas}}'")]
 pub(super) struct ListArgs {
+    #[command(flatten)]
+    flags: ServiceListFlags,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ServiceListFlags {
     /// Filter output (e.g., name=web)
     #[arg(short, long, value_name = "NAME=VALUE")]
-    filter: Vec<String>,
+    pub(crate) filter: Vec<String>,
     /// Format output: table, json, or a Go template
     #[arg(long)]
     format: Option<String>,
@@ -42,11 +48,18 @@ pub(super) struct ListArgs {
 
 impl ListArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let filters = Filters::parse(&self.flags.filter)?;
+        self.flags.print(context, &filters).await
+    }
+}
+
+impl ServiceListFlags {
+    pub(crate) async fn print(&self, context: &Context, filters: &Filters) -> anyhow::Result<()> {
         let mut services: Vec<Service> = context
             .client
             .get("/services")
             .query("status", "true")
-            .filters(&Filters::parse(&self.filter)?)
+            .filters(filters)
             .decode()
             .await?;
         if services

@@ -1,6 +1,8 @@
 //! The `service logs` command: prints the logs of one task or of all tasks of a service. The task's
 //! name precedes each line.
 
+mod merged;
+
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
@@ -20,6 +22,15 @@ use crate::tasks::Names;
 #[command(after_help = "Example:
   shoal service logs -f --tail 10 web")]
 pub(super) struct LogsArgs {
+    #[command(flatten)]
+    flags: LogFlags,
+    /// Service or task
+    #[arg(value_name = "SERVICE|TASK")]
+    target: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogFlags {
     /// Show extra details provided to logs
     #[arg(long)]
     details: bool,
@@ -48,9 +59,6 @@ pub(super) struct LogsArgs {
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    /// Service or task
-    #[arg(value_name = "SERVICE|TASK")]
-    target: String,
 }
 
 impl LogsArgs {
@@ -72,10 +80,29 @@ impl LogsArgs {
         };
 
         let tty = spec.container_spec.is_some_and(|container| container.tty);
-        if tty && !self.raw {
+        if tty && !self.flags.raw {
             return Err(fail(1, "tty service logs only supported with --raw"));
         }
 
+        let flags = &self.flags;
+        let body = flags.open(context, kind, &id, flags.timestamps).await?;
+        if flags.raw {
+            return copy_output(body, !tty).await;
+        }
+
+        flags.formatted(context, body).await
+    }
+}
+
+impl LogFlags {
+    /// Requests the log of one of the `services` or `tasks`.
+    async fn open(
+        &self,
+        context: &Context,
+        kind: &str,
+        id: &str,
+        timestamps: bool,
+    ) -> anyhow::Result<Source> {
         let since = self
             .since
             .as_deref()
@@ -83,56 +110,61 @@ impl LogsArgs {
             .map(|since| time::instant(since, context.now()))
             .transpose()
             .map_err(anyhow::Error::msg)?;
-        let request = context.client.get(format!("/{kind}/{}/logs", escape(&id)));
+        let request = context.client.get(format!("/{kind}/{}/logs", escape(id)));
         let request = request
             .query_if("stdout", true)
             .query_if("stderr", true)
             .query_if("follow", self.follow)
-            .query_if("timestamps", self.timestamps);
+            .query_if("timestamps", timestamps);
         let request = request
             .query_some("since", since)
             .query("tail", &self.tail)
             .query_if("details", !self.raw || self.details);
-        let body = Source::Body(request.send().await?.into_body());
-        if self.raw {
-            return copy_output(body, !tty).await;
-        }
-
-        self.formatted(context, body).await
+        Ok(Source::Body(request.send().await?.into_body()))
     }
 
     async fn formatted(&self, context: &Context, mut source: Source) -> anyhow::Result<()> {
-        let mut prefixes = Prefixes {
-            names: Names::fetch(context, self.no_resolve).await?,
-            known: BTreeMap::new(),
-            width: 0,
-        };
-
+        let mut prefixes = Prefixes::new(context, self).await?;
         let mut demultiplexer = Demultiplexer::default();
         while let Some(chunk) = source.chunk().await? {
             demultiplexer.push(&chunk);
             while let Some((channel, data)) = demultiplexer.next()? {
-                if channel == Channel::SystemError {
-                    anyhow::bail!(
-                        "error from daemon in stream: {}",
-                        String::from_utf8_lossy(&data)
-                    );
-                }
-                // The message stays as it is: it may have any encoding, or end within a character.
-                let (head, message) = split_head(&data, self.timestamps);
-                let head = self
-                    .head(context, &mut prefixes, &String::from_utf8_lossy(head))
-                    .await;
-                let line = [head.as_bytes(), message].concat();
-                match channel {
-                    Channel::Stderr => std::io::stderr().lock().write_all(&line)?,
-                    _ => std::io::stdout().lock().write_all(&line)?,
-                }
+                self.print(context, &mut prefixes, channel, &data).await?;
             }
-            std::io::stdout().lock().flush()?;
         }
 
         Ok(())
+    }
+
+    async fn print(
+        &self,
+        context: &Context,
+        prefixes: &mut Prefixes,
+        channel: Channel,
+        data: &[u8],
+    ) -> anyhow::Result<()> {
+        if channel == Channel::SystemError {
+            anyhow::bail!(
+                "error from daemon in stream: {}",
+                String::from_utf8_lossy(data)
+            );
+        }
+
+        let line = if self.raw {
+            data.to_vec()
+        } else {
+            // The message stays as it is: it may have any encoding, or end within a character.
+            let (head, message) = split_head(data, self.timestamps);
+            let head = self
+                .head(context, prefixes, &String::from_utf8_lossy(head))
+                .await;
+            [head.as_bytes(), message].concat()
+        };
+        match channel {
+            Channel::Stderr => std::io::stderr().lock().write_all(&line)?,
+            _ => std::io::stdout().lock().write_all(&line)?,
+        }
+        Ok(std::io::stdout().lock().flush()?)
     }
 
     /// Formats the start of a log line as docker does. The API sends `[timestamp ]details`; the result
@@ -187,7 +219,15 @@ struct Prefixes {
 }
 
 impl Prefixes {
-    async fn of(&mut self, context: &Context, args: &LogsArgs, task: &str, node: &str) -> String {
+    async fn new(context: &Context, flags: &LogFlags) -> anyhow::Result<Self> {
+        Ok(Self {
+            names: Names::fetch(context, flags.no_resolve).await?,
+            known: BTreeMap::new(),
+            width: 0,
+        })
+    }
+
+    async fn of(&mut self, context: &Context, args: &LogFlags, task: &str, node: &str) -> String {
         if !self.known.contains_key(task) {
             let mut name = match context.task(task).await {
                 Ok(found) => self.names.task(&found),

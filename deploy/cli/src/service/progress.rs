@@ -21,6 +21,8 @@ use crate::exit::fail;
 use crate::output;
 use crate::tasks::data::left_behind;
 
+pub(crate) use bars::Screen;
+pub(crate) use judge::Line;
 use judge::Verdict;
 
 pub(crate) const POLL: Duration = Duration::from_millis(200);
@@ -49,7 +51,7 @@ async fn follow(
         return job::wait(context, id, status, quiet).await;
     }
 
-    let mut screen = bars::Screen::new(quiet);
+    let mut screen = Screen::new(quiet);
     let mut warnings = Vec::new();
     let watch = async {
         let mut converged_at: Option<Instant> = None;

@@ -76,8 +76,8 @@ fn images_have_a_tag() {
 
 #[test]
 fn all_capabilities_stand_for_each() {
-    let (add, drop) = super::create::capabilities(
-        &["net_admin".to_owned()],
+    let (add, drop) = shoal_api_types::capability::effective(
+        &["net_admin".to_owned(), "cap_net_admin".to_owned()],
         &["all".to_owned(), "chown".to_owned()],
     );
     assert_eq!(

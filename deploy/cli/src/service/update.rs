@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use clap::Args;
+use shoal_api_types::capability::{self, is_reset};
 use shoal_api_types::{
     ContainerSpec, Document, FileTarget, GenericResource, Labels, Mount, PortConfig, Preference,
     Service, ServiceSpec, TaskSpec, Ulimit,
 };
 
-use super::create::{Resolved, capabilities, is_reset, with_tag};
+use super::create::{Resolved, with_tag};
 use super::flags::SpecFlags;
 use super::references;
 use super::spec::{self, edit, parse_all};
@@ -348,11 +349,14 @@ impl UpdateArgs {
             return;
         }
 
-        let (add, drop) = capabilities(&self.cap_add, &self.cap_drop);
+        let (add, drop) = capability::effective(&self.cap_add, &self.cap_drop);
         let current =
             |names: &[String], flags: &[String]| match flags.iter().any(|flag| is_reset(flag)) {
                 true => Vec::new(),
-                false => names.iter().map(|name| limit::capability(name)).collect(),
+                false => names
+                    .iter()
+                    .map(|name| capability::full_name(name))
+                    .collect(),
             };
         let added = current(&container.capability_add, &self.cap_add);
         let dropped = current(&container.capability_drop, &self.cap_drop);

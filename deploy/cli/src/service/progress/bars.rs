@@ -12,7 +12,7 @@ const BAR_WIDTH: usize = 50;
 
 /// Display of progress on standard output.
 #[derive(Debug)]
-pub(super) struct Screen {
+pub(crate) struct Screen {
     quiet: bool,
     terminal: bool,
     drawn: usize,
@@ -23,7 +23,7 @@ pub(super) struct Screen {
 
 impl Screen {
     /// Creates the display. If `quiet` is true, it prints nothing.
-    pub(super) fn new(quiet: bool) -> Self {
+    pub(crate) fn new(quiet: bool) -> Self {
         Self {
             quiet,
             terminal: terminal::stdout_is_terminal(),
@@ -34,7 +34,7 @@ impl Screen {
         }
     }
 
-    pub(super) fn show(&mut self, lines: &[Line]) {
+    pub(crate) fn show(&mut self, lines: &[Line]) {
         lines.clone_into(&mut self.lines);
         self.draw();
     }
@@ -60,6 +60,9 @@ impl Screen {
             bar: None,
         });
         let lines: Vec<Line> = self.lines.iter().cloned().chain(verify).collect();
+        // The cursor cannot return to lines that have left the window.
+        self.terminal &=
+            terminal::size().is_none_or(|(rows, _)| rows == 0 || lines.len() < usize::from(rows));
         if self.terminal {
             self.redraw(&lines)
         } else {

@@ -54,11 +54,11 @@ pub(super) fn status(service: &Service, rolling_back: bool) -> Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TaskRow {
     /// Text before the progress bar.
-    pub(super) label: String,
+    pub(crate) label: String,
     /// Number of completed [`STEPS`].
     pub(super) step: usize,
     /// State of the task, or the reason why the task does not progress.
-    pub(super) words: String,
+    pub(crate) words: String,
 }
 
 /// Progress of a service.
@@ -74,13 +74,13 @@ pub(super) struct State {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Line {
+pub(crate) struct Line {
     /// Text of the line before the colon.
     pub(super) label: String,
     /// Text of the line after the colon.
     pub(super) words: String,
     /// Completed steps and total steps of the line's progress bar; `None` for a line without a bar.
-    pub(super) bar: Option<(usize, usize)>,
+    pub(crate) bar: Option<(usize, usize)>,
 }
 
 /// Maximum number of slots or nodes that are shown with progress bars. For a service with more,

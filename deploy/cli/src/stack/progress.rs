@@ -1,0 +1,194 @@
+//! Waits for a revision of a stack, and shows the progress of its services. The managers do the
+//! work, so the end of this command stops nothing.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use shoal_api_types::{Stack, StackAccepted, StackPhase, StackProgress, StackState};
+use tokio::time::Instant;
+
+use crate::client::{Request, status_of};
+use crate::context::Context;
+use crate::exit::fail;
+use crate::output;
+use crate::service::progress::{Line, POLL, Screen};
+
+/// Time for which the daemon may be away or without a leader before the command gives up.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Exit code after Ctrl-C, as in a shell.
+const INTERRUPTED: i32 = 130;
+
+#[derive(Debug, Args)]
+pub(super) struct WaitFlags {
+    /// Exit immediately instead of waiting for the services to converge
+    #[arg(short, long)]
+    detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(super) quiet: bool,
+    /// Fail if the services have not converged after this time (e.g., 5m); the managers go on
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    timeout: Option<Duration>,
+}
+
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    match u64::try_from(shoal_proto::duration::nanoseconds(text)?) {
+        Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
+        _ => Err("the duration must be positive".to_owned()),
+    }
+}
+
+impl WaitFlags {
+    /// Sends a deployment or a rollback, and waits for its result.
+    pub(super) async fn submit(
+        &self,
+        context: &Context,
+        name: &str,
+        call: Request<'_>,
+    ) -> anyhow::Result<()> {
+        let accepted: StackAccepted = super::explained(context, call.decode().await).await?;
+        super::warn(&accepted.warnings);
+        let revision = accepted.revision;
+        if !self.detach {
+            self.wait(context, name, revision).await?;
+        }
+
+        if self.quiet {
+            return Ok(());
+        }
+        let state = if self.detach { "accepted" } else { "deployed" };
+        output::line(format!("Stack {name}: revision {revision} is {state}"))
+    }
+
+    async fn wait(&self, context: &Context, name: &str, revision: u64) -> anyhow::Result<()> {
+        let mut last = Stack::default();
+        let deadline = self.timeout.map(|time| Instant::now() + time);
+        let (code, reason) = tokio::select! {
+            result = self.follow(context, name, revision, &mut last) => return result,
+            () = shoal_kit::merge::until(deadline) => (1, "timed out"),
+            _ = tokio::signal::ctrl_c() => (INTERRUPTED, "interrupted"),
+        };
+
+        let mut message = format!("{reason}, but the managers go on: see 'shoal stack ps {name}'");
+        for service in last
+            .services
+            .iter()
+            .filter(|one| one.phase != StackPhase::Done)
+        {
+            message += &format!("\n  {}: {}", service.name, line(service).words);
+        }
+        Err(fail(code, message))
+    }
+
+    /// Follows the stack to the end of a revision, and keeps its newest state in `last`.
+    async fn follow(
+        &self,
+        context: &Context,
+        name: &str,
+        revision: u64,
+        last: &mut Stack,
+    ) -> anyhow::Result<()> {
+        let mut screen = Screen::new(self.quiet);
+        loop {
+            let stack = next(context, name, &last.cursor).await?;
+            *last = stack.with_context(|| format!("the stack {name} was removed"))?;
+            if last.revision == revision {
+                screen.show(&Vec::from_iter(last.services.iter().map(line)));
+            }
+            if is_deployed(last, revision)? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Waits for the state of a stack after the cursor `seen`, which is empty at first. Outlasts an
+/// election and a restart of the daemon.
+pub(super) async fn next(
+    context: &Context,
+    name: &str,
+    seen: &str,
+) -> anyhow::Result<Option<Stack>> {
+    let seen = Some(seen).filter(|cursor| !cursor.is_empty());
+    let mut failing_since = None;
+    loop {
+        let error = match super::find(context, name, seen).await {
+            Err(error) if status_of(&error).is_none_or(|status| status >= 500) => error,
+            answer => return answer,
+        };
+        if failing_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_LIMIT {
+            return Err(error.context(format!(
+                "cannot follow the stack {name}, but the managers go on with it"
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns whether a revision is deployed, or an error if it has ended in another way.
+fn is_deployed(stack: &Stack, revision: u64) -> anyhow::Result<bool> {
+    let name = &stack.name;
+    match stack.state {
+        StackState::Removing | StackState::Unmanaged => bail!("the stack {name} was removed"),
+        _ if stack.revision != revision => bail!(
+            "revision {} has replaced revision {revision}: see 'shoal stack history {name}'",
+            stack.revision
+        ),
+        StackState::Failed => bail!(
+            "revision {revision} of the stack {name} failed: {}",
+            stack.message
+        ),
+        StackState::Deployed => Ok(true),
+        StackState::Deploying | StackState::Superseded => Ok(false),
+    }
+}
+
+fn line(service: &StackProgress) -> Line {
+    let tasks = format!("{}/{}", service.ready_tasks, service.desired_tasks);
+    let phase = match service.phase {
+        StackPhase::Waiting => "waiting".to_owned(),
+        StackPhase::Deploying => format!("deploying {tasks}"),
+        StackPhase::Done => format!("done {tasks}"),
+        StackPhase::Failed => format!("failed {tasks}"),
+    };
+    let words = match service.message.lines().next() {
+        None => phase,
+        Some(reason) if service.phase == StackPhase::Waiting => reason.to_owned(),
+        Some(reason) => format!("{phase}: {reason}"),
+    };
+    Line {
+        label: service.name.clone(),
+        words,
+        bar: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(revision: u64, state: StackState) -> Result<bool, String> {
+        let stack = Stack {
+            revision,
+            state,
+            message: "exit 3".to_owned(),
+            ..Stack::default()
+        };
+        is_deployed(&stack, 2).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn only_the_awaited_revision_is_a_success() {
+        assert_eq!(outcome(2, StackState::Deploying), Ok(false));
+        assert_eq!(outcome(2, StackState::Deployed), Ok(true));
+        for (revision, state, words) in [
+            (2, StackState::Failed, "exit 3"),
+            (2, StackState::Removing, "removed"),
+            (3, StackState::Deployed, "replaced"),
+        ] {
+            assert!(outcome(revision, state).unwrap_err().contains(words));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Converts a project to the request that deploys it as a stack.
+//!
+//! ## Design notes
+//! - A key that `docker stack deploy` applies gives the same values here, so the takeover of a
+//!   stack replaces no task. Keys that Docker drops mean what they mean on one machine.
+//! - The request has only names. The daemon adds ids, digests and the labels of the stack, and
+//!   checks the values that it also checks for `service create`.
+
+mod container;
+mod host;
+mod keys;
+mod mounts;
+mod networks;
+mod payloads;
+mod service;
+mod takeover;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use shoal_api_types::StackRequest;
+
+use crate::diagnostic::{Diagnostic, Result};
+use crate::model::Service;
+use crate::{Files, Project};
+
+pub use takeover::changed_variables;
+
+/// The label with the name of an object's stack.
+pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
+
+#[derive(Debug)]
+pub struct Conversion {
+    pub request: StackRequest,
+    /// One warning for each key that has no effect in a stack.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// Converts a project. `files` provides its secrets, configs and seccomp profiles.
+pub fn convert(project: &Project, files: &dyn Files) -> Result<Conversion> {
+    let mut warnings = keys::STACK.check(project)?;
+    let mut services = Vec::new();
+    for (key, service) in &project.services {
+        let mut converter = Converter {
+            project,
+            files,
+            key,
+            service,
+            warnings: &mut warnings,
+        };
+        services.push(converter.stack_service()?);
+    }
+
+    let request = StackRequest {
+        services,
+        networks: networks::requests(project, &mut warnings),
+        secrets: payloads::secrets(project, files)?,
+        configs: payloads::configs(project, files)?,
+        ..StackRequest::default()
+    };
+    warnings.sort();
+    Ok(Conversion { request, warnings })
+}
+
+/// Returns the name that a service of a file has in the cluster.
+pub fn service_name(stack: &str, key: &str) -> String {
+    format!("{stack}_{key}")
+}
+
+/// The conversion of one service. The paths of its diagnostics begin below the service.
+struct Converter<'a> {
+    project: &'a Project,
+    files: &'a dyn Files,
+    key: &'a str,
+    service: &'a Service,
+    warnings: &'a mut Vec<Diagnostic>,
+}
+
+impl Converter<'_> {
+    fn is_written(&self, path: &[&str]) -> bool {
+        let path = [["services", self.key].as_slice(), path].concat();
+        self.project.is_written(&path)
+    }
+
+    fn diagnostic(&self, path: &[&str], message: impl Display) -> Diagnostic {
+        let path = [["services", self.key].as_slice(), path].concat();
+        self.project.diagnostic(&path, message)
+    }
+
+    fn warn(&mut self, path: &[&str], message: impl Display) {
+        let warning = self.diagnostic(path, message);
+        self.warnings.push(warning);
+    }
+
+    /// Returns the object of a top-level section that the service refers to.
+    fn object<'o, T>(
+        &self,
+        section: &str,
+        all: &'o BTreeMap<String, T>,
+        key: &str,
+    ) -> Result<&'o T> {
+        let undefined = || self.diagnostic(&[section], format!("{key:?} is not defined"));
+        all.get(key).ok_or_else(undefined)
+    }
+}
+
+/// Returns the API's form of an optional text, in which an empty text means absence.
+fn text(value: &Option<String>) -> String {
+    value.clone().unwrap_or_default()
+}
+
+fn nanoseconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,135 @@
+//! The keys that a stack applies.
+//!
+//! Most other keys get a warning, so that a file for one machine still deploys. A key is refused if
+//! a service would lose data or confinement without it, or cannot exist at all.
+
+use crate::Support::{self, Ignored, Refused};
+use crate::Target;
+
+const ADDRESS: Support = Ignored("the cluster assigns the addresses of tasks");
+const CPU: Support = Ignored("use cpus or deploy.resources");
+const DRIVER: Support = Refused("the managers store the data; use file or environment");
+const HOOK: Support = Ignored("run the command in the entry point");
+const NAMESPACE: Support = Ignored("each task has its own namespaces");
+
+pub(super) const STACK: Target = Target {
+    place: "in a stack",
+    honoured: &[
+        "configs",
+        "networks",
+        "secrets",
+        "services.blkio_config",
+        "services.build",
+        "services.cap_add",
+        "services.cap_drop",
+        "services.command",
+        "services.configs",
+        "services.cpus",
+        "services.depends_on",
+        "services.deploy",
+        "services.devices",
+        "services.dns",
+        "services.dns_opt",
+        "services.dns_search",
+        "services.entrypoint",
+        "services.environment",
+        "services.expose",
+        "services.extra_hosts",
+        "services.gpus",
+        "services.group_add",
+        "services.healthcheck",
+        "services.hostname",
+        "services.image",
+        "services.init",
+        "services.isolation",
+        "services.labels",
+        "services.links",
+        "services.logging",
+        "services.mem_limit",
+        "services.mem_reservation",
+        "services.memswap_limit",
+        "services.network_mode",
+        "services.networks.aliases",
+        "services.networks.driver_opts",
+        "services.networks.interface_name",
+        "services.oom_score_adj",
+        "services.pids_limit",
+        "services.ports",
+        "services.privileged",
+        "services.read_only",
+        "services.restart",
+        "services.scale",
+        "services.secrets",
+        "services.security_opt",
+        "services.shm_size",
+        "services.stdin_open",
+        "services.stop_grace_period",
+        "services.stop_signal",
+        "services.sysctls",
+        "services.tmpfs",
+        "services.tty",
+        "services.ulimits",
+        "services.user",
+        "services.volumes",
+        "services.working_dir",
+        "volumes",
+    ],
+    others: &[
+        ("configs.driver", DRIVER),
+        ("configs.driver_opts", DRIVER),
+        ("secrets.driver", DRIVER),
+        ("secrets.driver_opts", DRIVER),
+        ("services.cgroup", NAMESPACE),
+        (
+            "services.container_name",
+            Ignored("use the name of the service, or an alias on its network"),
+        ),
+        ("services.cpu_period", CPU),
+        ("services.cpu_quota", CPU),
+        ("services.cpu_shares", CPU),
+        ("services.cpuset", CPU),
+        (
+            "services.credential_spec",
+            Refused("it applies only to Windows containers"),
+        ),
+        (
+            "services.depends_on.restart",
+            Ignored("only a change of the service itself replaces its tasks"),
+        ),
+        (
+            "services.deploy.resources.reservations.devices.options",
+            Ignored(""),
+        ),
+        ("services.gpus.options", Ignored("")),
+        ("services.ipc", NAMESPACE),
+        ("services.mac_address", ADDRESS),
+        ("services.networks.ipv4_address", ADDRESS),
+        ("services.networks.ipv6_address", ADDRESS),
+        ("services.networks.mac_address", ADDRESS),
+        ("services.pid", NAMESPACE),
+        (
+            "services.platform",
+            Ignored("tasks run on the platforms that their image has"),
+        ),
+        ("services.ports.app_protocol", Ignored("")),
+        ("services.post_start", HOOK),
+        ("services.pre_stop", HOOK),
+        ("services.provider", Refused("a service needs an image")),
+        ("services.pull_policy", Ignored("use --resolve-image")),
+        (
+            "services.runtime",
+            Refused("tasks use the default runtime of their node"),
+        ),
+        (
+            "services.use_api_socket",
+            Refused("mount /var/run/docker.sock"),
+        ),
+        ("services.uts", NAMESPACE),
+        ("services.volumes.bind.selinux", Ignored("")),
+        ("services.volumes.consistency", Ignored("")),
+        (
+            "services.volumes_from",
+            Refused("mount a named volume in both services"),
+        ),
+    ],
+};

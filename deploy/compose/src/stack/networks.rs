@@ -1,0 +1,165 @@
+//! The networks of a stack, and the attachments and published ports of its services.
+
+use std::net::IpAddr;
+
+use shoal_api_types::{
+    EndpointSpec, Ipam, IpamPool, NetworkAttachmentConfig, NetworkCreate, PortConfig,
+};
+
+use super::{Converter, text};
+use crate::Project;
+use crate::diagnostic::{Diagnostic, Result};
+use crate::model::{self, Network, Port};
+
+const INTERFACE_OPTION: &str = "com.docker.network.endpoint.ifname";
+
+/// The networks that each node has. They resolve no names, so they take no aliases.
+const PREDEFINED: [&str; 2] = ["host", "bridge"];
+
+/// Returns the networks that the stack creates: those that a service uses, unless they are external.
+pub(super) fn requests(project: &Project, warnings: &mut Vec<Diagnostic>) -> Vec<NetworkCreate> {
+    let mut requests: Vec<NetworkCreate> = Vec::new();
+    for (key, network) in &project.networks {
+        let is_used = project
+            .services
+            .values()
+            .any(|one| one.networks.contains_key(key));
+        let is_listed = requests.iter().any(|other| other.name == network.name);
+        if network.external || !is_used || is_listed {
+            continue;
+        }
+        if network.driver.as_deref() == Some("bridge") {
+            let message = "a bridge does not connect nodes, so the stack gets an overlay network";
+            warnings.push(project.diagnostic(&["networks", key, "driver"], message));
+        }
+        requests.push(request(network));
+    }
+    requests
+}
+
+fn request(network: &Network) -> NetworkCreate {
+    let driver = network.driver.as_deref().filter(|name| *name != "bridge");
+    NetworkCreate {
+        name: network.name.clone(),
+        driver: driver.unwrap_or("overlay").to_owned(),
+        options: Some(network.driver_opts.clone()),
+        labels: Some(network.labels.clone()),
+        internal: network.internal,
+        attachable: network.attachable,
+        enable_ipv4: network.enable_ipv4,
+        enable_ipv6: network.enable_ipv6,
+        ipam: Some(Ipam {
+            driver: text(&network.ipam.driver),
+            options: Some(network.ipam.options.clone()),
+            config: Some(network.ipam.config.iter().map(pool).collect()),
+        }),
+        ..NetworkCreate::default()
+    }
+}
+
+fn pool(pool: &model::IpamPool) -> IpamPool {
+    IpamPool {
+        subnet: text(&pool.subnet),
+        ip_range: text(&pool.ip_range),
+        gateway: text(&pool.gateway),
+        auxiliary_addresses: Some(pool.aux_addresses.clone()),
+    }
+}
+
+impl Converter<'_> {
+    pub(super) fn attachments(&mut self) -> Result<Vec<NetworkAttachmentConfig>> {
+        self.warn_of_links();
+        if let Some(mode) = self.service.network_mode.as_deref() {
+            if !PREDEFINED.contains(&mode) {
+                let message = format!("a stack supports host and bridge, not {mode:?}");
+                return Err(self.diagnostic(&["network_mode"], message));
+            }
+            return Ok(vec![NetworkAttachmentConfig {
+                target: mode.to_owned(),
+                ..NetworkAttachmentConfig::default()
+            }]);
+        }
+
+        let mut attachments = Vec::new();
+        for (key, given) in &self.service.networks {
+            let network = self.object("networks", &self.project.networks, key)?;
+            let mut attachment = NetworkAttachmentConfig {
+                target: network.name.clone(),
+                aliases: given.aliases.clone(),
+                driver_opts: given.driver_opts.clone(),
+            };
+            if !PREDEFINED.contains(&network.name.as_str()) {
+                attachment.aliases.push(self.key.to_owned());
+            }
+            if let Some(name) = given.interface_name.clone() {
+                attachment
+                    .driver_opts
+                    .insert(INTERFACE_OPTION.to_owned(), name);
+            }
+            attachments.push(attachment);
+        }
+        attachments.sort_by(|left, right| left.target.cmp(&right.target));
+        Ok(attachments)
+    }
+
+    /// A link orders the services like `depends_on`, but the cluster has no names that only one
+    /// service sees.
+    fn warn_of_links(&mut self) {
+        let service = self.service;
+        let links = service.links.iter().filter_map(|link| link.split_once(':'));
+        for (name, alias) in links.filter(|(name, alias)| name != alias) {
+            let advice = format!("add it to the aliases of {name} on its network");
+            self.warn(
+                &["links"],
+                format!("the alias {alias} has no effect in a stack: {advice}"),
+            );
+        }
+    }
+
+    pub(super) fn endpoint(&self) -> Result<EndpointSpec> {
+        let mut ports = Vec::new();
+        for (index, port) in self.service.ports.iter().enumerate() {
+            let refusal = |message| self.diagnostic(&["ports", &index.to_string()], message);
+            ports.extend(published(port).map_err(refusal)?);
+        }
+        ports.sort_by_key(|port| port.published_port);
+        // A file may name a port once for IPv4 and once for IPv6.
+        ports.dedup();
+
+        Ok(EndpointSpec {
+            mode: text(&self.service.deploy.endpoint_mode).to_lowercase(),
+            ports,
+        })
+    }
+}
+
+/// As in `docker stack deploy`, every port of a published range leads to the target.
+fn published(port: &Port) -> Result<Vec<PortConfig>, String> {
+    // Docker drops the address, and thereby opens a port for `127.0.0.1` to the whole network.
+    let is_any = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    if let Some(address) = port.host_ip.as_deref().filter(|text| !is_any(text)) {
+        return Err(format!(
+            "a stack publishes a port on all addresses, not only on {address}: \
+             remove the port, or its address"
+        ));
+    }
+
+    let range = port.published.as_deref().unwrap_or("0");
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let number = |text: &str| {
+        text.parse::<u16>()
+            .map_err(|_| format!("invalid port {text:?}"))
+    };
+
+    let mut ports = Vec::new();
+    for published in number(first)?..=number(last)? {
+        ports.push(PortConfig {
+            name: text(&port.name),
+            protocol: port.protocol.to_lowercase(),
+            target_port: port.target.into(),
+            published_port: published.into(),
+            publish_mode: port.mode.clone(),
+        });
+    }
+    Ok(ports)
+}

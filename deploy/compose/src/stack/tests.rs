@@ -1,0 +1,199 @@
+//! Tests of the keys that `docker stack deploy` lacks or treats otherwise. A live test compares the
+//! other keys with that program.
+
+use serde_json::{Value, json};
+use shoal_api_types::{ServiceSpec, StackCondition};
+
+use super::*;
+use crate::{Options, Skip};
+
+fn converted(text: &str) -> Result<Conversion> {
+    let files = [
+        ("/shop/compose.yaml", text),
+        ("/shop/.env", "TOKEN=b"),
+        ("/shop/key", "a"),
+        (
+            "/shop/profile.json",
+            "{\n\"defaultAction\": \"SCMP_ACT_LOG\"}",
+        ),
+    ];
+    let options = Options {
+        working_directory: "/shop".into(),
+        skip: vec![Skip::Pruning],
+        ..Options::default()
+    };
+    convert(
+        &crate::load(&options, &files.as_slice())?,
+        &files.as_slice(),
+    )
+}
+
+fn with_keys(keys: &str) -> Result<Conversion> {
+    converted(&format!("services:\n  web: {{image: app, {keys}}}"))
+}
+
+fn spec(keys: &str) -> ServiceSpec {
+    let mut conversion = with_keys(keys).unwrap();
+    assert_eq!(conversion.warnings, []);
+    conversion.request.services.remove(0).spec
+}
+
+#[test]
+fn the_listed_keys_exist() {
+    assert_eq!(keys::STACK.unknown_paths(), [""; 0]);
+}
+
+#[test]
+fn replicas_are_sent_only_if_the_file_names_them() {
+    let replicas =
+        ["tty: true", "scale: 2", "deploy: {replicas: 0}"].map(|keys| spec(keys).mode.replicas());
+    assert_eq!(replicas, [None, Some(2), Some(0)]);
+}
+
+#[test]
+fn restart_applies_unless_deploy_has_a_policy() {
+    let policy = |keys| json!(spec(keys).task_template.restart_policy);
+    assert_eq!(policy("tty: true"), Value::Null);
+    assert_eq!(policy("restart: 'no'"), json!({"Condition": "none"}));
+    assert_eq!(
+        policy("restart: unless-stopped"),
+        json!({"Condition": "any"})
+    );
+    assert_eq!(
+        policy("restart: 'on-failure:3'"),
+        json!({"Condition": "on-failure", "MaxAttempts": 3})
+    );
+    let both = "restart: always, deploy: {restart_policy: {condition: none}}";
+    assert_eq!(policy(both), json!({"Condition": "none"}));
+}
+
+#[test]
+fn a_service_whose_completion_is_awaited_is_a_job_without_restarts() {
+    let file = "
+services:
+  migrate: {image: app, deploy: {update_config: {order: start-first}}}
+  web: {image: app, depends_on: {migrate: {condition: service_completed_successfully}}}";
+    let Conversion { request, warnings } = converted(file).unwrap();
+    let migrate = json!(request.services[0].spec);
+    assert_eq!(migrate["Mode"], json!({"ReplicatedJob": {}}));
+    assert_eq!(
+        migrate["TaskTemplate"]["RestartPolicy"]["Condition"],
+        "none"
+    );
+    assert_eq!(migrate["UpdateConfig"], Value::Null);
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert_eq!(
+        request.services[1].depends_on["shop_migrate"],
+        StackCondition::Completed
+    );
+}
+
+#[test]
+fn options_of_the_host_become_labels() {
+    let keys = "privileged: true, shm_size: 1k, gpus: all, devices: [/dev/fuse, amd.com/gpu=0], \
+        security_opt: [seccomp=profile.json], deploy: {labels: {shoal.privileged: 'false'}}, \
+        blkio_config: {device_read_bps: [{path: /dev/sda, rate: 2k}]}";
+    let expected = json!({
+        "shoal.device": "/dev/fuse:/dev/fuse:rwm,amd.com/gpu=0",
+        "shoal.device-read-bps": "/dev/sda:2048",
+        "shoal.gpus": "all",
+        "shoal.privileged": "false",
+        "shoal.security-opt": r#""seccomp={""defaultAction"":""SCMP_ACT_LOG""}""#,
+        "shoal.shm-size": "1024",
+    });
+    assert_eq!(json!(spec(keys).labels), expected);
+}
+
+#[test]
+fn limits_for_one_machine_apply() {
+    let resources = spec("cpus: 0.29, mem_limit: 8m, pids_limit: 9")
+        .task_template
+        .resources;
+    let expected = json!({"NanoCPUs": 290_000_000, "MemoryBytes": 8 << 20, "Pids": 9});
+    assert_eq!(json!(resources)["Limits"], expected);
+}
+
+#[test]
+fn only_the_long_form_of_a_bind_creates_its_source() {
+    let long = "{type: bind, source: /b, target: /b, bind: {create_host_path: true}}";
+    let mut spec = spec(&format!(
+        "volumes: ['./a:/a', {long}], tmpfs: '/c:exec,uid=1'"
+    ));
+    let expected = json!([
+        {"Type": "bind", "Source": "/shop/a", "Target": "/a"},
+        {"Type": "bind", "Source": "/b", "Target": "/b", "BindOptions": {"CreateMountpoint": true}},
+        {"Type": "tmpfs", "Target": "/c", "TmpfsOptions": {"Options": [["exec"], ["uid", "1"]]}},
+    ]);
+    assert_eq!(json!(spec.container_mut().mounts), expected);
+}
+
+#[test]
+fn a_service_on_the_network_of_the_host_needs_no_other() {
+    let request = with_keys("network_mode: host").unwrap().request;
+    assert!(request.networks.is_empty());
+    assert_eq!(
+        json!(request.services[0].spec.attachments()),
+        json!([{"Target": "host"}])
+    );
+}
+
+#[test]
+fn secrets_of_builds_and_disabled_services_stay_out_of_the_cluster() {
+    let file = "
+services:
+  web: {build: {context: ., secrets: [npm, key]}, secrets: [key, outer]}
+  debug: {image: app, profiles: [debug], secrets: [admin]}
+secrets:
+  admin: {file: missing}
+  key: {file: key}
+  npm: {file: key}
+  outer: {external: true}
+  shared: {environment: TOKEN}";
+    let mut request = converted(file).unwrap().request;
+    let expected = json!([
+        {"Name": "shop_key", "Labels": {}, "Data": "YQ=="},
+        {"Name": "shop_shared", "Labels": {}, "Data": "Yg=="},
+    ]);
+    assert_eq!(json!(request.secrets), expected);
+
+    let references = json!(request.services[0].spec.container_mut().secrets);
+    assert_eq!(references[0]["SecretName"], "outer");
+    assert_eq!(references[1]["File"]["Name"], "key");
+}
+
+#[test]
+fn keys_without_an_effect_get_a_warning() {
+    let file = "
+services:
+  db: {image: db, container_name: db}
+  web: {image: app, links: [db, 'db:sql']}
+networks: {default: {driver: bridge}}";
+    let Conversion { request, warnings } = converted(file).unwrap();
+    let lines = warnings
+        .iter()
+        .map(|one| one.position.as_ref().unwrap().line);
+    assert_eq!(Vec::from_iter(lines), [3, 4, 5], "{warnings:?}");
+    assert_eq!(request.networks[0].driver, "overlay");
+}
+
+#[test]
+fn impossible_values_are_refused_with_their_position() {
+    for (keys, words) in [
+        ("ports: ['127.0.0.1:80:80']", "not only on 127.0.0.1"),
+        ("network_mode: none", "network_mode"),
+        ("restart: sometimes", "sometimes"),
+        ("runtime: runsc", "runtime"),
+        ("deploy: {mode: global, replicas: 2}", "remove its replicas"),
+        ("security_opt: [seccomp=missing]", "/shop/missing"),
+        (
+            "volumes: [{type: image, source: a, target: /a}]",
+            "volumes.0.type",
+        ),
+    ] {
+        let error = with_keys(keys).unwrap_err().to_string();
+        assert!(
+            error.starts_with("/shop/compose.yaml:2:") && error.contains(words),
+            "{error}"
+        );
+    }
+}
