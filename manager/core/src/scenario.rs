@@ -2,6 +2,7 @@
 //! of the cluster.
 
 mod attachment;
+mod deployment;
 mod global;
 mod hosts;
 mod job;

@@ -12,6 +12,7 @@ mod replicas;
 mod roots;
 mod settled;
 mod slots;
+mod stacks;
 mod unique;
 mod volumes;
 
@@ -67,6 +68,7 @@ impl Checks {
         // The other managers have the same store later.
         if is_new {
             slots::check(store)?;
+            stacks::check(store)?;
             unique::check(store)?;
             self.volumes.entry(recovery).or_default().check(store)?;
             self.jobs.entry(recovery).or_default().check(store)?;

@@ -2,6 +2,7 @@
 
 mod jobs;
 mod rollouts;
+mod stacks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,8 +108,10 @@ impl Workload {
         for _ in 0..2 {
             self.create_service(manager, &mut random).await;
         }
-        // A cluster that begins at an older level refuses the job.
+        // A cluster that begins at an older level refuses the job and the stack.
         let request = jobs::request(&manager.local(), &mut random);
+        let _ = manager.control(request).await;
+        let request = stacks::deploy(&mut random);
         let _ = manager.control(request).await;
         Ok(())
     }
@@ -137,7 +140,7 @@ impl Workload {
     }
 
     async fn act(&self, manager: &ManagerHandle, random: &mut StdRng) {
-        match random.random_range(0..24) {
+        match random.random_range(0..25) {
             0..7 => {
                 let _ = self.read(manager).await;
             }
@@ -155,6 +158,9 @@ impl Workload {
                 if let Some(request) = rollouts::request(&manager.local(), random) {
                     let _ = manager.control(request).await;
                 }
+            }
+            24 => {
+                let _ = manager.control(stacks::request(random)).await;
             }
             _ => self.change_node(manager, random).await,
         }

@@ -147,7 +147,7 @@ fn update(
     is_forced: bool,
     now: Timestamp,
 ) -> Result<Difference, Failure> {
-    if has_same_tasks(&present.spec, &spec) && (is_forced || is_dead(store, stack, present, now)) {
+    if is_forced || has_same_tasks(&present.spec, &spec) && is_dead(store, stack, present, now) {
         let task = Arc::make_mut(&mut spec.task);
         task.force_update = task.force_update.wrapping_add(1);
     }

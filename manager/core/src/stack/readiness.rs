@@ -228,7 +228,7 @@ impl Judge<'_> {
                 Stage::Pending
             });
         }
-        if !current.iter().any(|task| is_runnable(task)) && has_ended_by_itself(last) || has_ended {
+        if !current.iter().any(|task| is_runnable(task)) {
             if last.status.state == TaskState::Complete {
                 return Some(Stage::Done);
             }
@@ -273,7 +273,7 @@ impl Judge<'_> {
                 && has_failed_often(task.restart.attempts + 1, crash_streak(task));
             if task.status.state == TaskState::Rejected && task.meta.version > self.step_version {
                 self.blame(Trouble::Failed, task);
-            } else if is_long_wait || is_looping && waiting.is_some() {
+            } else if is_long_wait || is_looping {
                 self.blame(Trouble::Stuck, task);
             } else if waiting.is_some() {
                 self.blame(Trouble::Delayed, task);

@@ -35,6 +35,12 @@ pub(crate) fn settled(store: &Store, nodes: &[Expected]) -> Result<(), String> {
         check_service(store, service, nodes)?;
         check_history(store, service)?;
     }
+    if let Some(stack) = store.stacks().find(|stack| stack.is_deploying()) {
+        return Err(format!(
+            "stack {} is deploying: {:?}",
+            stack.name, stack.steps
+        ));
+    }
     if let Some(network) = store.networks().find(|network| network.pending_delete) {
         return Err(format!("network {} is not deleted yet", network.spec.name));
     }

@@ -324,6 +324,7 @@ fn has_store(host: &Host, store: &Store) -> Result<(), String> {
         && own.services().eq(store.services())
         && own.tasks().eq(store.tasks())
         && own.networks().eq(store.networks())
+        && own.stacks().eq(store.stacks())
         && own.secrets().eq(store.secrets())
         && own.configs().eq(store.configs());
     is_equal

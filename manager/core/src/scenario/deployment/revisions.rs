@@ -1,0 +1,150 @@
+//! Rollbacks, the history, and the objects that it keeps.
+
+use shoal_proto::codec;
+use shoal_proto::id::NetworkId;
+use shoal_proto::stack::NAMESPACE_LABEL;
+
+use super::*;
+use crate::images::in_use;
+use crate::testing::{on, overlay};
+
+fn password(shop: &Shop) -> &[u8] {
+    let task = shop.world.store.task(shop.tasks("app")[0]).unwrap();
+    &shop
+        .world
+        .store
+        .secret(task.spec.container.secrets[0].id)
+        .unwrap()
+        .spec
+        .data
+}
+
+#[test]
+fn a_rollback_returns_the_whole_stack() {
+    let mut shop = Shop::new();
+    shop.add("old");
+    shop.set_password("first");
+    shop.deploy();
+    let image_since = shop.service("app").image_since;
+    assert!(
+        shop.roll_back(None)
+            .unwrap_err()
+            .message
+            .contains("no earlier revision")
+    );
+
+    shop.omit("old");
+    shop.add("new");
+    shop.file.prune = true;
+    shop.set_password("second");
+    shop.set_image("app", "app:2");
+    shop.deploy();
+    assert_eq!(password(&shop), b"second");
+    assert!(!shop.has("old") && in_use(&shop.world.store).contains_key("old:1"));
+
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(password(&shop), b"first");
+    assert!(shop.has("old") && !shop.has("new"));
+    assert_eq!(
+        (shop.image("app"), shop.service("app").image_since),
+        ("app:1", image_since)
+    );
+}
+
+#[test]
+fn an_orphan_stays_and_returns_with_its_revision() {
+    let mut shop = Shop::new();
+    shop.add("old");
+    shop.deploy();
+    shop.omit("old");
+    for prune in [false, true] {
+        shop.file.prune = prune;
+        shop.deploy();
+        assert_eq!(shop.has("old"), !prune);
+    }
+
+    shop.roll_back(Some(2)).unwrap();
+    shop.succeed();
+    assert!(shop.has("old"));
+}
+
+#[test]
+fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
+    let mut shop = Shop::deployed();
+    shop.set_image("migrate", "migrate:2");
+    shop.set_image("app", "app:2");
+    shop.deploy();
+
+    shop.world.fates.insert("migrate:1".into(), Fate::Fails);
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(shop.image("app"), "app:1");
+    assert!(shop.stack().revision.message.starts_with("service migrate"));
+}
+
+#[test]
+fn a_takeover_keeps_tasks_and_can_be_undone() {
+    let mut shop = Shop::new();
+    let id = shop.world.create(shop.file.services[1].spec.clone());
+    shop.world.run();
+    let tasks = shop.tasks("db");
+    assert!(
+        shop.send()
+            .unwrap_err()
+            .message
+            .contains("outside the stack")
+    );
+
+    shop.world.update(id, |spec| {
+        spec.labels = [(NAMESPACE_LABEL.into(), STACK.into())].into()
+    });
+    shop.deploy();
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!((shop.tasks("db"), shop.has("app")), (tasks, false));
+}
+
+#[test]
+fn secrets_and_networks_stay_as_long_as_their_revisions() {
+    let mut shop = Shop::new();
+    let network = NetworkId::from_bits(1);
+    shop.file.networks.insert(network, overlay("back"));
+    Arc::make_mut(&mut shop.spec("app").task).networks = vec![on(network)];
+    shop.deploy();
+
+    shop.file.networks.clear();
+    Arc::make_mut(&mut shop.spec("app").task).networks.clear();
+    for count in 1..=12_usize {
+        shop.file.prune = count < 10;
+        shop.set_password(&count.to_string());
+        shop.deploy();
+        assert_eq!(shop.world.store.secrets().len(), count.min(10));
+        assert!(shop.world.store.network_by_name("back").is_some());
+    }
+
+    shop.file.prune = true;
+    shop.deploy();
+    assert!(shop.world.store.network_by_name("back").is_none());
+}
+
+#[test]
+fn large_revisions_shorten_the_history_but_leave_a_way_back() {
+    let mut shop = Shop::deployed();
+    for letter in ["a", "b", "c", "d", "e"] {
+        shop.spec("app")
+            .labels
+            .insert("large".into(), letter.repeat(1 << 20));
+        shop.send().unwrap();
+    }
+    assert_eq!(
+        Vec::from_iter(shop.stack().revisions().map(|one| one.number)),
+        [1, 4, 5, 6]
+    );
+    assert!(codec::encode(shop.stack()).len() < 4 << 20);
+
+    shop.spec("db")
+        .labels
+        .insert("large".into(), "f".repeat(1 << 20));
+    assert!(shop.send().unwrap_err().message.contains("too large"));
+}
