@@ -46,12 +46,7 @@ pub struct Preview {
 
 /// Refuses stacks below their level. The API asks too, because an older leader could not even decode the request.
 pub fn check_level(store: &Store) -> Result<(), Failure> {
-    if store.allows(Feature::Stacks) {
-        return Ok(());
-    }
-    Err(Failure::invalid(
-        "stacks need level 3 of the cluster: upgrade all managers, and use 'docker stack' until then",
-    ))
+    store.require(Feature::Stacks, "a stack")
 }
 
 pub fn not_found(name: &str) -> Failure {
@@ -215,7 +210,6 @@ pub(super) fn roll_back(
     ids: &mut dyn IdSource,
     now: Timestamp,
 ) -> Result<Planned, Failure> {
-    check_level(store)?;
     let begun = begin(store, name, Target::Rollback(to), now, ids)?;
     Ok(planned(Vec::new(), begun))
 }

@@ -87,13 +87,13 @@ fn stack(
         let subject = format!("secret {}", given.name);
         let spec =
             convert::payload_spec("SecretSpec", given).map_err(|error| error.about(&subject))?;
-        wanted.secrets.push(convert::secret_spec(spec));
+        add_once(&mut wanted.secrets, convert::secret_spec(spec));
     }
     for given in body.configs {
         let subject = format!("config {}", given.name);
         let spec =
             convert::payload_spec("ConfigSpec", given).map_err(|error| error.about(&subject))?;
-        wanted.configs.push(spec);
+        add_once(&mut wanted.configs, spec);
     }
 
     let names = Names {
@@ -116,6 +116,13 @@ fn stack(
         wanted.services.push(converted);
     }
     Ok((wanted, lookups))
+}
+
+/// Several keys of a file may define one object. The leader refuses definitions that disagree.
+fn add_once<T: PartialEq>(all: &mut Vec<T>, spec: T) {
+    if !all.contains(&spec) {
+        all.push(spec);
+    }
 }
 
 /// Returns the present spec of a service, or the planned one if the last deployment has not created the service.
