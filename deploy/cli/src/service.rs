@@ -30,7 +30,6 @@ use super::exit::Failures;
 use super::look::Look as _;
 use super::output;
 use super::tasks::{self, TaskListFlags};
-pub(crate) use create::with_tag;
 use flags::SpecFlags;
 pub(crate) use list::ServiceListFlags;
 pub(crate) use logs::LogFlags;

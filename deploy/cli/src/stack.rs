@@ -4,7 +4,6 @@
 mod deploy;
 mod files;
 mod history;
-mod images;
 mod plan;
 mod progress;
 mod remove;
@@ -12,7 +11,7 @@ mod view;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};
-use shoal_compose::stack::NAMESPACE_LABEL;
+use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::client::{Filters, escape, is_not_found};
 use crate::context::Context;

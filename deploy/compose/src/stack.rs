@@ -29,9 +29,6 @@ use crate::{Files, Project};
 
 pub use takeover::changed_variables;
 
-/// The label with the name of an object's stack.
-pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
-
 #[derive(Debug)]
 pub struct Conversion {
     pub request: StackRequest,

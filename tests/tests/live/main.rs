@@ -46,6 +46,7 @@ mod rollouts;
 mod roots;
 mod service;
 mod shop;
+mod stacks;
 mod stopped;
 mod survive;
 mod upgrade;

@@ -242,7 +242,7 @@ impl CreateArgs {
 
 /// Returns an image's name with a tag. As in docker, `latest` is added to a name that has neither a
 /// tag nor a digest.
-pub(crate) fn with_tag(image: &str) -> String {
+pub(super) fn with_tag(image: &str) -> String {
     let (_, tag) = crate::image::split_name(image);
     let is_id = image.len() == 64 && image.chars().all(|character| character.is_ascii_hexdigit());
     if !tag.is_empty() || image.contains('@') || is_id {

@@ -10,9 +10,10 @@ use shoal_api_types::{ResolveImage, ServiceSpec, StackRequest, StackState};
 use shoal_compose::{Project, stack};
 
 use super::files::FileFlags;
-use super::images;
 use super::progress::WaitFlags;
+use crate::compose::build;
 use crate::context::Context;
+use crate::credentials::Registry;
 use crate::look::Look as _;
 use crate::project::{self, Disk};
 
@@ -34,10 +35,11 @@ pub(super) struct DeployArgs {
 impl DeployArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let (project, mut request) = self.request.prepare(context).await?;
-        if !self.no_build {
-            images::build(context, &project, self.wait.quiet).await?;
+        if self.no_build {
+            prefer_registries(&mut request);
+        } else {
+            build_images(context, &project, self.wait.quiet).await?;
         }
-        images::pin(context, &project, &mut request).await?;
 
         let call = context.client.post(super::path(&project.name) + "/deploy");
         self.wait
@@ -99,9 +101,7 @@ impl RequestFlags {
             );
         }
 
-        if self.with_registry_auth {
-            add_logins(context, &mut request).await;
-        }
+        add_logins(context, &mut request, self.with_registry_auth).await;
         Ok((project, request))
     }
 }
@@ -128,15 +128,57 @@ async fn running_specs(context: &Context, stack: &str) -> anyhow::Result<Vec<Ser
     Ok(specs)
 }
 
-async fn add_logins(context: &Context, request: &mut StackRequest) {
+/// Adds the user's logins for the lookup of images and, if wanted, for the nodes.
+async fn add_logins(context: &Context, request: &mut StackRequest, is_for_nodes: bool) {
+    // A login may need a run of a credential helper, so each registry is asked for once.
+    let mut headers: Vec<(Registry, String)> = Vec::new();
     for service in &mut request.services {
-        let login = context
-            .logins
-            .for_image(service.spec.task_template.image())
-            .await;
-        login.warn();
-        if login.is_known() {
-            service.registry_auth = login.header();
+        let registry = Registry::of_image(service.spec.task_template.image());
+        if let Some((_, header)) = headers.iter().find(|(known, _)| *known == registry) {
+            service.lookup_auth.clone_from(header);
+        } else {
+            let login = context.logins.find(registry.clone()).await;
+            login.warn();
+            if login.is_known() {
+                service.lookup_auth = login.header();
+            }
+            headers.push((registry, service.lookup_auth.clone()));
         }
+        if is_for_nodes {
+            service.registry_auth.clone_from(&service.lookup_auth);
+        }
+    }
+}
+
+/// Returns the services that have the key `build`.
+pub(super) fn built_services(project: &Project) -> Vec<&str> {
+    let built = project
+        .services
+        .iter()
+        .filter(|(_, one)| one.build.is_some());
+    built.map(|(key, _)| key.as_str()).collect()
+}
+
+pub(super) async fn build_images(
+    context: &Context,
+    project: &Project,
+    quiet: bool,
+) -> anyhow::Result<()> {
+    let services = built_services(project);
+    if services.is_empty() {
+        return Ok(());
+    }
+    let options = build::Options {
+        quiet,
+        ..build::Options::default()
+    };
+    Box::pin(build::build(context, project, &services, &options)).await
+}
+
+/// An image whose name has a registry or an owner may have been built and pushed elsewhere. An older
+/// build on this daemon must then not hide it.
+fn prefer_registries(request: &mut StackRequest) {
+    for service in &mut request.services {
+        service.is_built &= !service.spec.task_template.image().contains('/');
     }
 }

@@ -4,8 +4,7 @@ use clap::Args;
 use serde_json::json;
 use shoal_api_types::{StackAction, StackChange, StackPlan};
 
-use super::deploy::RequestFlags;
-use super::images;
+use super::deploy::{RequestFlags, build_images, built_services};
 use crate::context::Context;
 use crate::listing::{Listing, Row, row};
 use crate::output;
@@ -38,16 +37,15 @@ pub(super) struct PlanArgs {
 
 impl PlanArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (project, mut request) = self.request.prepare(context).await?;
-        let built = images::built_services(&project).join(", ");
+        let (project, request) = self.request.prepare(context).await?;
+        let built = built_services(&project).join(", ");
         if self.build {
-            images::build(context, &project, false).await?;
+            build_images(context, &project, false).await?;
         } else if !built.is_empty() {
             output::note(format!(
                 "Without --build, the plan omits changes in the sources of {built}."
             ));
         }
-        images::pin(context, &project, &mut request).await?;
 
         let call = context.client.post(super::path(&project.name) + "/plan");
         let answer = call.body(json!(request)).decode().await;
@@ -70,6 +68,7 @@ fn change_row(change: &StackChange) -> Option<Row> {
         StackAction::Create => "create",
         StackAction::Change => "change",
         StackAction::Restart => "restart",
+        StackAction::Replace => "replace",
         StackAction::Remove => "remove",
     };
 

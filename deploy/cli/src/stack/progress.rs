@@ -51,18 +51,25 @@ impl WaitFlags {
         let accepted: StackAccepted = super::explained(context, call.decode().await).await?;
         super::warn(&accepted.warnings);
         let revision = accepted.revision;
-        if !self.detach {
-            self.wait(context, name, revision).await?;
-        }
+        let state = if self.detach {
+            "accepted"
+        } else {
+            self.wait(context, name, revision).await?
+        };
 
         if self.quiet {
             return Ok(());
         }
-        let state = if self.detach { "accepted" } else { "deployed" };
         output::line(format!("Stack {name}: revision {revision} is {state}"))
     }
 
-    async fn wait(&self, context: &Context, name: &str, revision: u64) -> anyhow::Result<()> {
+    /// Returns the word for the state that the revision has reached.
+    async fn wait(
+        &self,
+        context: &Context,
+        name: &str,
+        revision: u64,
+    ) -> anyhow::Result<&'static str> {
         let mut last = Stack::default();
         let deadline = self.timeout.map(|time| Instant::now() + time);
         let (code, reason) = tokio::select! {
@@ -89,7 +96,7 @@ impl WaitFlags {
         name: &str,
         revision: u64,
         last: &mut Stack,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<&'static str> {
         let mut screen = Screen::new(self.quiet);
         loop {
             let stack = next(context, name, &last.cursor).await?;
@@ -98,7 +105,15 @@ impl WaitFlags {
                 screen.show(&Vec::from_iter(last.services.iter().map(line)));
             }
             if is_deployed(last, revision)? {
-                return Ok(());
+                // A service may have failed without stopping the others.
+                if !last.message.is_empty() {
+                    output::note(format!("WARNING: {}", last.message));
+                }
+                return Ok("deployed");
+            }
+            if is_held(&last.services) {
+                output::note("The deployment goes on after 'shoal service promote' or 'resume'.");
+                return Ok("held");
             }
         }
     }
@@ -145,6 +160,12 @@ fn is_deployed(stack: &Stack, revision: u64) -> anyhow::Result<bool> {
     }
 }
 
+/// Returns whether nothing advances until an operator promotes or resumes an update.
+fn is_held(services: &[StackProgress]) -> bool {
+    let advances = |one: &StackProgress| one.phase == StackPhase::Deploying && !one.is_held;
+    services.iter().any(|one| one.is_held) && !services.iter().any(advances)
+}
+
 fn line(service: &StackProgress) -> Line {
     let tasks = format!("{}/{}", service.ready_tasks, service.desired_tasks);
     let phase = match service.phase {
@@ -177,6 +198,20 @@ mod tests {
             ..Stack::default()
         };
         is_deployed(&stack, 2).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_canary_ends_the_wait_once_no_other_service_advances() {
+        let service = |phase, is_held| StackProgress {
+            phase,
+            is_held,
+            ..StackProgress::default()
+        };
+        let canary = service(StackPhase::Deploying, true);
+        let waiting = service(StackPhase::Waiting, false);
+        assert!(is_held(&[canary.clone(), waiting.clone()]));
+        assert!(!is_held(&[canary, service(StackPhase::Deploying, false)]));
+        assert!(!is_held(&[waiting]));
     }
 
     #[test]

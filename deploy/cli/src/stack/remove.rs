@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use shoal_api_types::StackState;
+use shoal_api_types::{StackAccepted, StackState};
 
 use super::progress;
 use crate::client::is_not_found;
@@ -34,14 +34,18 @@ impl RemoveArgs {
     }
 
     async fn remove(&self, context: &Context, name: &str) -> anyhow::Result<()> {
-        let answer = context.client.delete(super::path(name)).done().await;
+        let answer = context
+            .client
+            .delete(super::path(name))
+            .decode::<StackAccepted>()
+            .await;
         match super::explained(context, answer).await {
             // As with docker, a script may remove a stack that does not exist.
             Err(error) if is_not_found(&error) => {
                 output::note(format!("Nothing found in stack: {name}"));
                 return Ok(());
             }
-            answer => answer?,
+            answer => super::warn(&answer?.warnings),
         }
 
         if !self.detach {

@@ -54,6 +54,7 @@ pub(super) const STACK: Target = Target {
         "services.networks.interface_name",
         "services.oom_score_adj",
         "services.pids_limit",
+        "services.platform",
         "services.ports",
         "services.privileged",
         "services.read_only",
@@ -93,10 +94,6 @@ pub(super) const STACK: Target = Target {
             Refused("it applies only to Windows containers"),
         ),
         (
-            "services.depends_on.restart",
-            Ignored("only a change of the service itself replaces its tasks"),
-        ),
-        (
             "services.deploy.resources.reservations.devices.options",
             Ignored(""),
         ),
@@ -107,10 +104,6 @@ pub(super) const STACK: Target = Target {
         ("services.networks.ipv6_address", ADDRESS),
         ("services.networks.mac_address", ADDRESS),
         ("services.pid", NAMESPACE),
-        (
-            "services.platform",
-            Ignored("tasks run on the platforms that their image has"),
-        ),
         ("services.ports.app_protocol", Ignored("")),
         ("services.post_start", HOOK),
         ("services.pre_stop", HOOK),

@@ -2,8 +2,9 @@
 //! creates a volume from the mount when a task needs it.
 
 use shoal_model::{BindOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
+use shoal_proto::stack::NAMESPACE_LABEL;
 
-use super::{Converter, NAMESPACE_LABEL, text};
+use super::{Converter, text};
 use crate::diagnostic::Result;
 use crate::model::{self, MountType};
 

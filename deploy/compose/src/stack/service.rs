@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::{
-    DiscreteResource, Driver, GenericResource, Global, Placement, Preference, Replicated,
+    DiscreteResource, Driver, GenericResource, Global, Placement, Platform, Preference, Replicated,
     ReplicatedJob, ResourceRequirements, Resources, RestartPolicy, ServiceMode, ServiceSpec,
-    Spread, StackCondition, StackService, TaskSpec, UpdateConfig,
+    Spread, StackCondition, StackDependency, StackService, TaskSpec, UpdateConfig,
 };
 
 use super::{Converter, nanoseconds, service_name, text};
@@ -20,12 +20,12 @@ impl Converter<'_> {
             container_spec: Some(self.container()?),
             resources: Some(resources(service)),
             restart_policy: self.restart_policy()?,
-            placement: Some(placement(&deploy.placement)),
+            placement: Some(placement(service)),
             networks: self.attachments()?,
             log_driver: service.logging.as_ref().map(log_driver),
             ..TaskSpec::default()
         };
-        let mut spec = ServiceSpec {
+        let spec = ServiceSpec {
             name: service_name(&self.project.name, self.key),
             labels: self.labels()?,
             task_template,
@@ -35,13 +35,11 @@ impl Converter<'_> {
             endpoint_spec: Some(self.endpoint()?),
             ..ServiceSpec::default()
         };
-        if !spec.mode.is_job() && self.is_awaited_to_complete() {
-            self.make_job(&mut spec);
-        }
 
         Ok(StackService {
             spec,
             depends_on: self.dependencies(),
+            is_built: self.is_built(),
             ..StackService::default()
         })
     }
@@ -62,52 +60,36 @@ impl Converter<'_> {
         Ok(mode)
     }
 
-    fn is_awaited_to_complete(&self) -> bool {
-        let services = self.project.services.values();
-        services
-            .filter_map(|other| other.depends_on.get(self.key))
-            .any(|dependency| dependency.condition == Condition::CompletedSuccessfully)
+    /// Returns whether this service or another one builds the image.
+    fn is_built(&self) -> bool {
+        let image = |key: &str| {
+            self.project
+                .image_of(key)
+                .trim_end_matches(":latest")
+                .to_owned()
+        };
+        let mut services = self.project.services.iter();
+        services.any(|(key, other)| other.build.is_some() && image(key) == image(self.key))
     }
 
-    /// Makes a service run once. A failed migration may have done half of its work, so it is
-    /// repeated only if the file asks for restarts.
-    fn make_job(&mut self, spec: &mut ServiceSpec) {
-        let mode = &mut spec.mode;
-        mode.global_job = mode.global.take();
-        mode.replicated_job = mode.replicated.take().map(|mode| job(mode.replicas));
-
-        let policy = &mut spec.task_template.restart_policy;
-        policy.get_or_insert_with(|| restart_on("none", None));
-
-        for (key, config) in [
-            ("update_config", spec.update_config.take()),
-            ("rollback_config", spec.rollback_config.take()),
-        ] {
-            if config.is_some() {
-                self.warn(
-                    &["deploy", key],
-                    "the key has no effect, because the service runs once",
-                );
-            }
-        }
-    }
-
-    fn dependencies(&mut self) -> BTreeMap<String, StackCondition> {
-        let service = self.service;
-        let mut conditions = BTreeMap::new();
-        for (key, dependency) in &service.depends_on {
-            if !dependency.required {
-                let message = "a stack waits for each enabled dependency, and fails with it";
-                self.warn(&["depends_on", key, "required"], message);
-            }
+    fn dependencies(&self) -> BTreeMap<String, StackDependency> {
+        let mut all = BTreeMap::new();
+        for (key, dependency) in &self.service.depends_on {
             let condition = match dependency.condition {
                 Condition::Started => StackCondition::Started,
                 Condition::Healthy => StackCondition::Healthy,
                 Condition::CompletedSuccessfully => StackCondition::Completed,
             };
-            conditions.insert(service_name(&self.project.name, key), condition);
+            // On one machine, a link implies a restart. A service keeps its address, so a stack needs none.
+            let is_explicit = self.is_written(&["depends_on", key, "restart"]);
+            let converted = StackDependency {
+                condition,
+                is_optional: !dependency.required,
+                restarts: dependency.restart && is_explicit,
+            };
+            all.insert(service_name(&self.project.name, key), converted);
         }
-        conditions
+        all
     }
 
     /// Returns `None` for the cluster's default, which restarts after any exit.
@@ -203,12 +185,25 @@ fn generic(resource: &model::GenericResource) -> GenericResource {
     }
 }
 
-fn placement(placement: &model::Placement) -> Placement {
+fn placement(service: &Service) -> Placement {
+    let placement = &service.deploy.placement;
     Placement {
         constraints: placement.constraints.clone(),
         preferences: placement.preferences.iter().map(preference).collect(),
         max_replicas: placement.max_replicas_per_node.unwrap_or(0),
-        platforms: Vec::new(),
+        platforms: Vec::from_iter(service.platform.as_deref().map(platform)),
+    }
+}
+
+/// Converts `OS[/ARCHITECTURE[/VARIANT]]`, or an architecture alone.
+fn platform(text: &str) -> Platform {
+    let mut parts = text.split('/').peekable();
+    let os = parts.next_if(|os| text.contains('/') || *os == "linux");
+    // As with docker, `arm` fits all nodes, because they report names such as `armv7l`.
+    let architecture = parts.next().filter(|name| *name != "arm");
+    Platform {
+        architecture: architecture.unwrap_or_default().to_owned(),
+        os: os.unwrap_or("linux").to_owned(),
     }
 }
 

@@ -2,7 +2,7 @@
 //! other keys with that program.
 
 use serde_json::{Value, json};
-use shoal_api_types::{ServiceSpec, StackCondition};
+use shoal_api_types::ServiceSpec;
 
 use super::*;
 use crate::{Options, Skip};
@@ -68,24 +68,43 @@ fn restart_applies_unless_deploy_has_a_policy() {
 }
 
 #[test]
-fn a_service_whose_completion_is_awaited_is_a_job_without_restarts() {
+fn dependencies_keep_their_settings() {
     let file = "
 services:
-  migrate: {image: app, deploy: {update_config: {order: start-first}}}
-  web: {image: app, depends_on: {migrate: {condition: service_completed_successfully}}}";
-    let Conversion { request, warnings } = converted(file).unwrap();
-    let migrate = json!(request.services[0].spec);
-    assert_eq!(migrate["Mode"], json!({"ReplicatedJob": {}}));
+  db: {image: db}
+  migrate: {image: app}
+  web:
+    image: app
+    links: [db]
+    depends_on:
+      migrate: {condition: service_completed_successfully, required: false, restart: true}";
+    let expected = json!({
+        "shop_db": {"Condition": "started", "IsOptional": false, "Restarts": false},
+        "shop_migrate": {"Condition": "completed", "IsOptional": true, "Restarts": true},
+    });
+    let services = converted(file).unwrap().request.services;
+    assert_eq!(json!(services[2].depends_on), expected);
+}
+
+#[test]
+fn an_image_that_another_service_builds_counts_as_built() {
+    let file = "services: {a: {build: .}, b: {image: 'shop-a:latest'}, c: {image: 'shop-a:1'}}";
+    let services = converted(file).unwrap().request.services;
     assert_eq!(
-        migrate["TaskTemplate"]["RestartPolicy"]["Condition"],
-        "none"
+        Vec::from_iter(services.iter().map(|one| one.is_built)),
+        [true, true, false]
     );
-    assert_eq!(migrate["UpdateConfig"], Value::Null);
-    assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert_eq!(
-        request.services[1].depends_on["shop_migrate"],
-        StackCondition::Completed
-    );
+}
+
+#[test]
+fn a_platform_selects_the_nodes() {
+    for keys in ["platform: linux/arm64/v8", "platform: arm64"] {
+        let placement = json!(spec(keys).task_template.placement);
+        assert_eq!(
+            placement["Platforms"],
+            json!([{"Architecture": "arm64", "OS": "linux"}])
+        );
+    }
 }
 
 #[test]

@@ -1,0 +1,190 @@
+//! Tests the commands of `shoal stack`, and their interplay with `docker stack`.
+
+use anyhow::{Context as _, ensure};
+use shoal_tests::command::{CommandOutput, command, run_with_input};
+use shoal_tests::lab::{Lab, binary};
+use shoal_tests::wait::until;
+use tempfile::TempDir;
+
+/// The folder of the stack `shop`, and the cluster that gets it.
+struct Shop<'a> {
+    lab: &'a Lab,
+    folder: TempDir,
+}
+
+impl<'a> Shop<'a> {
+    fn new(lab: &'a Lab) -> anyhow::Result<Self> {
+        lab.load_image(&["m1"])?;
+        let folder = TempDir::new()?;
+        Ok(Self { lab, folder })
+    }
+
+    fn write(&self, name: &str, content: &str) -> anyhow::Result<()> {
+        Ok(std::fs::write(self.folder.path().join(name), content)?)
+    }
+
+    /// Runs `PROGRAM stack LINE` in the folder.
+    fn run(&self, program: &str, line: &str) -> anyhow::Result<CommandOutput> {
+        let mut command = command(program, &["-H", &self.lab.socket("m1"), "stack"]);
+        command.args(line.split(' ')).current_dir(&self.folder);
+        run_with_input(command, b"")
+    }
+
+    fn shoal(&self, line: &str) -> anyhow::Result<String> {
+        self.run(&binary(), line)?
+            .ok()
+            .with_context(|| format!("shoal stack {line}"))
+    }
+
+    fn refused(&self, line: &str) -> anyhow::Result<String> {
+        self.run(&binary(), line)?.refused()
+    }
+
+    fn docker(&self, line: &str) -> anyhow::Result<String> {
+        self.run("docker", line)?
+            .ok()
+            .with_context(|| format!("docker stack {line}"))
+    }
+
+    /// Waits until the logs have a text the given number of times.
+    fn await_log(&self, text: &str, times: usize) -> anyhow::Result<()> {
+        until(60, text, || {
+            let log = self.shoal("logs shop")?;
+            ensure!(log.matches(text).count() == times, "{log}");
+            Ok(())
+        })
+        .map(drop)
+    }
+}
+
+#[test]
+fn a_stack_of_docker_is_taken_over_without_a_new_task() -> anyhow::Result<()> {
+    let lab = Lab::up("takeover", 1, 0)?;
+    let shop = Shop::new(&lab)?;
+    shop.write("compose.yaml", include_str!("stacks/docker.yaml"))?;
+    shop.write("key", "hunter2")?;
+    shop.write("page", "first")?;
+    shop.write(".env", "WHO=nobody")?;
+    shop.write("web.env", r#"PASSWORD="hunter2""#)?;
+    shop.docker("deploy --detach -c compose.yaml shop")?;
+    lab.ok("m1", "service scale --detach shop_web=2")?;
+    shop.await_log("| hello world", 2)?;
+    let tasks = shop.docker("ps -q --no-trunc shop")?;
+    assert_eq!(
+        shop.shoal("ls --format {{.Name}}:{{.State}}")?,
+        "shop:unmanaged"
+    );
+
+    let refusal = shop.refused("deploy shop")?;
+    ensure!(
+        refusal.contains("WHO from .env") && refusal.contains("PASSWORD of shop_web"),
+        "{refusal}"
+    );
+    ensure!(!refusal.contains("hunter2"), "{refusal}");
+    let plan =
+        shop.shoal("plan --accept-env-changes --format {{.Action}}:{{.Name}}:{{.Details}} shop")?;
+    assert_eq!(plan, "restart:shop_web:Env.PASSWORD, Env.WHO");
+
+    shop.write(".env", "WHO=world")?;
+    shop.write("web.env", r#"PASSWORD='"hunter2"'"#)?;
+    assert_eq!(shop.shoal("plan --prune shop")?, "No changes.");
+    shop.shoal("deploy --prune shop")?;
+    assert_eq!(shop.shoal("ls --format {{.State}}")?, "deployed");
+    assert_eq!(shop.shoal("ps -q --no-trunc shop")?, tasks);
+    assert_eq!(shop.docker("ps -q --no-trunc shop")?, tasks);
+    assert_eq!(
+        shop.docker("ls --format {{.Name}}:{{.Services}}")?,
+        "shop:3"
+    );
+
+    shop.write("merged.yaml", &shop.shoal("config")?)?;
+    assert_eq!(shop.shoal("plan -c merged.yaml shop")?, "No changes.");
+
+    shop.docker("rm shop")?;
+    until(60, "the stack is gone", || {
+        let stacks = shop.shoal("ls -q")?;
+        ensure!(stacks.is_empty(), "{stacks}");
+        Ok(())
+    })?;
+    lab.down()
+}
+
+const BUILT: &str = "
+services:
+  web:
+    build: .
+    image: localhost:1/team/web
+    command: sh -c 'cat /version; exec sleep 600'
+    tty: true
+    stop_signal: SIGKILL
+    deploy:
+      placement: {constraints: [node.role==worker]}
+      update_config: {monitor: 100ms}
+      rollback_config: {monitor: 100ms}
+";
+
+const FAILING: &str = "
+services:
+  migrate:
+    image: page:1
+    command: sh -c 'exit 3'
+    secrets: [key]
+  large:
+    image: page:1
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    deploy: {resources: {reservations: {cpus: 9999}}}
+secrets:
+  key: {file: key}
+";
+
+#[test]
+fn a_stack_is_built_planned_pruned_and_removed() -> anyhow::Result<()> {
+    let lab = Lab::up("stack-build", 1, 1)?;
+    let shop = Shop::new(&lab)?;
+    shop.write("compose.yaml", BUILT)?;
+    shop.write("Dockerfile", "FROM page:1\nCOPY version /\n")?;
+    shop.write("version", "first\n")?;
+    shop.shoal("deploy shop")?;
+    shop.await_log("| first", 1)?;
+    let tasks = shop.shoal("ps -q shop")?;
+
+    shop.write("more.yaml", FAILING)?;
+    shop.write("key", "hunter2")?;
+    let plan = shop.shoal("plan -c compose.yaml -c more.yaml shop")?;
+    ensure!(
+        plan.contains("shop_key") && plan.contains("no room for 1 task"),
+        "{plan}"
+    );
+    ensure!(
+        !plan.contains("hunter2") && !plan.contains("shop_web"),
+        "{plan}"
+    );
+    assert_eq!(lab.ok("m1", "secret ls -q")?, "");
+    let cause = shop.refused("deploy -q -c compose.yaml,more.yaml shop")?;
+    ensure!(
+        cause.contains("shop_migrate") && cause.contains("exit (3)"),
+        "{cause}"
+    );
+
+    let plan = shop.shoal("plan --prune --format {{.Action}}:{{.Name}} shop")?;
+    ensure!(plan.contains("remove:shop_migrate"), "{plan}");
+    shop.shoal("deploy --prune shop")?;
+    assert_eq!(shop.shoal("services --format {{.Name}} shop")?, "shop_web");
+    assert_eq!(shop.shoal("ps -q -f name=shop_web shop")?, tasks);
+    assert_eq!(
+        shop.shoal("history --format {{.State}} shop")?,
+        "deployed\nfailed\ndeployed"
+    );
+
+    shop.write("version", "second\n")?;
+    shop.shoal("deploy shop")?;
+    shop.await_log("| second", 1)?;
+    shop.shoal("rollback shop")?;
+    shop.await_log("| first", 2)?;
+
+    shop.shoal("rm shop")?;
+    assert_eq!(lab.ok("w1", "ps -q")?, "");
+    assert_eq!(lab.ok("m1", "secret ls -q")?, "");
+    assert_eq!(shop.shoal("ls -q")?, "");
+    lab.down()
+}
