@@ -4,6 +4,7 @@ use clap::{Command, Parser, Subcommand};
 
 use super::builder::BuilderArgs;
 use super::checkpoint::CheckpointArgs;
+use super::compose::ComposeArgs;
 use super::container::{
     ContainerArgs, ContainerCommand, copy, exec, files, lifecycle, list, run, stats, view,
 };
@@ -122,9 +123,7 @@ enum TopCommand {
     #[command(hide = true)]
     Plugin(RefusedArgs),
     Search(image::SearchArgs),
-    /// Run Compose projects (not available yet)
-    #[command(hide = true)]
-    Compose(RefusedArgs),
+    Compose(Box<ComposeArgs>),
     Stack(Box<StackArgs>),
     /// Manage trust on images (not supported)
     #[command(hide = true)]
@@ -177,7 +176,7 @@ impl Cli {
             TopCommand::Builder(args) => args.run(context).await,
             TopCommand::Plugin(args) => args.run(refused::PLUGIN),
             TopCommand::Search(args) => args.run(context).await,
-            TopCommand::Compose(args) => args.run(refused::COMPOSE),
+            TopCommand::Compose(args) => args.run(context).await,
             TopCommand::Stack(args) => Box::pin(args.run(context)).await,
             TopCommand::Trust(args) => args.run(refused::TRUST),
             command => command.on_container().run(context).await,
@@ -242,6 +241,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
             "top",
             "inspect",
             "container",
+            "compose",
         ],
     ),
     (

@@ -23,6 +23,7 @@ mod builder;
 pub(crate) mod checkpoint;
 pub mod client;
 mod completion;
+mod compose;
 pub(crate) mod container;
 pub(crate) mod context;
 mod contexts;
@@ -282,6 +283,9 @@ mod tests {
             "logout",
             "manifest inspect -v busybox",
             "build -t web .",
+            "compose -f a.yaml -f b.yaml -p shop --parallel -1 up -dV --build --scale web=3 web",
+            "compose down -v --rmi local --remove-orphans -t 0",
+            "compose rm -fsv web",
         ];
         for text in commands {
             assert!(parse(&words(text)).is_ok(), "{text}");

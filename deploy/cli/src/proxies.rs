@@ -1,6 +1,9 @@
 //! The proxies of the client's configuration file, which containers and builds get as variables.
 
+use serde_json::Value;
+
 use crate::context::Context;
+use crate::look::{Look as _, set};
 
 /// Names in the configuration file, and their variables.
 const PROXIES: [(&str, &str); 5] = [
@@ -26,5 +29,18 @@ impl Context {
             }
         }
         Ok(variables)
+    }
+
+    /// Adds the variables to the request for a container, except those that it sets itself.
+    pub(crate) fn add_proxies(&self, body: &mut Value) {
+        let mut environment = body.texts("Env");
+        // A container from a local image must start even if the configuration file is broken.
+        for (name, value) in self.proxies().unwrap_or_default() {
+            let is_own = |entry: &String| entry.split('=').next() == Some(&name);
+            if !environment.iter().any(is_own) {
+                environment.push(format!("{name}={value}"));
+            }
+        }
+        set(body, "Env", environment);
     }
 }

@@ -20,8 +20,6 @@ impl RefusedArgs {
     }
 }
 
-pub(crate) const COMPOSE: &str =
-    "Compose is not built in yet: use 'docker compose' with DOCKER_HOST";
 pub(crate) const CLUSTER_VOLUME: &str =
     "cluster volumes are not supported: use a local volume of the type nfs or cifs";
 pub(crate) const PLUGIN: &str =

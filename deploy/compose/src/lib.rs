@@ -19,6 +19,7 @@ mod diagnostic;
 mod dotenv;
 mod interpolate;
 mod load;
+pub mod machine;
 mod merge;
 pub mod model;
 mod node;

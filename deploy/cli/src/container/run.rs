@@ -115,16 +115,7 @@ async fn create(
         .map_or(("", &[][..]), |(image, rest)| (image.as_str(), rest));
     options.refused.check()?;
     let mut body = options.body(image, command, attached)?;
-    let mut environment = body.items("Env").to_vec();
-    // A container from a local image must start even if the configuration file is broken.
-    for (name, value) in context.proxies().unwrap_or_default() {
-        let is_own =
-            |entry: &Value| entry.as_str().unwrap_or_default().split('=').next() == Some(&name);
-        if !environment.iter().any(is_own) {
-            environment.push(format!("{name}={value}").into());
-        }
-    }
-    set(&mut body, "Env", environment);
+    context.add_proxies(&mut body);
     if let Some((rows, columns)) = terminal::size().filter(|_| options.tty) {
         set(&mut body, "HostConfig.ConsoleSize", vec![rows, columns]);
     }
