@@ -1,12 +1,13 @@
 //! Loads a Compose project from the disk, for `shoal compose` and `shoal stack`.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use clap::Args;
+use parking_lot::Mutex;
 use shoal_compose::{Diagnostic, Files, Options, Project};
 
 use crate::output;
@@ -83,17 +84,22 @@ pub(crate) struct Disk;
 
 impl Files for Disk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        // A command may load its project twice, but standard input can be read only once.
-        static INPUT: OnceLock<Vec<u8>> = OnceLock::new();
+        // A command may load its project twice, but a pipe can be read only once.
+        static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
 
-        if path != Path::new("-") {
-            return read_bounded(&mut File::open(path)?);
-        }
-        if let Some(content) = INPUT.get() {
+        if let Some(content) = PIPES.lock().get(path) {
             return Ok(content.clone());
         }
-        let content = read_bounded(&mut io::stdin())?;
-        Ok(INPUT.get_or_init(|| content).clone())
+        let is_input = path == Path::new("-");
+        let content = if is_input {
+            read_bounded(&mut io::stdin())?
+        } else {
+            read_bounded(&mut File::open(path)?)?
+        };
+        if is_input || !path.is_file() {
+            PIPES.lock().insert(path.to_owned(), content.clone());
+        }
+        Ok(content)
     }
 }
 

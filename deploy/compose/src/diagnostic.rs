@@ -14,12 +14,34 @@ pub struct Position {
     pub column: usize,
 }
 
+impl Position {
+    pub(crate) fn start(file: &Arc<Path>) -> Self {
+        Self {
+            file: Arc::clone(file),
+            line: 1,
+            column: 1,
+        }
+    }
+
+    /// Moves the position past a text.
+    pub(crate) fn advance(&mut self, text: &str) {
+        for character in text.chars() {
+            if character == '\n' {
+                self.line += 1;
+                self.column = 0;
+            }
+            self.column += 1;
+        }
+    }
+}
+
 /// An error or a warning. It prints as `FILE:LINE:COLUMN: MESSAGE`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Diagnostic {
     /// `None` if the cause is in no file, as with a wrong flag.
     pub position: Option<Position>,
     pub message: String,
+    is_no_file: bool,
 }
 
 impl Diagnostic {
@@ -33,7 +55,24 @@ impl Diagnostic {
         Self {
             position: position.cloned(),
             message: message.into(),
+            is_no_file: false,
         }
+    }
+
+    pub(crate) fn no_file(folder: &Path) -> Self {
+        let message = format!(
+            "there is no compose.yaml in {} or above it",
+            folder.display()
+        );
+        Self {
+            is_no_file: true,
+            ..Self::new(message)
+        }
+    }
+
+    /// Returns whether loading failed because the caller named no file and none was found.
+    pub fn is_no_file(&self) -> bool {
+        self.is_no_file
     }
 }
 

@@ -14,6 +14,7 @@
 //! - One declaration of a key gives its field, its validation, its rule for merging and its form
 //!   in the output (`shape.rs`), so these cannot drift apart.
 
+mod budget;
 mod canonical;
 mod diagnostic;
 mod dotenv;
@@ -24,8 +25,10 @@ mod merge;
 pub mod model;
 mod node;
 mod options;
+mod paths;
 mod project;
 mod render;
+mod report;
 mod shape;
 mod short;
 pub mod stack;

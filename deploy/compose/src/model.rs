@@ -2,7 +2,7 @@
 //!
 //! A field has the name of its key. `None`, `false` and an empty collection mean that no file sets
 //! the key; an empty text counts as not set. Sizes are bytes, and paths of the host are absolute.
-//! The expression after `=>` gives the [`Shape`](crate::shape::Shape) of a key if the type of the
+//! The expression after `=>` gives the `Shape` of a key if the type of the
 //! field does not determine it.
 
 mod build;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::{Environment, FileReference, Hook, Pairs, Ulimit};
+use super::{FileReference, Hook, Pairs, Ulimit};
 use crate::shape::{Shape, Typed, choices, keys};
 use crate::short;
 
@@ -17,11 +17,11 @@ keys! {
         /// Absolute paths, URLs, or `service:NAME`.
         additional_contexts: Pairs => Shape::Map(&Shape::Context),
         /// Arguments without a value in the files and in the environment are left out.
-        args: Pairs => Environment::SHAPE,
+        args: Pairs => Shape::Map(&Shape::Variable),
         cache_from: Vec<String>,
         cache_to: Vec<String>,
         entitlements: Vec<String>,
-        /// `HOST=ADDRESS`, sorted.
+        /// `HOST=ADDRESS`.
         extra_hosts: Vec<String> => Shape::Hosts,
         isolation: Option<String>,
         labels: Pairs,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Pairs;
-use crate::shape::{Shape, keys};
+use crate::shape::{Identity, Shape, Typed, keys};
 use crate::short;
 
 keys! {
@@ -22,9 +22,9 @@ keys! {
 
     pub struct UpdateConfig {
         parallelism: Option<u64>,
-        delay: Option<Duration>,
+        delay: Option<Duration> => Shape::Duration,
         failure_action: Option<String>,
-        monitor: Option<Duration>,
+        monitor: Option<Duration> => Shape::Duration,
         max_failure_ratio: Option<f64>,
         order: Option<String> => Shape::Choice(&["start-first", "stop-first"]),
     }
@@ -62,7 +62,7 @@ keys! {
 
     pub struct DiscreteResource {
         kind: String => Shape::REQUIRED_TEXT,
-        value: i64,
+        value: i64 => Shape::Shown(&i64::SHAPE),
     }
 
     pub struct RestartPolicy {
@@ -73,9 +73,9 @@ keys! {
     }
 
     pub struct Placement {
-        constraints: Vec<String>,
+        constraints: Vec<String> => Shape::List(&Shape::Text, Identity::None),
         preferences: Vec<Preference>,
-        max_replicas_per_node: Option<u64>,
+        max_replicas_per_node: Option<u64> => u64::SHAPE,
     }
 
     pub struct Preference {

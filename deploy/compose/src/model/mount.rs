@@ -10,7 +10,7 @@ keys! {
         /// The absolute path of a bind, the key of one of the project's volumes, or an image.
         /// An anonymous volume and a tmpfs have none.
         source: Option<String>,
-        target: String => Shape::REQUIRED_TEXT,
+        target: String => Shape::Required(&Shape::Checked(short::mount_point)),
         read_only: bool,
         consistency: Option<String>,
         bind: BindOptions,

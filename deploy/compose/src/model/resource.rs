@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::{Pairs, Service};
-use crate::shape::{Shape, keys};
+use crate::shape::{Identity, Shape, Typed, keys};
 use crate::short;
 
 keys! {
@@ -22,7 +22,7 @@ keys! {
     }
 
     pub struct Include {
-        path: Vec<PathBuf>,
+        path: Vec<PathBuf> => Shape::Required(&Vec::<PathBuf>::SHAPE),
         project_directory: Option<PathBuf>,
         env_file: Vec<PathBuf>,
     } or short::path;
@@ -43,7 +43,7 @@ keys! {
 
     pub struct Ipam {
         driver: Option<String>,
-        config: Vec<IpamPool>,
+        config: Vec<IpamPool> => Shape::List(&IpamPool::SHAPE, Identity::Subnet),
         options: Pairs,
     }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Build, Deploy, Develop, DeviceRequest, Environment, FileReference, Mount, Pairs};
+use crate::node::Node;
 use crate::shape::{Identity, Shape, Typed, choices, keys};
 use crate::short;
 
@@ -48,13 +49,13 @@ keys! {
         entrypoint: Option<Vec<String>> => Shape::Command,
         /// Empty after loading, because `environment` has the variables of these files.
         env_file: Vec<EnvFile> => Shape::List(&EnvFile::SHAPE, Identity::Key("path")),
-        environment: Environment,
+        environment: Environment => Shape::Map(&Shape::Variable),
         /// `PORT[-PORT][/PROTOCOL]`.
         expose: Vec<String>,
         /// `None` after loading, because the service has the keys of its base.
         extends: Option<Extends>,
         external_links: Vec<String>,
-        /// `HOST=ADDRESS`, sorted.
+        /// `HOST=ADDRESS`.
         extra_hosts: Vec<String> => Shape::Hosts,
         gpus: Vec<DeviceRequest>,
         group_add: Vec<String>,
@@ -111,7 +112,7 @@ keys! {
         storage_opt: Pairs,
         sysctls: Pairs,
         /// `PATH[:OPTIONS]`.
-        tmpfs: Vec<String>,
+        tmpfs: Vec<String> => Shape::List(&Shape::Text, Identity::MountPoint),
         tty: bool,
         ulimits: BTreeMap<String, Ulimit>,
         use_api_socket: bool,
@@ -199,7 +200,7 @@ keys! {
         user: Option<String>,
         privileged: bool,
         working_dir: Option<String>,
-        environment: Environment,
+        environment: Environment => Shape::Map(&Shape::Variable),
     }
 
     pub struct BlockIo {
@@ -252,6 +253,17 @@ choices! {
 pub struct Ulimit {
     pub soft: i64,
     pub hard: i64,
+}
+
+impl Typed for Ulimit {
+    const SHAPE: Shape = Shape::Ulimit;
+
+    fn read(node: &Node) -> Self {
+        Self {
+            soft: i64::read(node.get("soft").unwrap_or(node)),
+            hard: i64::read(node.get("hard").unwrap_or(node)),
+        }
+    }
 }
 
 impl Service {

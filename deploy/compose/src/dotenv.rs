@@ -1,0 +1,206 @@
+//! Files of variables: `.env`, `env_file` and `label_file`. They hold passwords, so no error repeats
+//! a part of a line.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::diagnostic::{Diagnostic, Position, Result};
+use crate::interpolate::{self, Lookup};
+use crate::model::Pairs;
+use crate::report::Report;
+
+const BLANKS: [char; 3] = [' ', '\t', '\u{a0}'];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Syntax {
+    /// Values may have quotes, comments and variables.
+    Compose,
+    /// The value is the rest of the line, as with `docker run --env-file`.
+    Raw,
+}
+
+/// Adds the variables of a file to `pairs`. A name without a value takes its value from `outer`.
+/// Within values, `outer` wins over `pairs`.
+pub(crate) fn parse(
+    file: &Arc<Path>,
+    text: &str,
+    syntax: Syntax,
+    outer: Lookup<'_>,
+    pairs: &mut Pairs,
+    report: &mut Report,
+) -> Result<()> {
+    let mut position = Position::start(file);
+    let mut rest = text;
+    loop {
+        let start = skip_comments(rest);
+        if start.is_empty() {
+            return Ok(());
+        }
+        position.advance(&rest[..rest.len() - start.len()]);
+        let at = Some(&position);
+
+        let statement = match syntax {
+            Syntax::Compose => statement(start),
+            Syntax::Raw => raw_statement(start),
+        };
+        let statement = statement.map_err(|message| Diagnostic::at(at, message))?;
+        let lookup = |name: &str| outer(name).or_else(|| pairs.get(name).cloned());
+        let value = match statement.template {
+            Some(template) => Some(interpolate::text(&template, at, &lookup, report)?),
+            None => outer(statement.name),
+        };
+        if let Some(value) = value {
+            report.budget.spend(1, value.len(), at)?;
+            pairs.insert(statement.name.to_owned(), value);
+        }
+
+        rest = statement.rest;
+        position.advance(&start[..start.len() - rest.len()]);
+    }
+}
+
+struct Statement<'a> {
+    name: &'a str,
+    /// The value, with `$$` for a literal dollar sign. `None` if the line has only a name.
+    template: Option<String>,
+    rest: &'a str,
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+fn skip_comments(text: &str) -> &str {
+    let mut rest = text.trim_start();
+    while rest.starts_with('#') {
+        rest = split_line(rest).1.trim_start();
+    }
+    rest
+}
+
+fn raw_statement(text: &str) -> Result<Statement<'_>, &'static str> {
+    let (line, rest) = split_line(text);
+    let (name, value) = line.split_once('=').unzip();
+    let name = name.unwrap_or(line);
+    if name.is_empty() || name.contains(BLANKS) {
+        return Err("expected NAME=VALUE, without spaces in the name");
+    }
+    let template = value.map(|value| value.replace('$', "$$"));
+    Ok(Statement { name, template, rest })
+}
+
+fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
+    let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS));
+    let text = exported.unwrap_or(text);
+    let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
+    let name = name.trim();
+    let is_allowed = |character: char| character.is_alphanumeric() || "_.-[]".contains(character);
+    if name.is_empty() || !name.chars().all(is_allowed) {
+        return Err("expected NAME=VALUE, with a name of letters, digits, \"_\", \".\" and \"-\"");
+    }
+
+    let Some(value) = rest.strip_prefix(['=', ':']) else {
+        return Ok(Statement { name, template: None, rest });
+    };
+    let value = value.trim_start_matches(BLANKS);
+    let (template, rest) = if let Some(inner) = value.strip_prefix('\'') {
+        let (inner, rest) = until_quote(inner, '\'')?;
+        (inner.replace("\\'", "'").replace('$', "$$"), rest)
+    } else if let Some(inner) = value.strip_prefix('"') {
+        let (inner, rest) = until_quote(inner, '"')?;
+        (unescape(inner), rest)
+    } else {
+        let (line, rest) = split_line(value);
+        let value = line.split_once(" #").map_or(line, |(value, _)| value);
+        (value.trim_end().to_owned(), rest)
+    };
+    Ok(Statement { name, template: Some(template), rest })
+}
+
+/// Splits a text at the first quote that no backslash escapes.
+fn until_quote(text: &str, quote: char) -> Result<(&str, &str), &'static str> {
+    let mut is_escaped = false;
+    for (index, character) in text.char_indices() {
+        if character == quote && !is_escaped {
+            return Ok((&text[..index], &text[index + 1..]));
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    Err("the value has no closing quote")
+}
+
+/// Replaces the escape sequences between double quotes. Unknown sequences stay.
+fn unescape(text: &str) -> String {
+    let mut plain = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('\\') {
+        let octal = after.get(1..4).and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        let (character, length) = match (after.chars().next(), octal) {
+            (Some('a'), _) => ('\x07', 1),
+            (Some('b'), _) => ('\x08', 1),
+            (Some('f'), _) => ('\x0c', 1),
+            (Some('n'), _) => ('\n', 1),
+            (Some('r'), _) => ('\r', 1),
+            (Some('t'), _) => ('\t', 1),
+            (Some('v'), _) => ('\x0b', 1),
+            (Some(character @ ('"' | '\\' | '$')), _) => (character, 1),
+            (Some('0'), Some(code)) => (code.into(), 4),
+            _ => ('\\', 0),
+        };
+        plain.push_str(before);
+        plain.push(character);
+        if character == '$' {
+            plain.push('$');
+        }
+        rest = &after[length..];
+    }
+    plain + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str, syntax: Syntax) -> Result<Pairs> {
+        let outer = |name: &str| (name == "OUTER").then(|| "outer".to_owned());
+        let mut pairs = Pairs::new();
+        parse(&Path::new(".env").into(), text, syntax, &outer, &mut pairs, &mut Report::default())?;
+        Ok(pairs)
+    }
+
+    #[test]
+    fn values_are_read_as_compose_reads_them() {
+        for (text, wanted) in [
+            ("# note\n\n export A = b c  # note", "b c"),
+            ("A: b#c", "b#c"),
+            ("A=", ""),
+            ("A=\"two\nlines\" # note", "two\nlines"),
+            (r#"A="\t\"\$B $OUTER \\ \x \0101""#, "\t\"$B outer \\ \\x A"),
+            (r"A='it\'s \n $OUTER $$'", r"it's \n $OUTER $$"),
+            ("B=1\nOUTER=2\nA=$B ${OUTER} $$", "1 outer $"),
+        ] {
+            assert_eq!(read(text, Syntax::Compose).unwrap()["A"], wanted);
+        }
+    }
+
+    #[test]
+    fn raw_values_keep_everything() {
+        assert_eq!(read("A=\"$B\" # c ", Syntax::Raw).unwrap()["A"], "\"$B\" # c ");
+    }
+
+    #[test]
+    fn a_name_alone_takes_the_callers_value() {
+        for syntax in [Syntax::Compose, Syntax::Raw] {
+            let wanted = Pairs::from([("OUTER".into(), "outer".into())]);
+            assert_eq!(read("UNSET\nOUTER", syntax).unwrap(), wanted);
+        }
+    }
+
+    #[test]
+    fn errors_have_a_position_and_no_value() {
+        let error = |text: &str| read(text, Syntax::Compose).unwrap_err().to_string();
+        assert_eq!(error("A='1\n2'\n  B=\"secret"), ".env:3:3: the value has no closing quote");
+        assert!(error("A=1\nB C=2").starts_with(".env:2:1: expected NAME=VALUE"));
+        assert!(error(&format!("A=1\n{}", "A=$A$A\n".repeat(60))).ends_with("32 MiB of text"));
+    }
+}
