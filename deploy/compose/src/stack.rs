@@ -62,6 +62,18 @@ pub fn convert(project: &Project, files: &dyn Files) -> Result<Conversion> {
     Ok(Conversion { request, warnings })
 }
 
+/// Returns the output of `stack config`. It lacks the defaults that hold only on one machine, so
+/// that it gives the same stack as the files.
+pub fn to_yaml(mut project: Project) -> String {
+    project.tree.remove("name");
+    for path in ["services.*.secrets.*", "services.*.volumes.*.bind"] {
+        for keys in project.tree.select(path) {
+            keys.retain(&mut |_, value| value.position.is_some());
+        }
+    }
+    project.to_yaml()
+}
+
 /// Returns the name that a service of a file has in the cluster.
 pub fn service_name(stack: &str, key: &str) -> String {
     format!("{stack}_{key}")

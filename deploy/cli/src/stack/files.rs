@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use shoal_compose::{Options, Skip};
+use shoal_compose::{Options, Skip, stack};
 
 use crate::output;
 use crate::project::{self, ProjectFlags};
@@ -71,6 +71,6 @@ impl ConfigArgs {
         if self.skip_interpolation {
             options.skip.push(Skip::Interpolation);
         }
-        output::text(project::load(&options)?.to_yaml())
+        output::text(stack::to_yaml(project::load(&options)?))
     }
 }

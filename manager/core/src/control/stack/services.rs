@@ -1,6 +1,7 @@
 //! Completes the services of a request for their revision.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
@@ -98,6 +99,7 @@ fn keep_form(spec: &mut ServiceSpec, present: &ServiceSpec) {
     if names.len() == old.env.len() {
         keep_order(&mut new.env, &old.env);
     }
+    keep_paths(new, old);
     keep_order(&mut new.mounts, &old.mounts);
     keep_order(&mut new.hosts, &old.hosts);
     keep_order(&mut new.secrets, &old.secrets);
@@ -108,6 +110,32 @@ fn keep_form(spec: &mut ServiceSpec, present: &ServiceSpec) {
     if new.dns.clone().unwrap_or_default() == old.dns.clone().unwrap_or_default() {
         new.dns.clone_from(&old.dns);
     }
+}
+
+/// Keeps the present spelling of equal paths. Compose drops a final slash, and `docker compose config` writes out the
+/// folder of secrets.
+fn keep_paths(new: &mut ContainerSpec, old: &ContainerSpec) {
+    for mount in &mut new.mounts {
+        for known in &old.mounts {
+            if keep_path("", &mut mount.target, &known.target) {
+                keep_path("", &mut mount.source, &known.source);
+            }
+        }
+    }
+    for secret in &mut new.secrets {
+        for known in &old.secrets {
+            keep_path("/run/secrets", &mut secret.target.name, &known.target.name);
+        }
+    }
+}
+
+/// Replaces `new` by `old` if both lead from `base` to the same path. Returns whether they do.
+fn keep_path(base: &str, new: &mut String, old: &str) -> bool {
+    let is_same = Path::new(base).join(new.as_str()) == Path::new(base).join(old);
+    if is_same {
+        old.clone_into(new);
+    }
+    is_same
 }
 
 /// Replaces `new` by `old` if both have the same entries.
