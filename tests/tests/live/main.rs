@@ -37,6 +37,7 @@ mod moved;
 mod package;
 mod parity;
 mod platforms;
+mod projects;
 mod recovery;
 mod refuse;
 mod registry;

@@ -128,7 +128,9 @@ impl Foreground<'_> {
             if ended.is_none() {
                 output::note("Stopping; press Ctrl-C again to kill the containers");
             }
-            self.stop(selected, &monitor, &mut interrupts).await?;
+            let has_failed = matches!(ended, Some(Err(_)));
+            self.stop(selected, &monitor, has_failed, &mut interrupts)
+                .await?;
             ended.ok_or_else(|| silent(INTERRUPTED))?
         };
         let cause = tokio::select! {
@@ -231,13 +233,16 @@ impl Foreground<'_> {
         &self,
         selected: &Project,
         monitor: &Monitor<'_>,
+        has_failed: bool,
         interrupts: &mut Interrupts,
     ) -> anyhow::Result<()> {
         let compose = self.compose;
         let containers = interrupts.or(monitor.containers()).await;
         let mut containers = containers.ok_or_else(|| silent(INTERRUPTED))??;
-        // A dependency that ran before this command may serve others.
-        containers.retain(|one| self.options.names(&one.service) || !monitor.ran_before(&one.id));
+        // A container that ran before this command may serve others. It outlasts a failed start,
+        // and as a mere dependency also an interrupt.
+        let is_meant = |one: &Container| !has_failed && self.options.names(&one.service);
+        containers.retain(|one| is_meant(one) || !monitor.ran_before(&one.id));
 
         let stop = async {
             let all = containers.iter().collect();
