@@ -10,7 +10,7 @@ pub(crate) struct Node {
     /// In a mapping, the position of the key. `None` for a default that the reader has added.
     pub(crate) position: Option<Position>,
     pub(crate) tag: Option<Tag>,
-    /// The text of a number in the file, such as `1.10` or `007`.
+    /// The text of a number in the file, such as `1.10` or `007`, or `<<` if it has no quotes.
     pub(crate) spelling: Option<Box<str>>,
 }
 
@@ -168,7 +168,8 @@ impl Node {
 
     /// Returns whether a mapping has the key with a value that is neither empty nor `false`.
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.get(key).is_some_and(|node| !node.is_empty() && node.value != Value::Flag(false))
+        self.get(key)
+            .is_some_and(|node| !node.is_empty() && node.value != Value::Flag(false))
     }
 
     pub(crate) fn find(&self, path: &[&str]) -> Option<&Self> {
@@ -203,7 +204,9 @@ impl Node {
         }
         if let Value::Map(entries) = &mut self.value {
             let entry = entries.entry((*key).to_owned());
-            entry.or_insert_with(|| node.with(Value::Null)).set(rest, node);
+            entry
+                .or_insert_with(|| node.with(Value::Null))
+                .set(rest, node);
         }
     }
 

@@ -36,8 +36,6 @@ pub struct Options {
     pub project_directory: Option<PathBuf>,
     /// If empty, `COMPOSE_ENV_FILES` applies, or else `.env` in the project's folder.
     pub env_files: Vec<PathBuf>,
-    /// Variables of `env_files` that count as not set.
-    pub hidden_variables: Vec<String>,
     /// If empty, `COMPOSE_PROFILES` applies. `*` enables all profiles.
     pub profiles: Vec<String>,
     /// Services that the command names. They must exist, and their profiles are enabled.
@@ -63,8 +61,6 @@ pub enum Skip {
     /// As in `docker stack deploy`, `.env` is not read, and the values of `env_file` keep their
     /// quotes, comments and dollar signs.
     DotenvRules,
-    /// Every `env_file` is read as with `format: raw`.
-    EnvFileSyntax,
 }
 
 impl Options {

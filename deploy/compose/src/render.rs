@@ -3,11 +3,12 @@
 mod yaml;
 
 use serde_json::Value as Json;
+use shoal_proto::duration;
 
+use crate::Project;
 use crate::model::Document;
 use crate::node::{Node, Value};
 use crate::shape::{Shape, Typed};
-use crate::{Project, units};
 
 /// Keys that the JSON of `docker compose config` has even if they are empty.
 const ALWAYS_IN_JSON: [(&str, &str, Value); 7] = [
@@ -21,7 +22,11 @@ const ALWAYS_IN_JSON: [(&str, &str, Value); 7] = [
 ];
 
 pub(crate) fn yaml(project: &Project) -> String {
-    yaml::write(&printable(project, true), &Document::SHAPE, project.is_interpolated)
+    yaml::write(
+        &printable(project, true),
+        &Document::SHAPE,
+        project.is_interpolated,
+    )
 }
 
 pub(crate) fn json(project: &Project) -> String {
@@ -35,19 +40,29 @@ pub(crate) fn json(project: &Project) -> String {
     }
 
     let text = format!("{:#}\n", to_json(&tree));
-    if project.is_interpolated { text.replace('$', "$$") } else { text }
+    if project.is_interpolated {
+        text.replace('$', "$$")
+    } else {
+        text
+    }
 }
 
 /// Returns the tree to print. The extensions at the top level always stay.
 fn printable(project: &Project, keeps_extensions: bool) -> Node {
     let mut tree = project.enabled_tree();
-    for (name, node) in tree.get_mut("services").into_iter().flat_map(Node::entries_mut) {
+    for (name, node) in tree
+        .get_mut("services")
+        .into_iter()
+        .flat_map(Node::entries_mut)
+    {
         if let Some(image) = &project.services[name].image {
             node.set(&["image"], Value::Text(image.clone()).into());
         }
     }
     for dependencies in tree.select("services.*.depends_on") {
-        dependencies.retain(&mut |name, node| !(node.has("required") && project.disabled.contains_key(name)));
+        dependencies.retain(&mut |name, node| {
+            !(node.has("required") && project.disabled.contains_key(name))
+        });
     }
     for keys in tree.select("services.*.build.ssh") {
         if keys.is_map() {
@@ -73,7 +88,10 @@ fn ssh_key((id, path): (&String, &Node)) -> Node {
 /// Gives sizes, durations and modes their notation, and drops the keys that say nothing. Returns
 /// whether the node itself says something.
 fn format_value(node: &mut Node, shape: &Shape, keeps_extensions: bool) -> bool {
-    let is_zero = matches!(node.value, Value::Flag(false) | Value::Integer(0) | Value::Float(0.0));
+    let is_zero = matches!(
+        node.value,
+        Value::Flag(false) | Value::Integer(0) | Value::Float(0.0)
+    );
     let is_shown = match shape {
         Shape::Shown(_) | Shape::Required(_) | Shape::Keys(..) | Shape::Mode | Shape::Count => true,
         Shape::Command => !node.is_null(),
@@ -84,7 +102,7 @@ fn format_value(node: &mut Node, shape: &Shape, keeps_extensions: bool) -> bool 
         (Shape::Bytes, Value::Integer(bytes)) => node.value = Value::Text(bytes.to_string()),
         (Shape::Mode, Value::Integer(mode)) => node.value = Value::Text(format!("0{mode:o}")),
         (Shape::Duration, Value::Integer(nanoseconds)) => {
-            node.value = Value::Text(units::show_duration(*nanoseconds));
+            node.value = Value::Text(duration::show(*nanoseconds));
         }
         (Shape::Hosts, Value::List(hosts)) => hosts.sort_by(|a, b| a.text().cmp(&b.text())),
         (Shape::Keys(..), _) => node.retain(&mut |key, child| match shape.key(key) {
@@ -107,9 +125,15 @@ fn to_json(node: &Node) -> Json {
         Value::Flag(flag) => Json::from(*flag),
         Value::Integer(number) => Json::from(*number),
         // Go writes a whole number without a fraction.
-        Value::Float(number) => number.to_string().parse::<i64>().map_or(Json::from(*number), Json::from),
+        Value::Float(number) => number
+            .to_string()
+            .parse::<i64>()
+            .map_or(Json::from(*number), Json::from),
         Value::Text(text) => Json::from(text.as_str()),
         Value::List(items) => items.iter().map(to_json).collect(),
-        Value::Map(entries) => entries.iter().map(|(key, node)| (key, to_json(node))).collect(),
+        Value::Map(entries) => entries
+            .iter()
+            .map(|(key, node)| (key, to_json(node)))
+            .collect(),
     }
 }

@@ -142,3 +142,76 @@ fn asks_for_something(node: &Node, shape: &Shape) -> bool {
     };
     node.position.is_some() && !is_default
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGET: Target = Target {
+        place: "here",
+        honoured: &[
+            "services.image",
+            "services.ports",
+            "services.deploy.replicas",
+        ],
+        others: &[
+            (
+                "services.ports.host_ip",
+                Support::Refused("it would be public"),
+            ),
+            ("services.ports.mode", Support::Ignored("there is no mesh")),
+        ],
+    };
+
+    fn check(keys: &str) -> Result<Vec<String>> {
+        let project = Project::from_text("p", &format!("services:\n a:\n  image: i\n  {keys}"))?;
+        Ok(TARGET
+            .check(&project)?
+            .iter()
+            .map(ToString::to_string)
+            .collect())
+    }
+
+    #[test]
+    fn keys_that_the_target_does_not_list_get_a_warning() {
+        assert_eq!(
+            check("deploy: {replicas: 2, mode: global}\n  ports: [{target: 1, mode: host}]")
+                .unwrap(),
+            [
+                "/p/compose.yaml:4:25: services.a.deploy.mode has no effect here",
+                "/p/compose.yaml:5:23: services.a.ports.0.mode has no effect here: there is no mesh",
+            ]
+        );
+        assert_eq!(check("attach: false").unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_refused_key_is_found_in_a_short_form() {
+        assert_eq!(
+            check("ports: ['127.0.0.1:1:1']").unwrap_err().message,
+            "services.a.ports.0.host_ip is not supported here: it would be public"
+        );
+    }
+
+    #[test]
+    fn defaults_extensions_and_disabled_services_are_not_reported() {
+        for keys in [
+            "ports: [80]",
+            "tty: false",
+            "dns: []",
+            "x-a: 1",
+            "tty: true\n  profiles: [b]",
+        ] {
+            assert_eq!(check(keys), Ok(Vec::new()), "{keys}");
+        }
+    }
+
+    #[test]
+    fn a_misspelt_path_is_found() {
+        let target = Target {
+            honoured: &["services.ports.hostip"],
+            ..TARGET
+        };
+        assert_eq!(target.unknown_paths(), ["services.ports.hostip"]);
+    }
+}

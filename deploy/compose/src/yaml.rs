@@ -128,7 +128,7 @@ impl<'a> Builder<'a> {
             let mut node = self.node(depth + 1)?.unwrap_or_default();
             node.position.clone_from(&key.position);
 
-            if name == "<<" {
+            if key.spelling.as_deref() == Some("<<") {
                 match node.value {
                     Value::List(items) => bases.extend(items),
                     _ => bases.push(node),
@@ -170,17 +170,16 @@ fn apply_tag(node: &mut Node, tag: &str) -> Result<()> {
 
 /// Returns the value of a scalar without quotes.
 fn plain(text: &str) -> Node {
-    match text {
-        "" | "~" | "null" | "Null" | "NULL" => Value::Null.into(),
-        "true" | "True" | "TRUE" => Value::Flag(true).into(),
-        "false" | "False" | "FALSE" => Value::Flag(false).into(),
-        _ => match number(text) {
-            Some(value) => Node {
-                spelling: Some(text.into()),
-                ..value.into()
-            },
-            None => Value::from(text).into(),
-        },
+    let value = match text {
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "true" | "True" | "TRUE" => Value::Flag(true),
+        "false" | "False" | "FALSE" => Value::Flag(false),
+        _ => number(text).unwrap_or_else(|| text.into()),
+    };
+    let keeps_spelling = text == "<<" || matches!(value, Value::Integer(_) | Value::Float(_));
+    Node {
+        spelling: keeps_spelling.then(|| text.into()),
+        ..value.into()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Converts single values. A variable always gives a text, so every type accepts one.
 
+use shoal_proto::size;
+
 use crate::diagnostic::suggestion;
 use crate::node::Value;
 use crate::paths::{self, Folders};
@@ -53,7 +55,7 @@ fn integer(text: &str, value: &Value, shape: &Shape) -> Option<i64> {
         Shape::Integer(least, most) => whole.filter(|number| (least..=most).contains(&number)),
         Shape::Mode => whole.filter(|mode| (0..=0o7777).contains(mode)),
         Shape::Count => or_unlimited.or(text.eq_ignore_ascii_case("all").then_some(-1)),
-        Shape::Bytes => or_unlimited.or_else(|| units::bytes(text)),
+        Shape::Bytes => or_unlimited.or_else(|| size::bytes(text)?.try_into().ok()),
         Shape::Microseconds => or_unlimited.or_else(|| Some(units::nanoseconds(text)? / 1000)),
         Shape::Duration => units::nanoseconds(text),
         _ => None,

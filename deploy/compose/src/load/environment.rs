@@ -24,10 +24,16 @@ impl Loader<'_> {
             let text = self.read(path, at)?;
             let file = path.as_path().into();
             let outer = |name: &str| environment.get(name).cloned();
-            dotenv::parse(&file, &text, Syntax::Compose, &outer, &mut pairs, &mut self.report)?;
+            dotenv::parse(
+                &file,
+                &text,
+                Syntax::Compose,
+                &outer,
+                &mut pairs,
+                &mut self.report,
+            )?;
         }
 
-        pairs.retain(|name, _| !self.options.hidden_variables.contains(name));
         for (name, value) in pairs {
             environment.entry(name).or_insert(value);
         }
@@ -36,7 +42,11 @@ impl Loader<'_> {
 
     /// Gives the names without a value in `environment` and `build.args` the caller's values.
     pub(super) fn inherit_variables(&mut self, tree: &mut Node, scope: Scope<'_>) -> Result<()> {
-        for (name, service) in tree.get_mut("services").into_iter().flat_map(Node::entries_mut) {
+        for (name, service) in tree
+            .get_mut("services")
+            .into_iter()
+            .flat_map(Node::entries_mut)
+        {
             for key in ["environment", "build.args"] {
                 for variables in service.select(key) {
                     self.inherit(variables, &format!("services.{name}.{key}"), scope)?;
@@ -80,7 +90,10 @@ impl Loader<'_> {
             return Ok(());
         }
 
-        let services = tree.get_mut("services").into_iter().flat_map(Node::entries_mut);
+        let services = tree
+            .get_mut("services")
+            .into_iter()
+            .flat_map(Node::entries_mut);
         for (_, service) in services.filter(|(name, _)| enabled.contains(*name)) {
             if !self.options.skips(Skip::EnvResolution) {
                 self.read_pairs(service, "env_file", "environment", scope)?;
@@ -99,7 +112,7 @@ impl Loader<'_> {
         scope: Scope<'_>,
     ) -> Result<()> {
         let files = service.remove(source).unwrap_or_default();
-        let all_raw = self.options.skips(Skip::DotenvRules) || self.options.skips(Skip::EnvFileSyntax);
+        let all_raw = self.options.skips(Skip::DotenvRules);
         let own = |name: &str| service.find(&[target, name])?.scalar();
         let outer = |name: &str| scope.environment.get(name).cloned().or_else(|| own(name));
 
@@ -107,7 +120,10 @@ impl Loader<'_> {
         for item in files.items() {
             // An item of `label_file` is only a path.
             let file = EnvFile::read(item);
-            let path = paths::join(scope.directory, &item.text().map_or(file.path, PathBuf::from));
+            let path = paths::join(
+                scope.directory,
+                &item.text().map_or(file.path, PathBuf::from),
+            );
             let at = item.position.as_ref();
             let text = match file.required {
                 Some(false) => self.read_optional(&path, at)?.unwrap_or_default(),
@@ -116,7 +132,14 @@ impl Loader<'_> {
 
             let is_raw = file.format.is_some() || (all_raw && item.is_map());
             let syntax = if is_raw { Syntax::Raw } else { Syntax::Compose };
-            dotenv::parse(&path.into(), &text, syntax, &outer, &mut pairs, &mut self.report)?;
+            dotenv::parse(
+                &path.into(),
+                &text,
+                syntax,
+                &outer,
+                &mut pairs,
+                &mut self.report,
+            )?;
         }
 
         for (name, value) in pairs {

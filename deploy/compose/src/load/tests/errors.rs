@@ -1,0 +1,146 @@
+//! Wrong and hostile files.
+
+use super::*;
+
+fn error(files: &[(&str, &str)]) -> String {
+    load(&options(), &files)
+        .unwrap_err()
+        .to_string()
+        .replace("/app/", "")
+}
+
+fn service(keys: &str) -> String {
+    format!("services:\n a:\n  image: i\n  {keys}")
+}
+
+#[test]
+fn an_error_names_the_file_the_place_and_the_nearest_key() {
+    assert_eq!(
+        error(&[
+            (MAIN, &service("")),
+            (OVERRIDE, &service("enviroment: [A]"))
+        ]),
+        "compose.override.yaml:4:3: services.a: unknown key \"enviroment\"; did you mean \
+         \"environment\"?"
+    );
+}
+
+#[test]
+fn wrong_values_are_refused_with_their_column() {
+    for (keys, column, wanted) in [
+        ("replicas: 2", 3, "did you mean \"deploy.replicas\"?"),
+        ("deploy: {mode: globl}", 12, "did you mean \"global\"?"),
+        ("image: j", 3, "already set in line 3"),
+        ("user: a: b", 10, "invalid YAML"),
+        ("user: !secret a", 17, "unknown tag"),
+        ("user: ${NAME?}", 3, "NAME has no value"),
+        ("tty: maybe", 3, "expected true or false"),
+        ("scale: -1", 3, "at least 0"),
+        ("mem_limit: 1x", 3, "expected a size"),
+        ("stop_grace_period: 10", 3, "expected a duration"),
+        ("environment: [A: b]", 17, "not a mapping"),
+        ("ports: [80, '1:70000']", 15, "ports.1: expected a port"),
+        ("ports: ['1-2:1-3']", 11, "differ in length"),
+        ("ports: [{published: 1}]", 11, "\"target\" is missing"),
+        ("volumes: ['.:/a:r0']", 13, "unknown option \"r0\""),
+        (
+            "volumes: ['dta:/a']\nvolumes: {data: }",
+            13,
+            "did you mean \"data\"?",
+        ),
+        ("networks: [n]", 14, "top-level networks"),
+        ("secrets: [s]", 13, "top-level secrets"),
+        ("links: [b]", 11, "top-level services"),
+        (
+            "depends_on: [b]\n b: {image: i, profiles: [p]}",
+            16,
+            "enable the profile p",
+        ),
+        ("env_file: absent", 3, "cannot read absent"),
+        (
+            "network_mode: host\n  networks: [default]",
+            3,
+            "combined with networks",
+        ),
+        ("scale: 1\n  deploy: {replicas: 2}", 3, "another value"),
+        ("container_name: c\n  scale: 2", 3, "share one name"),
+        ("healthcheck: {test: [curl]}", 17, "must begin with CMD"),
+    ] {
+        let error = error(&[(MAIN, &service(keys))]);
+        let has_place = error.starts_with(&format!("compose.yaml:4:{column}: "));
+        assert!(has_place && error.contains(wanted), "{keys}: {error}");
+    }
+}
+
+#[test]
+fn values_that_lose_a_part_get_a_warning() {
+    for (keys, wanted) in [
+        ("command: a && b", "ends at &"),
+        (
+            "environment: {VERSION: 1.10, PORT: 80}",
+            "VERSION is read as a number",
+        ),
+        (
+            "\nvolumes: {v: {external: true, driver: d}}",
+            "volumes.v.driver has no effect",
+        ),
+    ] {
+        let warnings = loaded(&options(), &[(MAIN, &service(keys))]).warnings;
+        assert!(
+            matches!(&warnings[..], [one] if one.message.contains(wanted)),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn circles_are_refused() {
+    for (keys, wanted) in [
+        (
+            "extends: b\n b: {extends: a}",
+            "extend each other: a -> b -> a",
+        ),
+        (
+            "links: [b]\n b: {image: i, pid: 'service:a'}",
+            "depend on each other: a -> b -> a",
+        ),
+        (
+            "\ninclude: [b.yaml]",
+            "compose.yaml -> b.yaml -> compose.yaml",
+        ),
+        ("x-a: &a [*a]", "a value that contains it"),
+    ] {
+        let error = error(&[
+            (MAIN, &service(keys)),
+            ("/app/b.yaml", "include: [compose.yaml]"),
+        ]);
+        assert!(error.ends_with(wanted), "{error}");
+    }
+}
+
+#[test]
+fn aliases_cannot_expand_past_the_limits() {
+    for (first, copies, wanted) in [
+        ("a".to_owned(), 9, "more than 250000 values"),
+        ("a".repeat(10_000), 9, "more than 32 MiB of text"),
+        ("a".to_owned(), 1, "more than 50 levels deep"),
+    ] {
+        let level =
+            |n: usize| format!("x-{n}: &{n} [{}]\n", format!("*{}, ", n - 1).repeat(copies));
+        let text = format!(
+            "x-0: &0 {first}\n{}",
+            (1..99).map(level).collect::<String>()
+        );
+        let error = error(&[(MAIN, &text)]);
+        assert!(error.ends_with(wanted), "{error}");
+    }
+}
+
+#[test]
+fn a_service_cannot_come_from_two_projects() {
+    let files = [
+        (MAIN, &*service("\ninclude: [b]")),
+        ("/app/b", &service("user: b")),
+    ];
+    assert!(error(&files).starts_with("compose.yaml:2:2: services.a is also defined at b:2:2"));
+}
