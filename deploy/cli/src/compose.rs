@@ -3,19 +3,28 @@
 //! `shoal_compose::machine` decides what a project needs, and the modules here send the requests.
 //! `converge.rs` has the steps of `up`, and `scope.rs` finds the containers for the other commands.
 
+mod access;
+pub(crate) mod build;
+mod config;
 mod control;
 mod converge;
 mod create;
 mod down;
 mod foreground;
 mod hooks;
+mod images;
 mod lifecycle;
+mod list;
+mod logs;
 mod monitor;
 mod order;
 mod resources;
+mod run;
 mod scope;
 mod start;
+mod transfer;
 mod up;
+mod watch;
 
 use std::num::NonZeroU16;
 
@@ -56,20 +65,33 @@ pub(crate) struct ComposeArgs {
 
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
+    Build(build::BuildArgs),
+    Config(config::ConfigArgs),
+    Cp(access::CopyArgs),
     Create(up::CreateArgs),
     Down(down::DownArgs),
+    Exec(access::ExecArgs),
     Kill(lifecycle::KillArgs),
+    Logs(logs::LogsArgs),
+    Ls(list::LsArgs),
     /// Pause the containers of services
     Pause(lifecycle::PauseArgs),
+    Port(access::PortArgs),
+    Ps(list::PsArgs),
+    Pull(transfer::PullArgs),
+    Push(transfer::PushArgs),
     Restart(lifecycle::RestartArgs),
     Rm(down::RmArgs),
+    Run(Box<run::RunArgs>),
     Scale(up::ScaleArgs),
     Start(lifecycle::StartArgs),
     Stop(lifecycle::StopArgs),
+    Top(access::TopArgs),
     /// Unpause the containers of services
     Unpause(lifecycle::PauseArgs),
     Up(Box<up::UpArgs>),
     Wait(lifecycle::WaitArgs),
+    Watch(watch::WatchArgs),
 }
 
 impl ComposeArgs {
@@ -85,22 +107,36 @@ impl ComposeArgs {
             context,
             flags: self.flags,
             permits: Semaphore::new(limit.map_or(default, NonZeroU16::get).into()),
-            is_quiet: self.progress.as_deref() == Some("quiet"),
+            is_quiet: self.progress.as_deref() == Some("quiet")
+                || matches!(&self.command, ComposeCommand::Run(args) if args.quiet),
         };
 
         let command = match self.command {
+            ComposeCommand::Build(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Config(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Cp(args) => args.run(compose).boxed_local(),
             ComposeCommand::Create(args) => args.run(compose).boxed_local(),
             ComposeCommand::Down(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Exec(args) => args.run(compose).boxed_local(),
             ComposeCommand::Kill(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Logs(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Ls(args) => args.run(compose).boxed_local(),
             ComposeCommand::Pause(args) => args.pause(compose).boxed_local(),
+            ComposeCommand::Port(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Ps(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Pull(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Push(args) => args.run(compose).boxed_local(),
             ComposeCommand::Restart(args) => args.run(compose).boxed_local(),
             ComposeCommand::Rm(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Run(args) => args.run(compose).boxed_local(),
             ComposeCommand::Scale(args) => args.run(compose).boxed_local(),
             ComposeCommand::Start(args) => args.run(compose).boxed_local(),
             ComposeCommand::Stop(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Top(args) => args.run(compose).boxed_local(),
             ComposeCommand::Unpause(args) => args.unpause(compose).boxed_local(),
             ComposeCommand::Up(args) => args.run(compose).boxed_local(),
             ComposeCommand::Wait(args) => args.run(compose).boxed_local(),
+            ComposeCommand::Watch(args) => args.run(compose).boxed_local(),
         };
         command.await
     }

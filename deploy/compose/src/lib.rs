@@ -42,3 +42,4 @@ pub use load::load;
 pub use options::{Files, Options, Skip};
 pub use project::{Project, VariableUse};
 pub use support::{Support, Target};
+pub use units::nanoseconds;

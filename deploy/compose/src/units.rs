@@ -3,7 +3,7 @@
 use shoal_proto::duration;
 
 /// Parses a duration such as `1m30s`, which may begin with weeks and days.
-pub(crate) fn nanoseconds(text: &str) -> Option<i64> {
+pub fn nanoseconds(text: &str) -> Option<i64> {
     if text.is_empty() || text.contains('-') {
         return None;
     }

@@ -156,7 +156,7 @@ pub(super) async fn converge<'a>(
         ));
     }
 
-    let images = images::provide(compose.context, project, &names, &options.images);
+    let images = images::provide(compose, project, &names, &options.images);
     let image_ids = images.boxed_local().await?;
     let before = compose.containers(&project.name).await?;
     let network_ids = prepare(compose, project, &selected, options, &before)

@@ -46,7 +46,8 @@ pub(crate) fn instant(text: &str, now: Timestamp) -> Result<String, String> {
     }
 }
 
-fn show(nanoseconds: i128) -> String {
+/// Formats nanoseconds since 1970 for the API.
+pub(crate) fn show(nanoseconds: i128) -> String {
     format!(
         "{}.{:09}",
         nanoseconds.div_euclid(1_000_000_000),
