@@ -1,5 +1,7 @@
 //! Tests what Compose takes for granted because dockerd is slow after the exit of a container.
 
+mod develop;
+
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
