@@ -10,7 +10,8 @@ pub(crate) struct Node {
     /// In a mapping, the position of the key. `None` for a default that the reader has added.
     pub(crate) position: Option<Position>,
     pub(crate) tag: Option<Tag>,
-    /// The text of a number in the file, such as `1.10` or `007`, or `<<` if it has no quotes.
+    /// The text in the file, where the value does not tell it: a number such as `1.10`, the key `<<`
+    /// without quotes, or an empty name that has got its default.
     pub(crate) spelling: Option<Box<str>>,
 }
 

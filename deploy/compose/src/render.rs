@@ -38,6 +38,10 @@ pub(crate) fn json(project: &Project) -> String {
             }
         }
     }
+    // `docker compose` gives an empty name no default, and leaves it out.
+    for object in tree.select("*.*") {
+        object.retain(&mut |_, node| node.spelling.as_deref() != Some(""));
+    }
 
     let text = format!("{:#}\n", to_json(&tree));
     if project.is_interpolated {

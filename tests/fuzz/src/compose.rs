@@ -54,6 +54,8 @@ fuzz_target!(|bytes: &[u8]| {
     let warnings = target.check(&project).expect("no key is refused");
     assert!(warnings.iter().all(|warning| warning.position.is_some()));
 
+    assert!(project.to_json().ends_with("}\n"));
+
     // The long forms of a large project may exceed the limits of the reader.
     let yaml = project.to_yaml();
     if yaml.len() < 100_000 && yaml.lines().all(|line| line.len() < 1000) {
@@ -62,6 +64,6 @@ fuzz_target!(|bytes: &[u8]| {
             &[("/app/compose.yaml", yaml.as_str())].as_slice(),
         );
         let again = again.unwrap_or_else(|error| panic!("{error}\n{yaml}"));
-        assert_eq!(again.to_json(), project.to_json());
+        assert_eq!(again.to_yaml(), yaml);
     }
 });

@@ -20,14 +20,23 @@ const SYNONYMS: [(&str, &str); 5] = [
 pub(super) fn check(project: &Project, is_stack: bool) -> Result<Vec<Diagnostic>> {
     let mut warnings = Vec::new();
     for section in ["services", "networks", "volumes", "secrets", "configs"] {
-        for (key, node) in project.tree.get(section).into_iter().flat_map(Node::entries) {
+        for (key, node) in project
+            .tree
+            .get(section)
+            .into_iter()
+            .flat_map(Node::entries)
+        {
             object(section, key, node, &mut warnings)?;
         }
     }
 
     let mut container_names = BTreeMap::new();
     for (name, service) in &project.services {
-        let check = Check { project, name, service };
+        let check = Check {
+            project,
+            name,
+            service,
+        };
         check.references()?;
         check.dependencies(&mut warnings)?;
         check.exclusions()?;
@@ -43,7 +52,8 @@ pub(super) fn check(project: &Project, is_stack: bool) -> Result<Vec<Diagnostic>
 }
 
 fn object(section: &str, key: &str, node: &Node, warnings: &mut Vec<Diagnostic>) -> Result<()> {
-    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     if section != "networks" && (!key.chars().all(is_allowed) || matches!(key, "." | "..")) {
         return Err(node.error(format!(
             "{section}: invalid name {key:?}; use letters, digits, \".\", \"_\" and \"-\""
@@ -58,7 +68,11 @@ fn object(section: &str, key: &str, node: &Node, warnings: &mut Vec<Diagnostic>)
             }
         }
     } else if matches!(section, "secrets" | "configs") {
-        let sources = [node.has("file"), node.has("environment"), node.get("content").is_some()];
+        let sources = [
+            node.has("file"),
+            node.has("environment"),
+            node.get("content").is_some(),
+        ];
         let count = sources.into_iter().filter(|is_set| *is_set).count();
         if count > 1 || (count == 0 && !node.has("driver")) {
             let message = "set exactly one of file, environment, content and external";
@@ -77,7 +91,10 @@ struct Check<'a> {
 
 impl<'a> Check<'a> {
     fn path<'k>(&'k self, key: &'k str) -> Vec<&'k str> {
-        ["services", self.name].into_iter().chain(key.split_terminator('.')).collect()
+        ["services", self.name]
+            .into_iter()
+            .chain(key.split_terminator('.'))
+            .collect()
     }
 
     fn error(&self, key: &str, message: &str) -> Diagnostic {
@@ -85,7 +102,10 @@ impl<'a> Check<'a> {
     }
 
     fn node(&self, key: &str) -> Option<&Node> {
-        self.project.tree.find(&self.path(key)).filter(|node| !node.is_empty())
+        self.project
+            .tree
+            .find(&self.path(key))
+            .filter(|node| !node.is_empty())
     }
 
     /// Checks that the name at `key` is defined in a top-level section.
@@ -93,13 +113,26 @@ impl<'a> Check<'a> {
         if self.project.tree.find(&[section, name]).is_some() {
             return Ok(());
         }
-        let known = self.project.tree.get(section).into_iter().flat_map(Node::entries);
+        let known = self
+            .project
+            .tree
+            .get(section)
+            .into_iter()
+            .flat_map(Node::entries);
         let hint = suggestion(name, known.map(|(name, _)| name.as_str()));
-        Err(self.error(key, &format!("{name:?} is not defined in the top-level {section}{hint}")))
+        Err(self.error(
+            key,
+            &format!("{name:?} is not defined in the top-level {section}{hint}"),
+        ))
     }
 
     fn references(&self) -> Result<()> {
-        for name in self.service.networks.keys().filter(|name| *name != "default") {
+        for name in self
+            .service
+            .networks
+            .keys()
+            .filter(|name| *name != "default")
+        {
             self.defined(&format!("networks.{name}"), "networks", name)?;
         }
         for name in self.service.models.keys() {
@@ -113,11 +146,23 @@ impl<'a> Check<'a> {
             }
         }
 
-        for (name, context) in self.service.build.iter().flat_map(|build| &build.additional_contexts) {
-            let Some(other) = context.strip_prefix("service:") else { continue };
+        for (name, context) in self
+            .service
+            .build
+            .iter()
+            .flat_map(|build| &build.additional_contexts)
+        {
+            let Some(other) = context.strip_prefix("service:") else {
+                continue;
+            };
             let key = format!("build.additional_contexts.{name}");
             self.defined(&key, "services", other)?;
-            if self.project.tree.find(&["services", other, "build"]).is_none() {
+            if self
+                .project
+                .tree
+                .find(&["services", other, "build"])
+                .is_none()
+            {
                 return Err(self.error(&key, &format!("the service {other} has no build")));
             }
         }
@@ -144,7 +189,10 @@ impl<'a> Check<'a> {
     }
 
     fn exclusions(&self) -> Result<()> {
-        if ["image", "build", "provider"].iter().all(|key| self.node(key).is_none()) {
+        if ["image", "build", "provider"]
+            .iter()
+            .all(|key| self.node(key).is_none())
+        {
             return Err(self.error("", "the service needs an image or a build"));
         }
 
@@ -152,13 +200,19 @@ impl<'a> Check<'a> {
         self.exclude("build.dockerfile", "build.dockerfile_inline")?;
         for key in ["gpus", "deploy.resources.reservations.devices"] {
             for index in 0..self.node(key).map_or(0, |requests| requests.items().len()) {
-                self.exclude(&format!("{key}.{index}.count"), &format!("{key}.{index}.device_ids"))?;
+                self.exclude(
+                    &format!("{key}.{index}.count"),
+                    &format!("{key}.{index}.device_ids"),
+                )?;
             }
         }
 
         for (key, synonym) in SYNONYMS {
-            let Some((one, other)) = self.node(key).zip(self.node(synonym)) else { continue };
-            let is_unlimited = key != "scale" && matches!(one.value, Value::Integer(0) | Value::Float(0.0));
+            let Some((one, other)) = self.node(key).zip(self.node(synonym)) else {
+                continue;
+            };
+            let is_unlimited =
+                key != "scale" && matches!(one.value, Value::Integer(0) | Value::Float(0.0));
             if one != other && !is_unlimited {
                 return Err(self.error(key, &format!("{synonym} has another value")));
             }
@@ -200,19 +254,42 @@ impl<'a> Check<'a> {
     }
 
     fn commands(&self) -> Result<()> {
-        let kind = self.service.healthcheck.as_ref().and_then(|check| check.test.first());
+        let kind = self
+            .service
+            .healthcheck
+            .as_ref()
+            .and_then(|check| check.test.first());
         if kind.is_some_and(|kind| !matches!(kind.as_str(), "CMD" | "CMD-SHELL" | "NONE")) {
-            return Err(self.error("healthcheck.test", "a list must begin with CMD, CMD-SHELL or NONE"));
+            return Err(self.error(
+                "healthcheck.test",
+                "a list must begin with CMD, CMD-SHELL or NONE",
+            ));
+        }
+
+        for (key, hooks) in [
+            ("post_start", &self.service.post_start),
+            ("pre_stop", &self.service.pre_stop),
+        ] {
+            if let Some(index) = hooks.iter().position(|hook| hook.command.is_empty()) {
+                return Err(self.error(&format!("{key}.{index}"), "the hook needs a command"));
+            }
         }
 
         for (index, watch) in self.service.develop.watch.iter().enumerate() {
+            let has_command = watch
+                .exec
+                .as_ref()
+                .is_some_and(|hook| !hook.command.is_empty());
             let missing = match watch.action {
                 WatchAction::Rebuild | WatchAction::Restart => continue,
                 _ if watch.target.is_none() => "target",
-                WatchAction::SyncExec if watch.exec.is_none() => "exec",
+                WatchAction::SyncExec if !has_command => "exec.command",
                 _ => continue,
             };
-            let message = format!("the action {} needs the key {missing:?}", watch.action.as_str());
+            let message = format!(
+                "the action {} needs the key {missing:?}",
+                watch.action.as_str()
+            );
             return Err(self.error(&format!("develop.watch.{index}"), &message));
         }
         Ok(())
@@ -226,7 +303,10 @@ impl<'a> Check<'a> {
             return Err(self.error("container_name", "several replicas cannot share one name"));
         }
         if let Some(owner) = owners.insert(name, self.name) {
-            return Err(self.error("container_name", &format!("the service {owner} has this name too")));
+            return Err(self.error(
+                "container_name",
+                &format!("the service {owner} has this name too"),
+            ));
         }
         Ok(())
     }
@@ -246,14 +326,19 @@ fn refuse_circle(project: &Project) -> Result<()> {
                 path.pop();
                 continue;
             };
-            let Some(service) = project.services.get(next) else { continue };
+            let Some(service) = project.services.get(next) else {
+                continue;
+            };
 
             if entered.insert(next) {
                 path.push((next, service.depends_on.keys()));
             } else if !finished.contains(next) {
                 let names = path.iter().map(|(name, _)| name.as_str());
                 let circle: Vec<&str> = names.skip_while(|name| name != next).collect();
-                let message = format!("the services depend on each other: {} -> {next}", circle.join(" -> "));
+                let message = format!(
+                    "the services depend on each other: {} -> {next}",
+                    circle.join(" -> ")
+                );
                 return Err(project.diagnostic(&["services", name, "depends_on", next], message));
             }
         }

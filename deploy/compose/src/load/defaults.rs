@@ -17,7 +17,10 @@ pub(super) fn complete(tree: &mut Node, context: &str) {
         port.set_default("protocol", "tcp".into());
     }
     for secret in tree.select("services.*.secrets.*") {
-        let target = format!("/run/secrets/{}", secret.text_of("source").unwrap_or_default());
+        let target = format!(
+            "/run/secrets/{}",
+            secret.text_of("source").unwrap_or_default()
+        );
         secret.set_default("target", Value::Text(target));
     }
     for dependency in tree.select("services.*.depends_on.*") {
@@ -25,7 +28,10 @@ pub(super) fn complete(tree: &mut Node, context: &str) {
             dependency.set_default(&key, default.value);
         }
     }
-    for path in ["services.*.gpus.*", "services.*.deploy.resources.reservations.devices.*"] {
+    for path in [
+        "services.*.gpus.*",
+        "services.*.deploy.resources.reservations.devices.*",
+    ] {
         for request in tree.select(path) {
             if !request.has("device_ids") {
                 request.set_default("count", Value::Integer(-1));
@@ -38,7 +44,10 @@ pub(super) fn complete(tree: &mut Node, context: &str) {
 pub(super) fn normalize(tree: &mut Node, project: &str) {
     let mut uses_default = false;
     for service in tree.select("services.*") {
-        if !["networks", "network_mode", "provider"].iter().any(|key| service.has(key)) {
+        if !["networks", "network_mode", "provider"]
+            .iter()
+            .any(|key| service.has(key))
+        {
             service.set(&["networks", "default"], Node::default());
         }
         uses_default |= service.find(&["networks", "default"]).is_some();
@@ -59,9 +68,24 @@ pub(super) fn normalize(tree: &mut Node, project: &str) {
     }
 
     for section in ["networks", "volumes", "secrets", "configs"] {
-        for (key, object) in tree.get_mut(section).into_iter().flat_map(Node::entries_mut) {
-            let name = if object.has("external") { key.clone() } else { format!("{project}_{key}") };
-            object.set_default("name", Value::Text(name));
+        for (key, object) in tree
+            .get_mut(section)
+            .into_iter()
+            .flat_map(Node::entries_mut)
+        {
+            let name = if object.has("external") {
+                key.clone()
+            } else {
+                format!("{project}_{key}")
+            };
+            match object.get_mut("name") {
+                // A variable that is not set leaves the name empty. A volume would then be anonymous.
+                Some(written) if written.is_empty() => {
+                    written.spelling = Some("".into());
+                    written.value = Value::Text(name);
+                }
+                _ => object.set_default("name", Value::Text(name)),
+            }
         }
     }
 }
@@ -69,7 +93,9 @@ pub(super) fn normalize(tree: &mut Node, project: &str) {
 fn implied_dependencies(service: &Node) -> Vec<(String, Node)> {
     let mut implied = Vec::new();
     for key in ["links", "network_mode", "ipc", "pid", "uts", "volumes_from"] {
-        let Some(node) = service.get(key) else { continue };
+        let Some(node) = service.get(key) else {
+            continue;
+        };
         for item in node.items().iter().chain([node]) {
             let Some(text) = item.text() else { continue };
             let name = match key {

@@ -90,6 +90,14 @@ fn numbers_in_place_of_texts_keep_their_spelling() {
 }
 
 #[test]
+fn an_empty_name_gets_its_default() {
+    let text = "services: {a: {image: i, volumes: ['data:/a']}}\nvolumes: {data: {name: $UNSET}}";
+    let project = loaded(&options(), &[(MAIN, text)]);
+    assert_eq!(project.volumes["data"].name, "app_data");
+    assert_eq!(printed(&project)["volumes"]["data"], json!({}));
+}
+
+#[test]
 fn each_key_merges_by_its_rule() {
     for (key, earlier, later, merged) in [
         ("user", "a", "b", "b"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Pairs;
-use crate::shape::{Identity, Shape, Typed, keys};
+use crate::shape::{Identity, Shape, keys};
 use crate::short;
 
 keys! {

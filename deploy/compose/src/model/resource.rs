@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::{Pairs, Service};
-use crate::shape::{Identity, Shape, Typed, keys};
+use crate::shape::{Identity, Shape, keys};
 use crate::short;
 
 keys! {

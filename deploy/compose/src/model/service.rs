@@ -196,7 +196,7 @@ keys! {
 
     /// A command that runs in a container.
     pub struct Hook {
-        command: Vec<String> => Shape::Required(&Shape::Command),
+        command: Vec<String> => Shape::Command,
         user: Option<String>,
         privileged: bool,
         working_dir: Option<String>,
