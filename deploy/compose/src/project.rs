@@ -121,12 +121,20 @@ impl Project {
             let mounts = service.volumes.iter();
             let named =
                 mounts.filter(|m| matches!(m.r#type, MountType::Volume | MountType::Cluster));
-            let of_build = service.build.iter().flat_map(|build| &build.secrets);
 
             networks.extend(service.networks.keys());
             volumes.extend(named.filter_map(|mount| mount.source.as_ref()));
-            secrets.extend(of_build.chain(&service.secrets).map(|file| &file.source));
+            secrets.extend(service.secrets.iter().map(|file| &file.source));
             configs.extend(service.configs.iter().map(|file| &file.source));
+        }
+
+        // A disabled service is built if its image is a context of another build.
+        let mut bases = BTreeSet::new();
+        let mut waiting = Vec::from_iter(self.services.values().flat_map(|one| &one.build));
+        while let Some(build) = waiting.pop() {
+            secrets.extend(build.secrets.iter().map(|file| &file.source));
+            let new = build.bases().filter(|name| bases.insert(*name));
+            waiting.extend(new.filter_map(|name| self.disabled.get(name)?.build.as_ref()));
         }
 
         self.networks.retain(|key, _| networks.contains(key));

@@ -80,7 +80,7 @@ fn rounds<'a>(
         };
         match waiting.get(&one.image()) {
             None => {
-                names.extend(one.bases());
+                names.extend(one.build.bases());
                 waiting.insert(one.image(), one);
             }
             Some(other) if other.build == one.build => {}
@@ -96,7 +96,9 @@ fn rounds<'a>(
     let mut rounds = Vec::new();
     while let Some(first) = waiting.values().next().copied() {
         let is_built = |base: &str| !waiting.contains_key(&project.image_of(base));
-        let ready = waiting.values().filter(|one| one.bases().all(is_built));
+        let ready = waiting
+            .values()
+            .filter(|one| one.build.bases().all(is_built));
         let round = Vec::from_iter(ready.copied());
         if round.is_empty() {
             return Err(first.error("additional_contexts", "the services form a circle"));

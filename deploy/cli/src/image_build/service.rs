@@ -120,12 +120,6 @@ impl<'a> ServiceBuild<'a> {
         self.project.image_of(self.name)
     }
 
-    /// Returns the services whose images are contexts of this build.
-    pub(crate) fn bases(self) -> impl Iterator<Item = &'a str> {
-        let places = self.build.additional_contexts.values();
-        places.filter_map(|place| place.strip_prefix("service:"))
-    }
-
     /// Returns an error at the position of a key below `build`.
     pub(crate) fn error(self, key: &str, message: &str) -> anyhow::Error {
         let path = ["services", self.name, "build", key];
@@ -185,7 +179,7 @@ impl<'a> ServiceBuild<'a> {
             platform: self.platforms(options),
             provenance: options.provenance.clone().or(build.provenance.clone()),
             // No registry has the image that another service has just built.
-            pull: (build.pull || options.pull) && self.bases().next().is_none(),
+            pull: (build.pull || options.pull) && build.bases().next().is_none(),
             push: options.push && self.service.image.is_some(),
             sbom: options.sbom.clone().or(build.sbom.clone()),
             shm_size: build.shm_size,

@@ -67,3 +67,11 @@ choices! {
         SyncExec = "sync+exec",
     }
 }
+
+impl Build {
+    /// Returns the services whose images are contexts of this build.
+    pub fn bases(&self) -> impl Iterator<Item = &str> {
+        let places = self.additional_contexts.values();
+        places.filter_map(|place| place.strip_prefix("service:"))
+    }
+}
