@@ -1,7 +1,6 @@
 //! Judges how far a service has come with the spec that a deployment gave it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use shoal_proto::job::RunState;
 use shoal_proto::object::{Service, Task, UpdateState};
