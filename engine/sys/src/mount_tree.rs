@@ -12,7 +12,6 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Statx, StatxFlags, statx};
@@ -233,8 +232,8 @@ pub fn replace_socket(
         let root = Directory::from(enter(&namespace)?);
         let old = root.open_any(&destination, true)?;
         let found = crate::fs::metadata(&old)?;
-        if !found.file_type().is_socket()
-            || (found.dev(), found.ino()) == (wanted.dev(), wanted.ino())
+        if found.kind != crate::fs::FileKind::Socket
+            || (found.device, found.inode) == (wanted.device, wanted.inode)
         {
             return Ok(());
         }
