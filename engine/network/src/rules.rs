@@ -59,13 +59,15 @@ pub(super) fn discard(matches: impl Into<Vec<Match>>) -> Rule {
 
 /// Distributes connections to the backends in turn. `rotation` selects the first backend. A single
 /// backend needs no distribution.
-fn balance(backends: &[Ipv4Addr], rotation: u64, port: Option<u16>) -> Action {
-    if let [only] = backends {
-        return Action::Redirect(*only, port);
-    }
-
+///
+/// Each action needs a rule of its own. When the kernel replaces a balancing rule, a packet that has already
+/// entered the old chain finds the rule's map empty. The last action has no map, and takes such a packet.
+fn balance(backends: &[Ipv4Addr], rotation: u64, port: Option<u16>) -> Vec<Action> {
     let mut turned = backends.to_vec();
     let start = usize::try_from(rotation % (backends.len().max(1) as u64)).unwrap_or(0);
     turned.rotate_left(start);
-    Action::Balance(turned, port)
+
+    let to_first = turned.first().map(|first| Action::Redirect(*first, port));
+    let in_turn = (turned.len() > 1).then_some(Action::Balance(turned, port));
+    in_turn.into_iter().chain(to_first).collect()
 }

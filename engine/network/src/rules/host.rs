@@ -108,12 +108,14 @@ impl MeshPort {
             Rule::new([protocol(), Match::OneOf(count)], redirect)
         });
         let alike = Vec::from_iter(alike.iter().map(|one| *one.ip()));
-        let rest = Rule::new([protocol()], balance(&alike, rotation, target));
+        let rest = balance(&alike, rotation, target)
+            .into_iter()
+            .map(|action| Rule::new([protocol()], action));
         let spared = self.spared.iter().map(|network| {
             let is_spared = Match::Subnet(Field::Destination, network.addr(), network.prefix_len());
             Rule::new([is_spared], Action::Verdict(Verdict::Return))
         });
-        spared.chain(shares).chain([rest]).collect()
+        spared.chain(shares).chain(rest).collect()
     }
 }
 
@@ -658,6 +660,7 @@ mod tests {
                 "meta l4proto tcp numgen inc mod 4 0 dnat to 10.0.0.2:80",
                 "meta l4proto tcp numgen inc mod 3 0 dnat to 10.0.0.4:80",
                 "meta l4proto tcp dnat to numgen inc mod 2 map { 0 : 10.0.0.1, 1 : 10.0.0.3 }:81",
+                "meta l4proto tcp dnat to 10.0.0.1:81",
             ]
         );
     }

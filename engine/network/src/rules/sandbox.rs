@@ -122,9 +122,10 @@ impl SandboxRules {
 
         for (addr, backends) in &served {
             let turn = self.rotation.wrapping_add(u64::from(u32::from(**addr)));
+            let actions = balance(backends, turn, None).into_iter();
             ruleset.chain(
                 chain_of(**addr),
-                Chain::regular(vec![Rule::new([], balance(backends, turn, None))]),
+                Chain::regular(actions.map(|action| Rule::new([], action)).collect()),
             );
         }
 
@@ -208,7 +209,8 @@ mod tests {
     fn every_rotation_has_all_backends() {
         let behind: Vec<_> = (1..=5).map(|last| Ipv4Addr::new(10, 0, 1, last)).collect();
         for rotation in 0..7 {
-            let Action::Balance(mut turned, None) = balance(&behind, rotation, None) else {
+            let Action::Balance(mut turned, None) = balance(&behind, rotation, None).remove(0)
+            else {
                 panic!("no balance")
             };
 
