@@ -54,11 +54,11 @@ pub(super) fn status(service: &Service, rolling_back: bool) -> Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TaskRow {
     /// Text before the progress bar.
-    pub(crate) label: String,
+    pub(super) label: String,
     /// Number of completed [`STEPS`].
     pub(super) step: usize,
     /// State of the task, or the reason why the task does not progress.
-    pub(crate) words: String,
+    pub(super) words: String,
 }
 
 /// Progress of a service.
@@ -76,9 +76,9 @@ pub(super) struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
     /// Text of the line before the colon.
-    pub(super) label: String,
+    pub(crate) label: String,
     /// Text of the line after the colon.
-    pub(super) words: String,
+    pub(crate) words: String,
     /// Completed steps and total steps of the line's progress bar; `None` for a line without a bar.
     pub(crate) bar: Option<(usize, usize)>,
 }
