@@ -63,6 +63,11 @@ need_build_clients() {
   export SHOAL_BUILD_CLIENTS
 }
 
+need_traefik() {
+  SHOAL_TRAEFIK=$(from_conda traefik=3.7.1)/bin/traefik
+  export SHOAL_TRAEFIK
+}
+
 need_python_clients() {
   need python3-venv
   local folder
@@ -109,5 +114,8 @@ need_live() {
   need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl
   need_servers
   need_python_clients
-  if has micromamba; then need_build_clients; fi
+  if has micromamba; then
+    need_build_clients
+    need_traefik
+  fi
 }

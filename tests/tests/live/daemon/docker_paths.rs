@@ -119,7 +119,7 @@ fn route_with_traefik() -> anyhow::Result<()> {
     daemon.line("network create -d overlay front")?;
 
     let create = "service create -d --no-resolve-image --network front --stop-signal KILL";
-    // The program needs the machine's C library.
+    // The program needs the machine's dynamic loader.
     let files = ["/lib", "/lib64", traefik.as_str(), SOCKET].into_iter();
     let files = files.filter(|file| *file != "/lib64" || Path::new(file).exists());
     let mounts =
