@@ -36,7 +36,6 @@ services:
     networks:
       default:
       back: {aliases: [zeta, alpha]}
-    oom_score_adj: 100
     ports: ["9001-9002:91-92", "9000:90/udp", "93", {target: 94, published: 9004, mode: host}, "9005-9006:95"]
     read_only: true
     restart: always
