@@ -30,14 +30,18 @@ pub(super) fn leftovers(store: &Store, stack: &Stack) -> Vec<(Object, Action)> {
             .values()
             .flat_map(|service| references(&service.spec)),
     );
-    current.extend(newest.networks.iter().copied().map(ObjectKey::Network));
-    current.extend(newest.secrets.values().copied().map(ObjectKey::Secret));
-    current.extend(newest.configs.values().copied().map(ObjectKey::Config));
+    current.extend(definitions(newest));
 
     let kept_specs = stack
         .revisions()
         .flat_map(|revision| revision.spec.service_specs());
     let kept = BTreeSet::from_iter(kept_specs.flat_map(references));
+    // A rollback returns to the old data even if no service of the stack uses it.
+    let defined = BTreeSet::from_iter(
+        stack
+            .revisions()
+            .flat_map(|revision| definitions(&revision.spec)),
+    );
 
     let mut leftovers = Vec::new();
     for member in store.stack_members(&stack.name) {
@@ -48,7 +52,9 @@ pub(super) fn leftovers(store: &Store, stack: &Stack) -> Vec<(Object, Action)> {
             continue;
         }
         let is_old_version = is_version(newest, &member);
-        let is_needed = kept.contains(&member.key()) || is_in_use(store, &member);
+        let is_needed = kept.contains(&member.key())
+            || is_old_version && defined.contains(&member.key())
+            || is_in_use(store, &member);
         if !is_needed && (stack.prunes || is_old_version) {
             leftovers.push((member, Action::Remove));
         } else if !is_old_version {
@@ -74,6 +80,13 @@ fn removal(member: &Object) -> Change {
         }),
         other => Change::delete(other.key()),
     }
+}
+
+fn definitions(file: &StackSpec) -> impl Iterator<Item = ObjectKey> {
+    let networks = file.networks.iter().copied().map(ObjectKey::Network);
+    let secrets = file.secrets.values().copied().map(ObjectKey::Secret);
+    let configs = file.configs.values().copied().map(ObjectKey::Config);
+    networks.chain(secrets).chain(configs)
 }
 
 fn references(spec: &ServiceSpec) -> impl Iterator<Item = ObjectKey> {
