@@ -19,6 +19,8 @@ use super::resources::Resources;
 use super::scope::{is_orphan, replicas_of};
 use super::start::{self, WaitFlags};
 use super::{Compose, create, images};
+use crate::container::inspect;
+use crate::look::Look as _;
 use crate::output;
 
 /// More replicas of one service than this are taken for a typing error.
@@ -374,7 +376,12 @@ impl Convergence<'_> {
             let _permit = compose.permits.acquire().await?;
             let path = format!("/images/{}/json", self.image_id(service)?);
             let image = compose.context.client.fetch(path).await?;
-            machine::inherit_volumes(&mut request, old, &image);
+            let mut sources = Vec::new();
+            for entry in request.texts("HostConfig.VolumesFrom") {
+                let source = entry.split(':').next().unwrap_or_default();
+                sources.push(inspect(compose.context, source).await?);
+            }
+            machine::inherit_volumes(&mut request, old, &image, &sources);
         }
 
         let name = format!("{:.12}_{}", old.id, template.container_name(old.number));

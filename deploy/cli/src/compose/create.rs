@@ -94,7 +94,6 @@ pub(super) async fn copy_files(
         let request = request
             .query("path", "/")
             .query_if("noOverwriteDirNonDir", true)
-            .query_if("copyUIDGID", file.owner.is_none())
             .tar(futures::stream::iter([Ok(archive(&file)?)]));
         let result = Box::pin(request.done()).await;
         result.with_context(|| format!("cannot copy {} into {service}", file.path))?;
@@ -103,7 +102,7 @@ pub(super) async fn copy_files(
 }
 
 fn archive(file: &InlineFile) -> std::io::Result<Bytes> {
-    let (user, group) = file.owner.unwrap_or_default();
+    let (user, group) = file.owner;
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Regular);
     header.set_size(file.content.len() as u64);

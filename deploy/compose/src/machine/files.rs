@@ -12,8 +12,8 @@ pub struct InlineFile {
     /// The absolute path in the container.
     pub path: String,
     pub content: String,
-    /// The ids of the user and the group. `None` selects the container's user.
-    pub owner: Option<(u32, u32)>,
+    /// The ids of the user and the group.
+    pub owner: (u32, u32),
     pub mode: u32,
 }
 
@@ -117,15 +117,13 @@ impl Usage<'_> {
                 self.object.content.as_ref().ok_or_else(absent)?
             }
         };
-        let owner = match (self.reference.uid.as_deref(), self.reference.gid.as_deref()) {
-            (None, None) => None,
-            (user, group) => Some((self.id(user)?, self.id(group)?)),
-        };
+        let user = self.id(self.reference.uid.as_deref())?;
+        let group = self.id(self.reference.gid.as_deref())?;
 
         Ok(InlineFile {
             path: self.path(),
             content: content.clone(),
-            owner,
+            owner: (user, group),
             mode: self.reference.mode.unwrap_or(0o444),
         })
     }

@@ -95,13 +95,13 @@ fn bind_options(bind: &BindOptions) -> Value {
 }
 
 /// Changes the request for a container so that it mounts the volumes of `old` wherever it would get
-/// a new anonymous volume, from the file or from a `VOLUME` of its image. `image` is the API's
-/// description of the new image.
-pub fn inherit_volumes(request: &mut Value, old: &Container, image: &Value) {
+/// a new anonymous volume, from the file or from a `VOLUME` of its image. `image` and `sources` are
+/// the API's descriptions of the new image and of the containers in `volumes_from`.
+pub fn inherit_volumes(request: &mut Value, old: &Container, image: &Value, sources: &[Value]) {
     let host = &mut request["HostConfig"];
     let mut inherited = Vec::new();
     for mount in items(&old.summary["Mounts"]) {
-        if mount["Type"] == "volume" && inherit(host, mount, image) {
+        if mount["Type"] == "volume" && inherit(host, mount, image, sources) {
             inherited.push(text(&mount["Name"]));
         }
     }
@@ -111,7 +111,7 @@ pub fn inherit_volumes(request: &mut Value, old: &Container, image: &Value) {
 }
 
 /// Returns whether the new container takes over the volume of the mount `old`.
-fn inherit(host: &mut Value, old: &Value, image: &Value) -> bool {
+fn inherit(host: &mut Value, old: &Value, image: &Value, sources: &[Value]) -> bool {
     let target = text(&old["Destination"]);
     // Images and files also write `data` and `/data/` for `/data`.
     let root = Path::new("/");
@@ -132,14 +132,13 @@ fn inherit(host: &mut Value, old: &Value, image: &Value) -> bool {
         .filter_map(|bind| text(bind).split(':').nth(1))
         .any(is_target);
     let mut of_image = image["Config"]["Volumes"].as_object().into_iter().flatten();
-    if is_bound || !of_image.any(|(path, _)| is_target(path)) {
+    let mut shared = sources.iter().flat_map(|source| items(&source["Mounts"]));
+    let is_shared = shared.any(|mount| mount["Destination"] == target);
+    if is_bound || is_shared || !of_image.any(|(path, _)| is_target(path)) {
         return false;
     }
 
-    // The mount overrides one from `volumes_from`, and must not make that volume writable.
-    let read_only = old["RW"] == false && host.get("VolumesFrom").is_some();
-    let mount =
-        json!({"Type": "volume", "Source": old["Name"], "Target": target, "ReadOnly": read_only});
-    push(&mut host["Mounts"], compact(mount));
+    let mount = json!({"Type": "volume", "Source": old["Name"], "Target": target});
+    push(&mut host["Mounts"], mount);
     true
 }

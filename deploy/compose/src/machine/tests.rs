@@ -217,11 +217,13 @@ fn only_anonymous_mounts_inherit_volumes() {
     let project = project("volumes: [/file/, 'data:/named', './src:/bound']");
     let mut old = running(&web(&project), 1);
     let mount = |name| json!({"Type": "volume", "Name": name, "Destination": format!("/{name}")});
-    old.summary["Mounts"] = json!(["file", "image", "named", "bound", "gone"].map(mount));
-    let image = json!({"Config": {"Volumes": {"image/": {}, "/named": {}, "/bound": {}}}});
+    old.summary["Mounts"] = json!(["file", "image", "named", "bound", "shared", "gone"].map(mount));
+    let volumes = json!({"image/": {}, "/named": {}, "/bound": {}, "/shared": {}});
+    let image = json!({"Config": {"Volumes": volumes}});
+    let other = json!({"Mounts": [{"Destination": "/shared"}]});
 
     let mut request = web(&project).replica(1);
-    inherit_volumes(&mut request, &old, &image);
+    inherit_volumes(&mut request, &old, &image, &[other]);
     let mounts = request["HostConfig"]["Mounts"].as_array().unwrap();
     let sources = Value::from_iter(mounts.iter().map(|mount| mount["Source"].clone()));
     assert_eq!(sources, json!(["file", "shop_data", "image"]));
