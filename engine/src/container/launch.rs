@@ -150,6 +150,7 @@ pub(crate) fn prepare_disk(
     };
     container.is_pristine.store(false, Ordering::SeqCst);
 
+    super::mounts::docker_paths::make_mount_point(&record.mounts);
     for mount in super::mounts::uncovered(&record.mounts, &record.host_config) {
         let source = match mount.kind {
             MountKind::Volume => {

@@ -5,7 +5,7 @@
 //! The choice is made when a container is created, and stored. So a container does not change to the other daemon
 //! when Docker is installed or removed.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use shoal_model::options::{EngineOptions, MapDockerPaths};
@@ -47,8 +47,11 @@ pub(super) fn map(options: &EngineOptions, bind: &mut MountRecord) -> Result<(),
 
     let source = Path::new(&bind.source);
     let is_mapped = match options.map_docker_paths {
-        // `-v` of Docker and of older releases leaves a folder in place of a missing socket.
-        MapDockerPaths::Missing => !source.exists() || is_socket && source.is_dir(),
+        // Earlier mounts may have left a folder or an empty file in place of a missing socket.
+        MapDockerPaths::Missing if is_socket => !source
+            .metadata()
+            .is_ok_and(|file| file.file_type().is_socket()),
+        MapDockerPaths::Missing => !source.exists(),
         MapDockerPaths::Always => true,
         MapDockerPaths::Never => false,
     };
@@ -98,6 +101,23 @@ pub(super) fn at_real_paths(mounts: &[MountRecord]) -> Vec<MountRecord> {
             ..mount.clone()
         })
         .collect()
+}
+
+/// Creates an empty file in place of Docker's socket, if a container mounts the socket inside a mount of the host's
+/// `/var/run`, as cAdvisor does. The runtime cannot create a mount point in a read-only mount. Blocks.
+pub(crate) fn make_mount_point(mounts: &[MountRecord]) {
+    for inner in mounts.iter().filter(|mount| mount.docker_source.is_some()) {
+        for outer in mounts.iter().filter(|mount| mount.kind == MountKind::Bind) {
+            let Ok(below) = Path::new(&inner.destination).strip_prefix(&outer.destination) else {
+                continue;
+            };
+            let on_host = Path::new(&outer.source).join(below);
+            if SOCKETS.iter().any(|socket| on_host == Path::new(socket)) {
+                // The file may exist. The runtime reports a mount point that is still missing.
+                let _ = std::fs::File::create_new(on_host);
+            }
+        }
+    }
 }
 
 /// Returns a warning if the mount shows Docker's socket or data, although the engine has its own.

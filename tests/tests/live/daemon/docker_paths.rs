@@ -62,7 +62,14 @@ fn map_paths() -> anyhow::Result<()> {
         ensure!(text.contains(expected), "{file}: {text}");
     }
 
+    // The second container finds the mount point that the first one has left on the host.
+    let nested = format!("--rm -v /var/run:/var/run:ro -v {SOCKET}:{SOCKET}");
+    for _ in 0..2 {
+        daemon.script(&nested, &format!("test -S {SOCKET}"))?;
+    }
+
     // Docker is installed later.
+    std::fs::remove_file(SOCKET)?;
     let _docker = UnixListener::bind(SOCKET)?;
     let bind = format!("{SOCKET}:/api.sock");
     let said = daemon.docker(&[
