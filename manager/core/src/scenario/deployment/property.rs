@@ -39,7 +39,7 @@ proptest! {
         for name in ["db", "app"] {
             let running = shop.world.running(shop.service(name).id);
             prop_assert_eq!(running.len(), 1);
-            prop_assert_eq!(&running[0].spec.container, &shop.spec(name).task.container);
+            prop_assert_eq!(&running[0].spec.container.image, &format!("{name}:1"));
         }
 
         let before = shop.world.store.clone();

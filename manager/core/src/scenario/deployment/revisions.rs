@@ -86,6 +86,8 @@ fn an_old_migration_that_refuses_the_new_schema_blocks_no_rollback() {
 #[test]
 fn a_takeover_keeps_tasks_and_can_be_undone() {
     let mut shop = Shop::new();
+    Arc::make_mut(&mut shop.spec("db").task).container.labels =
+        [(NAMESPACE_LABEL.into(), STACK.into())].into();
     let id = shop.world.create(shop.file.services[1].spec.clone());
     shop.world.run();
     let tasks = shop.tasks("db");
