@@ -15,6 +15,7 @@
 mod address;
 mod apply;
 mod availability;
+mod former_homes;
 mod homes;
 mod images;
 mod index;
@@ -51,6 +52,7 @@ pub use stacks::stack_name;
 pub(crate) use tests::check_indexes;
 
 use crate::change::{Object, ObjectKey};
+use former_homes::FormerHomes;
 use index::Index;
 use log::ChangeLog;
 
@@ -71,6 +73,7 @@ pub struct Store {
     attachments: OrdMap<AttachmentId, Arc<Attachment>>,
     /// By service and slot.
     homes: OrdMap<(ServiceId, u64), Home>,
+    former_homes: OrdMap<StackId, Vec<FormerHomes>>,
     tags: OrdMap<ImageNameId, Arc<Tag>>,
     kept_images: OrdMap<ImageNameId, Arc<KeptImage>>,
     stacks: OrdMap<StackId, Arc<Stack>>,

@@ -9,6 +9,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState, Step};
 use shoal_proto::time::Timestamp;
 
+use super::advance::is_at_work;
 use super::difference::{Action, difference, removal};
 use super::leftovers::leftovers;
 use super::{dependencies, history};
@@ -72,10 +73,12 @@ pub(crate) fn begin(
     let mut finished = stack.clone();
     finished.revision.state = StackState::Deployed;
     begun.after.apply_scratch(now, &Change::put(finished))?;
-    begun.changes.push(match stored {
+    // The stack comes first, so that it keeps the homes of the services that a takeover removes.
+    let change = match stored {
         Some(_) => Change::update(stack),
         None => Change::create(stack),
-    });
+    };
+    begun.changes.insert(0, change);
     Ok(begun)
 }
 
@@ -186,6 +189,15 @@ impl Begun {
                 .revisions()
                 .any(|revision| revision.spec.service(name).is_some());
             if stack.prunes || is_rollback && is_known {
+                if store
+                    .stack(stack.id())
+                    .is_some_and(|stored| is_at_work(store, stored, &service))
+                {
+                    return Err(Failure::conflict(format!(
+                        "service {name} would be removed in the middle of its run: wait for its end, or stop it \
+                         with `shoal service rm {name}`"
+                    )));
+                }
                 let change = removal(&service);
                 self.after.apply_scratch(now, &change)?;
                 self.changes.push(change);
@@ -262,6 +274,9 @@ impl Begun {
         now: Timestamp,
         ids: &mut dyn IdSource,
     ) -> Result<Action, Failure> {
+        let name = &wanted.spec.name;
+        let present = self.after.service_by_name(name);
+        let was_global = present.is_some_and(|service| service.spec.mode.is_global());
         let difference = difference(&self.after, stack, wanted, is_forced, now, ids)?;
         difference.apply(&mut self.after, now)?;
         if difference.action == Action::Restart {
@@ -272,12 +287,11 @@ impl Begun {
             self.after = draft.store;
         }
 
-        let name = &wanted.spec.name;
-        if difference.action == Action::Replace && wanted.spec.follows_volumes() {
+        if was_global && wanted.spec.follows_volumes() {
             self.warnings.push(format!(
-                "service {name} is created again for its new mode, so its tasks may start on nodes without \
-                 their volumes: add a placement constraint"
-            ));
+"service {name} is no longer global, so its tasks may start on nodes without their volumes: \
+                 add a placement constraint"
+));
         }
         self.actions.push((name.clone(), difference.action));
         Ok(difference.action)

@@ -298,6 +298,7 @@ impl Store {
 
         self.index
             .service_changed(before.as_deref(), Some(&after))?;
+        self.track_former_homes(before.as_deref(), &after);
         let after = Arc::new(after);
         self.services.insert(after.id, Arc::clone(&after));
         self.record(before.map(Object::Service), Some(Object::Service(after)));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec::{self, DecodeError};
-use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, TaskId};
+use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, StackId, TaskId};
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
 use shoal_proto::rollout::Move;
@@ -20,7 +20,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::log::ChangeLog;
-use super::{Home, Store};
+use super::{FormerHomes, Home, Store};
 use crate::change::{ApplyError, Object};
 
 /// Number of tasks in one chunk.
@@ -49,6 +49,9 @@ struct Header {
     vni_cursor: u32,
     subnet_cursor: u32,
     address_cursors: Vec<(NetworkId, u32)>,
+    /// They exist from level 3.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    former_homes: Vec<(StackId, Vec<FormerHomes>)>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -215,6 +218,7 @@ impl Store {
             port_cursor: index.port_cursor,
             vni_cursor: index.vni_cursor,
             subnet_cursor: index.subnet_cursor,
+            former_homes: self.former_homes.clone().into_iter().collect(),
             address_cursors: index
                 .spaces
                 .iter()
@@ -419,6 +423,7 @@ impl Restore {
         };
         let mut store = self.store;
         store.version = header.version;
+        store.former_homes.extend(header.former_homes);
         store.log = ChangeLog::starting_at(header.version);
         store.index.port_cursor = header.port_cursor;
         store.index.vni_cursor = header.vni_cursor;

@@ -107,6 +107,7 @@ impl Store {
 
     /// Returns whether the stack existed.
     pub(super) fn delete_stack(&mut self, id: StackId) -> bool {
+        self.former_homes.remove(&id);
         let before = self.stacks.remove(&id);
         before
             .map(|old| self.record(Some(old.into()), None))

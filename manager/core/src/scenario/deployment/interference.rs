@@ -123,3 +123,24 @@ fn tasks_of_other_services_cause_no_work() {
     let events = shop.world.store.changes_since(version).unwrap();
     assert!(Dirty::of(&shop.world.store, &events).stacks.is_empty());
 }
+
+#[test]
+fn a_running_migration_is_not_pruned() {
+    let mut shop = Shop::new();
+    shop.set_image("migrate", "endless");
+    shop.begin();
+    shop.omit("migrate");
+    shop.omit("app");
+    shop.file.prune = true;
+    assert!(
+        shop.send()
+            .unwrap_err()
+            .message
+            .contains("middle of its run")
+    );
+
+    shop.world
+        .report(shop.tasks("migrate")[0], TaskState::Complete);
+    shop.deploy();
+    assert!(!shop.has("migrate"));
+}

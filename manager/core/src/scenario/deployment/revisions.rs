@@ -2,6 +2,7 @@
 
 use shoal_proto::codec;
 use shoal_proto::id::NetworkId;
+use shoal_proto::spec::{Availability, Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::*;
@@ -149,4 +150,39 @@ fn large_revisions_shorten_the_history_but_leave_a_way_back() {
         .labels
         .insert("large".into(), "f".repeat(1 << 20));
     assert!(shop.send().unwrap_err().message.contains("too large"));
+}
+
+#[test]
+fn a_pruned_or_renamed_service_returns_to_its_volume() {
+    let mut shop = Shop::new();
+    shop.add("files");
+    Arc::make_mut(&mut shop.spec("files").task).container.mounts = vec![Mount {
+        kind: MountKind::Volume,
+        source: "data".into(),
+        target: "/data".into(),
+        ..Mount::default()
+    }];
+    // The first node stays empty, so the scheduler would prefer it.
+    shop.world.availability(1, Availability::Pause);
+    shop.deploy();
+    shop.world.availability(1, Availability::Active);
+
+    shop.file.prune = true;
+    shop.spec("files").name = "storage".into();
+    shop.deploy();
+    assert_eq!(
+        shop.world.on_nodes(shop.service("storage").id),
+        [(2, 1)].into()
+    );
+
+    shop.omit("storage");
+    shop.deploy();
+    shop.world.run();
+    shop.world.fail_over();
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(
+        shop.world.on_nodes(shop.service("storage").id),
+        [(2, 1)].into()
+    );
 }
