@@ -32,8 +32,6 @@ fn on_one_machine() -> anyhow::Result<()> {
     let lab = Lab::up_with("bench-comp", 1, 0, &["--no-cluster"])?;
     let peer = Lab::up_with("peer-comp", 1, 0, &["--engine", "dockerd", "--no-cluster"])?;
     let docker = BuildClient::find(&peer.socket("m1"))?;
-    println!("{}", docker.ok("--version")?);
-    println!("{}", docker.ok("compose version")?);
     let ours = Side::new(lab, None, &["m1"], &service())?;
     let theirs = Side::new(peer, Some(docker), &["m1"], &service())?;
 
