@@ -289,9 +289,9 @@ impl Begun {
 
         if was_global && wanted.spec.follows_volumes() {
             self.warnings.push(format!(
-"service {name} is no longer global, so its tasks may start on nodes without their volumes: \
+                "service {name} is no longer global, so its tasks may start on nodes without their volumes: \
                  add a placement constraint"
-));
+            ));
         }
         self.actions.push((name.clone(), difference.action));
         Ok(difference.action)
