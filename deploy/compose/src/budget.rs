@@ -17,7 +17,12 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn spend(&mut self, values: usize, bytes: usize, at: Option<&Position>) -> Result<()> {
+    pub(crate) fn spend(
+        &mut self,
+        values: usize,
+        bytes: usize,
+        at: Option<&Position>,
+    ) -> Result<()> {
         self.values += values;
         self.bytes += bytes;
         let limit = if self.values > MAX_VALUES {
@@ -27,11 +32,19 @@ impl Budget {
         } else {
             return Ok(());
         };
-        Err(Diagnostic::at(at, format!("the project expands to more than {limit}")))
+        Err(Diagnostic::at(
+            at,
+            format!("the project expands to more than {limit}"),
+        ))
     }
 
     /// Pays for a copy of `node` that will lie `depth` levels deep.
-    pub(crate) fn spend_on(&mut self, node: &Node, depth: usize, at: Option<&Position>) -> Result<()> {
+    pub(crate) fn spend_on(
+        &mut self,
+        node: &Node,
+        depth: usize,
+        at: Option<&Position>,
+    ) -> Result<()> {
         check_depth(depth, "values", at)?;
         let text = node.text().or(node.spelling.as_deref());
         self.spend(1, text.map_or(0, str::len), at)?;

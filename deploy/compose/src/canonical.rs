@@ -15,7 +15,10 @@ use crate::{merge, short, units};
 
 const LIMIT: Shape = Shape::Integer(-1, i64::MAX);
 const SOFT_AND_HARD: Shape = Shape::Keys(
-    &[("soft", Shape::Required(&LIMIT)), ("hard", Shape::Required(&LIMIT))],
+    &[
+        ("soft", Shape::Required(&LIMIT)),
+        ("hard", Shape::Required(&LIMIT)),
+    ],
     None,
 );
 
@@ -71,7 +74,8 @@ impl Canonical<'_> {
     }
 
     fn text(&self, node: &Node) -> Result<String> {
-        node.scalar().ok_or_else(|| self.expected("a single value", node))
+        node.scalar()
+            .ok_or_else(|| self.expected("a single value", node))
     }
 
     fn is_unknown_yet(&self, node: &Node) -> bool {
@@ -124,12 +128,18 @@ impl Canonical<'_> {
             return Err(self.expected("a mapping", node));
         };
 
-        node.value = expand(&text, node).map_err(|message| self.error(node, message))?.value;
-        self.report.budget.spend_on(node, 0, node.position.as_ref())?;
+        node.value = expand(&text, node)
+            .map_err(|message| self.error(node, message))?
+            .value;
+        self.report
+            .budget
+            .spend_on(node, 0, node.position.as_ref())?;
         if node.is_map() {
             return self.keys(node, shape);
         }
-        node.items_mut().iter_mut().try_for_each(|item| self.keys(item, shape))
+        node.items_mut()
+            .iter_mut()
+            .try_for_each(|item| self.keys(item, shape))
     }
 
     fn keys(&mut self, node: &mut Node, shape: &Shape) -> Result<()> {
@@ -166,10 +176,17 @@ impl Canonical<'_> {
 
     /// Turns the old `external: {name: NAME}` into `external: true` and `name: NAME`.
     fn external_name(&mut self, node: &mut Node) -> Result<()> {
-        let Some(external) = node.get_mut("external").filter(|external| external.is_map()) else {
+        let Some(external) = node
+            .get_mut("external")
+            .filter(|external| external.is_map())
+        else {
             return Ok(());
         };
-        self.child("external", external, &Shape::Keys(&[("name", Shape::Text)], None))?;
+        self.child(
+            "external",
+            external,
+            &Shape::Keys(&[("name", Shape::Text)], None),
+        )?;
         let name = external.remove("name");
         external.value = Value::Flag(true);
 
@@ -203,12 +220,19 @@ impl Canonical<'_> {
     }
 
     fn map(&mut self, node: &mut Node, element: &Shape) -> Result<()> {
-        let has_texts = matches!(element, Shape::Text | Shape::Variable | Shape::Path | Shape::Context);
+        let has_texts = matches!(
+            element,
+            Shape::Text | Shape::Variable | Shape::Path | Shape::Context
+        );
         if has_texts && matches!(node.value, Value::List(_)) {
             node.value = self.pairs(node)?;
         }
         if !node.is_map() {
-            let wanted = if has_texts { "a mapping or a list of NAME=VALUE" } else { "a mapping" };
+            let wanted = if has_texts {
+                "a mapping or a list of NAME=VALUE"
+            } else {
+                "a mapping"
+            };
             return Err(self.expected(wanted, node));
         }
 
@@ -249,7 +273,8 @@ impl Canonical<'_> {
             _ => return,
         };
         if !node.is_null() && node.spelling.as_deref() != Some(&text) {
-            let message = format!("{key} is read as a number, which changes its spelling; quote it");
+            let message =
+                format!("{key} is read as a number, which changes its spelling; quote it");
             self.warn(node, &message);
         }
         node.value = Value::Text(text);
@@ -270,7 +295,10 @@ impl Canonical<'_> {
         let names = self.list(node, &Shape::Text)?;
         node.value = Value::EMPTY_MAP;
         for name in names {
-            node.set(&[name.text().unwrap_or_default()], name.with(settings.clone()));
+            node.set(
+                &[name.text().unwrap_or_default()],
+                name.with(settings.clone()),
+            );
         }
         Ok(())
     }
@@ -321,8 +349,13 @@ impl Canonical<'_> {
 
     /// Returns nodes for the texts into which `origin` was split.
     fn texts(&mut self, origin: &Node, texts: Vec<String>) -> Result<Vec<Node>> {
-        self.report.budget.spend(texts.len(), 0, origin.position.as_ref())?;
-        Ok(texts.into_iter().map(|text| origin.with(Value::Text(text))).collect())
+        self.report
+            .budget
+            .spend(texts.len(), 0, origin.position.as_ref())?;
+        Ok(texts
+            .into_iter()
+            .map(|text| origin.with(Value::Text(text)))
+            .collect())
     }
 }
 

@@ -86,11 +86,17 @@ fn raw_statement(text: &str) -> Result<Statement<'_>, &'static str> {
         return Err("expected NAME=VALUE, without spaces in the name");
     }
     let template = value.map(|value| value.replace('$', "$$"));
-    Ok(Statement { name, template, rest })
+    Ok(Statement {
+        name,
+        template,
+        rest,
+    })
 }
 
 fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
-    let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS));
+    let exported = text
+        .strip_prefix("export")
+        .filter(|rest| rest.starts_with(BLANKS));
     let text = exported.unwrap_or(text);
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
@@ -100,7 +106,11 @@ fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
     }
 
     let Some(value) = rest.strip_prefix(['=', ':']) else {
-        return Ok(Statement { name, template: None, rest });
+        return Ok(Statement {
+            name,
+            template: None,
+            rest,
+        });
     };
     let value = value.trim_start_matches(BLANKS);
     let (template, rest) = if let Some(inner) = value.strip_prefix('\'') {
@@ -114,7 +124,11 @@ fn statement(text: &str) -> Result<Statement<'_>, &'static str> {
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
         (value.trim_end().to_owned(), rest)
     };
-    Ok(Statement { name, template: Some(template), rest })
+    Ok(Statement {
+        name,
+        template: Some(template),
+        rest,
+    })
 }
 
 /// Splits a text at the first quote that no backslash escapes.
@@ -134,7 +148,9 @@ fn unescape(text: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
-        let octal = after.get(1..4).and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        let octal = after
+            .get(1..4)
+            .and_then(|digits| u8::from_str_radix(digits, 8).ok());
         let (character, length) = match (after.chars().next(), octal) {
             (Some('a'), _) => ('\x07', 1),
             (Some('b'), _) => ('\x08', 1),
@@ -164,7 +180,14 @@ mod tests {
     fn read(text: &str, syntax: Syntax) -> Result<Pairs> {
         let outer = |name: &str| (name == "OUTER").then(|| "outer".to_owned());
         let mut pairs = Pairs::new();
-        parse(&Path::new(".env").into(), text, syntax, &outer, &mut pairs, &mut Report::default())?;
+        parse(
+            &Path::new(".env").into(),
+            text,
+            syntax,
+            &outer,
+            &mut pairs,
+            &mut Report::default(),
+        )?;
         Ok(pairs)
     }
 
@@ -185,7 +208,10 @@ mod tests {
 
     #[test]
     fn raw_values_keep_everything() {
-        assert_eq!(read("A=\"$B\" # c ", Syntax::Raw).unwrap()["A"], "\"$B\" # c ");
+        assert_eq!(
+            read("A=\"$B\" # c ", Syntax::Raw).unwrap()["A"],
+            "\"$B\" # c "
+        );
     }
 
     #[test]
@@ -199,7 +225,10 @@ mod tests {
     #[test]
     fn errors_have_a_position_and_no_value() {
         let error = |text: &str| read(text, Syntax::Compose).unwrap_err().to_string();
-        assert_eq!(error("A='1\n2'\n  B=\"secret"), ".env:3:3: the value has no closing quote");
+        assert_eq!(
+            error("A='1\n2'\n  B=\"secret"),
+            ".env:3:3: the value has no closing quote"
+        );
         assert!(error("A=1\nB C=2").starts_with(".env:2:1: expected NAME=VALUE"));
         assert!(error(&format!("A=1\n{}", "A=$A$A\n".repeat(60))).ends_with("32 MiB of text"));
     }

@@ -54,7 +54,11 @@ pub(crate) fn text(
     lookup: Lookup<'_>,
     report: &mut Report,
 ) -> Result<String> {
-    let mut expansion = Expansion { key: None, position, report };
+    let mut expansion = Expansion {
+        key: None,
+        position,
+        report,
+    };
     expansion.text(text, Some(lookup), 0)
 }
 
@@ -98,7 +102,8 @@ impl Expansion<'_> {
     }
 
     fn malformed(&self) -> Diagnostic {
-        let message = "invalid variable: write ${NAME} or ${NAME:-DEFAULT}, or $$ for a dollar sign";
+        let message =
+            "invalid variable: write ${NAME} or ${NAME:-DEFAULT}, or $$ for a dollar sign";
         Diagnostic::at(self.position, message)
     }
 
@@ -116,19 +121,28 @@ impl Expansion<'_> {
 
         // An argument that is not used may name variables that are not set.
         let uses_argument = value.is_some() == (reference.modifier == Some('+'));
-        let argument = self.text(reference.argument, lookup.filter(|_| uses_argument), depth + 1)?;
+        let argument = self.text(
+            reference.argument,
+            lookup.filter(|_| uses_argument),
+            depth + 1,
+        )?;
         match (reference.modifier, value) {
             _ if lookup.is_none() => Ok(String::new()),
             (Some('+'), Some(_)) | (Some('-'), None) => Ok(argument),
             (_, Some(value)) => Ok(value),
             (Some('?'), None) => {
                 let message = format!("the required variable {name} has no value: {argument}");
-                Err(Diagnostic::at(self.position, message.trim_end_matches(": ")))
+                Err(Diagnostic::at(
+                    self.position,
+                    message.trim_end_matches(": "),
+                ))
             }
             (modifier, None) => {
                 if modifier.is_none() && self.report.unset.insert(name.to_owned()) {
                     let message = format!("the variable {name} is not set, so it is left empty");
-                    self.report.warnings.insert(Diagnostic::at(self.position, message));
+                    self.report
+                        .warnings
+                        .insert(Diagnostic::at(self.position, message));
                 }
                 Ok(String::new())
             }
@@ -161,7 +175,13 @@ fn bare(text: &str) -> (Reference<'_>, &str) {
         text.find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
     };
     let (name, rest) = text.split_at(end.unwrap_or(text.len()));
-    (Reference { name, ..Reference::default() }, rest)
+    (
+        Reference {
+            name,
+            ..Reference::default()
+        },
+        rest,
+    )
 }
 
 /// Splits the text that follows `${` after the closing brace.
@@ -232,9 +252,15 @@ mod tests {
         assert_eq!(report.warnings.len(), 1);
 
         let mut error = |template: &str| expand(template, &mut report).unwrap_err().message;
-        assert_eq!(error("${EMPTY:?set it}"), "the required variable EMPTY has no value: set it");
+        assert_eq!(
+            error("${EMPTY:?set it}"),
+            "the required variable EMPTY has no value: set it"
+        );
         for template in ["${", "${}", "${A", "${A:}", "${A/b/c}", "${1}", "${A:-"] {
-            assert!(error(template).starts_with("invalid variable"), "{template}");
+            assert!(
+                error(template).starts_with("invalid variable"),
+                "{template}"
+            );
         }
         assert!(error(&("${NO:-".repeat(99) + &"}".repeat(99))).contains("50 levels"));
     }

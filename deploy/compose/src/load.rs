@@ -136,7 +136,10 @@ impl Loader<'_> {
                 return Ok(None);
             }
             Err(error) => {
-                return Err(Diagnostic::at(at, format!("cannot read {}: {error}", path.display())));
+                return Err(Diagnostic::at(
+                    at,
+                    format!("cannot read {}: {error}", path.display()),
+                ));
             }
         };
         self.report.budget.spend(1, bytes.len(), at)?;
@@ -144,7 +147,8 @@ impl Loader<'_> {
     }
 
     fn read(&mut self, path: &Path, at: Option<&Position>) -> Result<String> {
-        let missing = || Diagnostic::at(at, format!("cannot read {}: no such file", path.display()));
+        let missing =
+            || Diagnostic::at(at, format!("cannot read {}: no such file", path.display()));
         self.read_optional(path, at)?.ok_or_else(missing)
     }
 
@@ -153,7 +157,11 @@ impl Loader<'_> {
         let mut documents = Vec::new();
         for path in paths {
             let text = self.read(path, at)?;
-            documents.extend(yaml::parse(&path.as_path().into(), &text, &mut self.report.budget)?);
+            documents.extend(yaml::parse(
+                &path.as_path().into(),
+                &text,
+                &mut self.report.budget,
+            )?);
         }
         Ok(documents)
     }
@@ -190,7 +198,9 @@ impl Loader<'_> {
         for mut document in documents {
             self.prepare(&mut document, scope)?;
             if let Some(version) = document.remove("version") {
-                self.report.warnings.insert(version.error("version is obsolete and has no effect"));
+                self.report
+                    .warnings
+                    .insert(version.error("version is obsolete and has no effect"));
             }
             self.include(&mut document, scope)?;
             self.extend(&mut document, scope)?;

@@ -57,7 +57,10 @@ fn lists(mut earlier: Vec<Node>, mut later: Vec<Node>, shape: Option<&Shape>) ->
     }
 
     for pool in &mut later {
-        if let Some(same) = earlier.iter_mut().find(|old| old.get("subnet") == pool.get("subnet")) {
+        if let Some(same) = earlier
+            .iter_mut()
+            .find(|old| old.get("subnet") == pool.get("subnet"))
+        {
             merge(same, take(pool), None);
             *pool = take(same);
         }

@@ -14,7 +14,9 @@ impl Folders<'_> {
     pub(crate) fn resolve(&self, path: &str) -> Result<String, String> {
         let resolved = match (path.strip_prefix('~'), self.base) {
             (Some(rest), _) if rest.is_empty() || rest.starts_with('/') => {
-                let home = self.home.ok_or("cannot expand ~, because HOME is not set")?;
+                let home = self
+                    .home
+                    .ok_or("cannot expand ~, because HOME is not set")?;
                 join(Path::new(home), Path::new(rest.trim_start_matches('/')))
             }
             (Some(_), _) => return Err(format!("cannot expand {path:?}; write the whole path")),

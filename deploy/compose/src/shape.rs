@@ -103,7 +103,9 @@ impl Shape {
     }
 
     pub(crate) fn key(&self, name: &str) -> Option<&'static Self> {
-        self.keys().find(|(key, _)| *key == name).map(|(_, shape)| shape)
+        self.keys()
+            .find(|(key, _)| *key == name)
+            .map(|(_, shape)| shape)
     }
 
     /// Returns the shape of an entry or item, or `None` for an extension.
@@ -138,8 +140,12 @@ pub(crate) trait Typed: Default {
 /// Reads one field of a struct.
 pub(crate) fn field<T: Typed>(node: &Node, shape: &Shape, field: &str) -> T {
     let key = key_of(field);
-    let is_set = |node: &&Node| node.text() != Some("") || matches!(shape.key(key), Some(Shape::Shown(_)));
-    node.get(key).filter(is_set).map(T::read).unwrap_or_default()
+    let is_set =
+        |node: &&Node| node.text() != Some("") || matches!(shape.key(key), Some(Shape::Shown(_)));
+    node.get(key)
+        .filter(is_set)
+        .map(T::read)
+        .unwrap_or_default()
 }
 
 /// Declares structs whose public fields are the keys of a mapping. `=> SHAPE` replaces the shape of

@@ -51,13 +51,27 @@ pub(crate) fn dependency() -> Node {
 }
 
 pub(crate) fn pull_policy(text: &str) -> Result<String, String> {
-    const WORDS: [&str; 7] = ["always", "never", "build", "missing", "refresh", "daily", "weekly"];
+    const WORDS: [&str; 7] = [
+        "always", "never", "build", "missing", "refresh", "daily", "weekly",
+    ];
 
-    let text = if text == "if_not_present" { "missing" } else { text };
-    if WORDS.contains(&text) || text.strip_prefix("every_").and_then(units::nanoseconds).is_some() {
+    let text = if text == "if_not_present" {
+        "missing"
+    } else {
+        text
+    };
+    if WORDS.contains(&text)
+        || text
+            .strip_prefix("every_")
+            .and_then(units::nanoseconds)
+            .is_some()
+    {
         return Ok(text.to_owned());
     }
-    Err(format!("expected {} or every_DURATION, not {text:?}", WORDS.join(", ")))
+    Err(format!(
+        "expected {} or every_DURATION, not {text:?}",
+        WORDS.join(", ")
+    ))
 }
 
 /// Expands `HOST=ADDRESS[,ADDRESS]` or `HOST:ADDRESS` to one `HOST=ADDRESS` for each address.
@@ -65,7 +79,10 @@ pub(crate) fn hosts(text: &str) -> Result<Vec<String>, String> {
     /// The limit of DNS.
     const MAX_NAME_BYTES: usize = 253;
 
-    let (host, addresses) = text.split_once('=').or(text.split_once(':')).unwrap_or_default();
+    let (host, addresses) = text
+        .split_once('=')
+        .or(text.split_once(':'))
+        .unwrap_or_default();
     if host.is_empty() || host.len() > MAX_NAME_BYTES || host.contains(':') {
         return Err(format!("expected HOST=ADDRESS, not {text:?}"));
     }

@@ -17,7 +17,10 @@ pub(crate) fn decode(file: &Arc<Path>, bytes: &[u8]) -> Result<String> {
             (valid.to_owned(), valid.len() == bytes.len())
         }
     };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .replace("\r\n", "\n")
+        .replace('\r', "\n");
 
     // A YAML parser takes a zero for the end of the file, and would drop the rest in silence.
     let Some(end) = text.find('\0').or((!is_whole).then_some(text.len())) else {

@@ -9,7 +9,12 @@ use crate::node::Node;
 use crate::{Project, Skip, interpolate, paths};
 
 /// The names of files in the order of preference.
-const MAIN_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const MAIN_FILES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
 const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
@@ -26,7 +31,12 @@ impl Loader<'_> {
     /// Returns a project without services and objects, and the documents of its files.
     pub(super) fn discover(&mut self) -> Result<(Project, Vec<Node>)> {
         let mut project = Project {
-            files: self.options.files.iter().map(|file| self.absolute(file)).collect(),
+            files: self
+                .options
+                .files
+                .iter()
+                .map(|file| self.absolute(file))
+                .collect(),
             environment: self.options.environment.clone(),
             ..Project::default()
         };
@@ -43,10 +53,15 @@ impl Loader<'_> {
 
         let documents = self.parse(&project.files, None)?;
         if documents.iter().all(Node::is_empty) {
-            return Err(Diagnostic::new(format!("{} is empty", project.files[0].display())));
+            return Err(Diagnostic::new(format!(
+                "{} is empty",
+                project.files[0].display()
+            )));
         }
         project.name = self.name(&project, &documents)?;
-        project.environment.insert(NAME_VARIABLE.to_owned(), project.name.clone());
+        project
+            .environment
+            .insert(NAME_VARIABLE.to_owned(), project.name.clone());
         Ok((project, documents))
     }
 
@@ -89,7 +104,9 @@ impl Loader<'_> {
 
     fn default_files(&mut self, project: &Project) -> Result<Vec<PathBuf>> {
         let separator = project.environment.get("COMPOSE_PATH_SEPARATOR");
-        let separator = separator.filter(|text| !text.is_empty()).map_or(":", String::as_str);
+        let separator = separator
+            .filter(|text| !text.is_empty())
+            .map_or(":", String::as_str);
         let named = listed(&project.environment, "COMPOSE_FILE", separator);
         let named: Vec<PathBuf> = named.map(|file| self.absolute(Path::new(file))).collect();
         if !named.is_empty() {
@@ -124,7 +141,10 @@ impl Loader<'_> {
     }
 
     fn name(&mut self, project: &Project, documents: &[Node]) -> Result<String> {
-        let given = [self.options.name.as_ref(), project.environment.get(NAME_VARIABLE)];
+        let given = [
+            self.options.name.as_ref(),
+            project.environment.get(NAME_VARIABLE),
+        ];
         if let Some(name) = given.into_iter().flatten().find(|name| !name.is_empty()) {
             // The managers check the name of a stack.
             if !self.options.is_stack && normalized(name) != *name {
@@ -137,14 +157,29 @@ impl Loader<'_> {
         }
 
         let mut name = String::new();
-        if let Some(node) = documents.iter().rev().find_map(|document| document.get("name")) {
+        if let Some(node) = documents
+            .iter()
+            .rev()
+            .find_map(|document| document.get("name"))
+        {
             let lookup = |name: &str| project.environment.get(name).cloned();
             let template = node.scalar().unwrap_or_default();
             let at = node.position.as_ref();
-            name = normalized(&interpolate::text(&template, at, &lookup, &mut self.report)?);
+            name = normalized(&interpolate::text(
+                &template,
+                at,
+                &lookup,
+                &mut self.report,
+            )?);
         }
         if name.is_empty() {
-            name = normalized(&project.directory.file_name().unwrap_or_default().to_string_lossy());
+            name = normalized(
+                &project
+                    .directory
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_string_lossy(),
+            );
         }
         if name.is_empty() {
             return Err(Diagnostic::new(format!(
@@ -163,7 +198,9 @@ pub(super) fn listed<'a>(
     separator: &'a str,
 ) -> impl Iterator<Item = &'a str> {
     let text = environment.get(name).map_or("", String::as_str);
-    text.split(separator).map(str::trim).filter(|item| !item.is_empty())
+    text.split(separator)
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 /// Drops the characters that the name of a project cannot have.

@@ -20,7 +20,10 @@ impl Loader<'_> {
         let Some(services) = document.get_mut("services") else {
             return Ok(());
         };
-        if !services.entries().any(|(_, service)| service.has("extends")) {
+        if !services
+            .entries()
+            .any(|(_, service)| service.has("extends"))
+        {
             return Ok(());
         }
 

@@ -17,7 +17,10 @@ impl Loader<'_> {
             return Ok(());
         };
 
-        let file = includes.position.as_ref().map(|position| position.file.to_path_buf());
+        let file = includes
+            .position
+            .as_ref()
+            .map(|position| position.file.to_path_buf());
         self.including.push(file.unwrap_or_default());
         for item in includes.items() {
             import(document, self.included(item, scope)?)?;
@@ -43,7 +46,9 @@ impl Loader<'_> {
             env_files.extend(self.first_of(&directory, &[".env"])?);
         }
         let mut environment = outer.environment.clone();
-        let copied = environment.iter().map(|(name, value)| name.len() + value.len());
+        let copied = environment
+            .iter()
+            .map(|(name, value)| name.len() + value.len());
         self.report.budget.spend(1, copied.sum(), at)?;
         self.add_variables(&env_files, &mut environment, at)?;
 
@@ -64,9 +69,14 @@ impl Loader<'_> {
             return Ok(());
         };
 
-        let circle = self.including[start..].iter().chain([&self.including[start]]);
+        let circle = self.including[start..]
+            .iter()
+            .chain([&self.including[start]]);
         let circle: Vec<String> = circle.map(|file| file.display().to_string()).collect();
-        Err(item.error(format!("the files include each other: {}", circle.join(" -> "))))
+        Err(item.error(format!(
+            "the files include each other: {}",
+            circle.join(" -> ")
+        )))
     }
 
     /// Keeps the variables that secrets and configs name, which the outer project may not have.
@@ -74,7 +84,9 @@ impl Loader<'_> {
         for path in ["secrets.*.environment", "configs.*.environment"] {
             for node in tree.select(path) {
                 let name = String::read(node);
-                let Some(value) = environment.get(&name) else { continue };
+                let Some(value) = environment.get(&name) else {
+                    continue;
+                };
                 let other = self.included_variables.insert(name.clone(), value.clone());
                 if other.is_some_and(|other| other != *value) {
                     let message = format!("{name} has another value in another included project");
@@ -89,9 +101,14 @@ impl Loader<'_> {
 /// Moves services and objects into `document`. Two projects may include the same third one, so
 /// equal definitions are no conflict.
 fn import(document: &mut Node, mut included: Node) -> Result<()> {
-    for section in ["services", "networks", "volumes", "secrets", "configs", "models"] {
+    for section in [
+        "services", "networks", "volumes", "secrets", "configs", "models",
+    ] {
         for (name, node) in included.remove(section).unwrap_or_default().into_entries() {
-            if let Some(other) = document.find(&[section, &name]).filter(|other| **other != node) {
+            if let Some(other) = document
+                .find(&[section, &name])
+                .filter(|other| **other != node)
+            {
                 let place = node.position.map(|at| at.to_string()).unwrap_or_default();
                 return Err(other.error(format!(
                     "{section}.{name} is also defined at {place}; change it in an override file"

@@ -32,7 +32,8 @@ impl Writer {
             Value::Flag(flag) => self.out.push_str(&flag.to_string()),
             Value::Integer(number) => self.out.push_str(&number.to_string()),
             Value::Float(number) => {
-                self.out.push_str(node.spelling.as_deref().unwrap_or(&number.to_string()));
+                self.out
+                    .push_str(node.spelling.as_deref().unwrap_or(&number.to_string()));
             }
             Value::Text(text) if self.doubles_dollars => self.text(&text.replace('$', "$$"), depth),
             Value::Text(text) => self.text(text, depth),
@@ -75,7 +76,9 @@ impl Writer {
     /// Writes a text with several lines as a block, unless the block would lose white space.
     fn text(&mut self, text: &str, depth: usize) {
         let body = text.strip_suffix('\n').unwrap_or(text);
-        let is_printable = body.chars().all(|character| character == '\n' || !needs_escape(character));
+        let is_printable = body
+            .chars()
+            .all(|character| character == '\n' || !needs_escape(character));
         if !body.contains('\n') || body.trim() != body || !is_printable {
             return self.one_line(text);
         }
@@ -108,7 +111,10 @@ impl Writer {
 
 fn needs_escape(character: char) -> bool {
     character.is_control()
-        || matches!(character, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+        || matches!(
+            character,
+            '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
+        )
 }
 
 /// Returns whether YAML 1.1 and 1.2 both read the text without quotes as the same text.
@@ -116,7 +122,8 @@ fn is_plain(text: &str) -> bool {
     const WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
 
     let start = text.trim_start_matches('-');
-    let begins_well = start.starts_with(|first: char| first.is_ascii_alphabetic() || "/$".contains(first))
+    let begins_well = start
+        .starts_with(|first: char| first.is_ascii_alphabetic() || "/$".contains(first))
         || start.starts_with("./")
         || (text.ends_with('s') && crate::units::nanoseconds(text).is_some());
     begins_well

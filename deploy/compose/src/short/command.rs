@@ -25,7 +25,9 @@ pub(crate) fn words(line: &str) -> Result<(Vec<String>, Option<char>), String> {
             }
             ('\'' | '"', Some(quote)) if quote == character => closer = None,
             ('\\', _) if closer != Some('\'') => {
-                let escaped = characters.next().ok_or("the command ends with a backslash")?;
+                let escaped = characters
+                    .next()
+                    .ok_or("the command ends with a backslash")?;
                 word.get_or_insert_default().push(escaped);
             }
             _ => {
@@ -54,7 +56,10 @@ mod tests {
     #[test]
     fn quotes_and_substitutions_keep_words_together() {
         let (found, operator) = words(r#"a "b\n; c" 'd\e' f\ g "" $(x y) `p q` h#i"#).unwrap();
-        assert_eq!(found, ["a", "bn; c", r"d\e", "f g", "", "$(x y)", "`p q`", "h#i"]);
+        assert_eq!(
+            found,
+            ["a", "bn; c", r"d\e", "f g", "", "$(x y)", "`p q`", "h#i"]
+        );
         assert_eq!(operator, None);
         assert!(words("a 'b").is_err());
         assert!(words("a \\").is_err());

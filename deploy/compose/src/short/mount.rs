@@ -18,7 +18,10 @@ pub(crate) fn mount(text: &str, origin: &Node) -> Result<Node, String> {
 
     let is_bind = source.starts_with(['.', '/', '~']);
     let kind = if is_bind { "bind" } else { "volume" };
-    let mut node = mapping(origin, &[("type", kind), ("source", source), ("target", target)]);
+    let mut node = mapping(
+        origin,
+        &[("type", kind), ("source", source), ("target", target)],
+    );
     for option in options.split(',') {
         let (path, value): (&[&str], &str) = match option {
             "ro" => (&["read_only"], "true"),
@@ -53,17 +56,24 @@ pub(crate) fn mount_point(text: &str) -> Result<String, String> {
     if !text.starts_with('/') {
         return Ok(text.trim_end_matches('/').to_owned());
     }
-    Ok(paths::join(Path::new("/"), Path::new(text)).display().to_string())
+    Ok(paths::join(Path::new("/"), Path::new(text))
+        .display()
+        .to_string())
 }
 
 /// Expands `SOURCE[:TARGET[:PERMISSIONS]]`.
 pub(crate) fn device(text: &str, origin: &Node) -> Result<Node, String> {
     let parts: Vec<&str> = text.split(':').collect();
     if parts.len() > 3 {
-        return Err(format!("expected SOURCE[:TARGET[:PERMISSIONS]], not {text:?}"));
+        return Err(format!(
+            "expected SOURCE[:TARGET[:PERMISSIONS]], not {text:?}"
+        ));
     }
 
-    let entries: Vec<_> = ["source", "target", "permissions"].into_iter().zip(parts).collect();
+    let entries: Vec<_> = ["source", "target", "permissions"]
+        .into_iter()
+        .zip(parts)
+        .collect();
     let mut node = mapping(origin, &entries);
     node.set_default("target", entries[0].1.into());
     node.set_default("permissions", "rwm".into());

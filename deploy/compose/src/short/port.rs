@@ -49,7 +49,9 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.parse(), last.parse()) {
         (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
-        _ => Err(format!("expected a port up to 65535 or a range of ports, not {text:?}")),
+        _ => Err(format!(
+            "expected a port up to 65535 or a range of ports, not {text:?}"
+        )),
     }
 }
 
@@ -61,7 +63,10 @@ pub(crate) fn published(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn address(text: &str) -> Result<String, String> {
-    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let inner = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(text);
     match inner.parse::<IpAddr>() {
         Ok(_) => Ok(inner.to_owned()),
         Err(_) => Err(format!("expected an IP address, not {text:?}")),
