@@ -1,6 +1,7 @@
 //! Rollbacks, the history, and the objects that it keeps.
 
 use shoal_proto::codec;
+use shoal_proto::control::ControlResponse;
 use shoal_proto::id::NetworkId;
 use shoal_proto::spec::{Availability, Mount, MountKind};
 use shoal_proto::stack::NAMESPACE_LABEL;
@@ -185,4 +186,24 @@ fn a_pruned_or_renamed_service_returns_to_its_volume() {
         shop.world.on_nodes(shop.service("storage").id),
         [(2, 1)].into()
     );
+
+    let id = shop.service("storage").id;
+    let node = Arc::clone(
+        &shop
+            .world
+            .store
+            .homes_of_service(id)
+            .next()
+            .unwrap()
+            .1
+            .node_name,
+    );
+    let removed = shop
+        .world
+        .request(ControlRequest::RemoveStack(STACK.into()));
+    let Ok(ControlResponse::Stack { warnings, .. }) = removed else {
+        panic!("{removed:?}")
+    };
+    assert_eq!(warnings.len(), 1);
+    assert!(warnings[0].starts_with(&format!("the volumes of storage stay on {node}:")));
 }
