@@ -18,6 +18,8 @@ pub(crate) enum Shape {
     Choice(&'static [&'static str]),
     /// A text that the function checks and returns in its usual spelling.
     Checked(fn(&str) -> Result<String, String>),
+    /// An IP address to listen on. It must not be empty: an unset variable would open a port on all addresses.
+    Address,
     /// A path of the host.
     Path,
     /// A path of the host or a URL.

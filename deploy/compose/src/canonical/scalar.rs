@@ -6,7 +6,7 @@ use crate::diagnostic::suggestion;
 use crate::node::Value;
 use crate::paths::{self, Folders};
 use crate::shape::Shape;
-use crate::units;
+use crate::{short, units};
 
 /// Converts `value`, which the file spells as `text`, to the type of `shape`.
 pub(super) fn convert(
@@ -22,6 +22,7 @@ pub(super) fn convert(
         Shape::Choice(_) | Shape::Checked(_) if text.is_empty() => Some(text.into()),
         Shape::Choice(words) => words.contains(&text).then(|| text.into()),
         Shape::Checked(check) => Some(Value::Text(check(text)?)),
+        Shape::Address => Some(Value::Text(short::address(text)?)),
         Shape::Flag => flag(text).map(Value::Flag),
         Shape::Number => number(text).map(Value::Float),
         _ => integer(text, value, shape).map(Value::Integer),

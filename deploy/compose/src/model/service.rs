@@ -162,7 +162,7 @@ keys! {
         name: Option<String>,
         /// `ingress` by default, or `host`.
         mode: String => Shape::Choice(&["ingress", "host"]),
-        host_ip: Option<String> => Shape::Checked(short::address),
+        host_ip: Option<String> => Shape::Address,
         target: u16 => Shape::Required(&u16::SHAPE),
         /// `PORT`, or `FIRST-LAST` for any free port of a range.
         published: Option<String> => Shape::Checked(short::published),

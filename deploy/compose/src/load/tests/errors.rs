@@ -41,6 +41,11 @@ fn wrong_values_are_refused_with_their_column() {
         ("environment: [A: b]", 17, "not a mapping"),
         ("ports: [80, '1:70000']", 15, "ports.1: expected a port"),
         ("ports: ['1-2:1-3']", 11, "differ in length"),
+        (
+            "ports: [{host_ip: '', target: 1}]",
+            12,
+            "expected an IP address",
+        ),
         ("ports: [{published: 1}]", 11, "\"target\" is missing"),
         ("volumes: ['.:/a:r0']", 13, "unknown option \"r0\""),
         (
