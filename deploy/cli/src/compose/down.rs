@@ -25,7 +25,8 @@ enum Images {
 /// Stop and remove the containers and networks of a project
 #[derive(Debug, Default, Args)]
 #[command(
-    after_help = "Volumes stay unless you give --volumes. External networks and volumes always stay.
+    after_help = "Volumes stay unless you give --volumes. External networks and volumes stay, too.
+With -p and without -f, no file is read, and all that the project has created counts as its own.
 
 Example:
   shoal compose down"
