@@ -117,8 +117,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-kit", "shoal-buildkit", "shoal-syntax"],
     ),
     (
+        "shoal-compose",
+        &["shoal-proto", "shoal-model", "shoal-api-types"],
+    ),
+    (
         "shoal-cli",
         &[
+            "shoal-compose",
             "shoal-api-types",
             "shoal-proto",
             "shoal-kit",
@@ -166,7 +171,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("shoal-tests", &["shoal-engine-sys"]),
     (
         "shoal-fuzz",
-        &["shoal-kit", "shoal-image", "shoal-registry-server"],
+        &[
+            "shoal-kit",
+            "shoal-compose",
+            "shoal-image",
+            "shoal-registry-server",
+        ],
     ),
 ];
 
