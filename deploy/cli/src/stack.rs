@@ -8,6 +8,7 @@ mod plan;
 mod progress;
 mod remove;
 mod view;
+mod volumes;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{Service, Stack};

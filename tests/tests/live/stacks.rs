@@ -188,3 +188,34 @@ fn a_stack_is_built_planned_pruned_and_removed() -> anyhow::Result<()> {
     assert_eq!(shop.shoal("ls -q")?, "");
     lab.down()
 }
+
+#[test]
+fn a_volume_of_compose_is_neither_missed_nor_removed_in_silence() -> anyhow::Result<()> {
+    let lab = Lab::up("stack-data", 1, 1)?;
+    let shop = Shop::new(&lab)?;
+    let db = "{image: 'page:1', volumes: ['data:/data'], deploy: {replicas: 0}}";
+    shop.write(
+        "compose.yaml",
+        &format!("services: {{db: {db}}}\nvolumes: {{data: {{}}}}"),
+    )?;
+    lab.ok(
+        "m1",
+        "volume create --label com.docker.compose.project=shop shop_data",
+    )?;
+
+    let deployed = shop.run(&binary(), "deploy --resolve-image never shop")?;
+    ensure!(
+        deployed.err.contains("m1 has the volume shop_data"),
+        "{}",
+        deployed.err
+    );
+    deployed.ok()?;
+
+    lab.own_cli("m1", "compose -p shop down -v")?.ok()?;
+    ensure!(lab.ok("m1", "volume ls -q")? == "shop_data");
+
+    shop.shoal("rm shop")?;
+    lab.own_cli("m1", "compose -p shop down -v")?.ok()?;
+    ensure!(lab.ok("m1", "volume ls -q")?.is_empty());
+    lab.down()
+}

@@ -111,6 +111,7 @@ impl DownArgs {
             let mounted = Vec::from_iter(mounts.map(|mount| mount.text("Name")));
             names.retain(|name| mounted.contains(name));
         }
+        spare_volumes_of_services(compose, &mut names).await;
         side_by_side(
             names
                 .into_iter()
@@ -139,6 +140,24 @@ impl DownArgs {
             }
         }
         images
+    }
+}
+
+/// A stack with the project's name has the same volumes, and no container protects them while a service has no task.
+async fn spare_volumes_of_services(compose: &Compose<'_>, names: &mut Vec<&str>) {
+    // Only a manager knows the services.
+    let Ok(services) = compose.context.client.get("/services").json().await else {
+        return;
+    };
+    for service in services.items("") {
+        for mount in service.items("Spec.TaskTemplate.ContainerSpec.Mounts") {
+            if let Some(index) = names.iter().position(|name| *name == mount.text("Source")) {
+                let (name, user) = (names.remove(index), service.text("Spec.Name"));
+                output::note(format!(
+                    "WARNING: the volume {name} stays: the service {user} uses it"
+                ));
+            }
+        }
     }
 }
 

@@ -88,6 +88,9 @@ impl RequestFlags {
         request.resolve_image = self.resolve_image;
 
         let existing = super::find(context, &self.stack, None).await?;
+        if existing.is_none() {
+            super::warn(&super::volumes::warnings(context, &request).await?);
+        }
         let is_takeover = existing.is_some_and(|stack| stack.state == StackState::Unmanaged);
         if is_takeover && !self.accept_env_changes {
             let running = running_specs(context, &self.stack).await?;
