@@ -9,9 +9,7 @@ use crate::checks::Violation;
 pub(super) fn check(store: &Store) -> Result<(), Violation> {
     for stack in store.stacks() {
         let services = stack.revision.spec.services.iter();
-        for (name, service) in
-            services.filter(|(name, _)| stack.steps[*name].phase != StepPhase::Waiting)
-        {
+        for (name, service) in services.filter(|(name, _)| has_begun(&stack.steps[*name])) {
             for (awaited, dependency) in &service.depends_on {
                 if !is_met(store, stack, &stack.steps[awaited], dependency.condition) {
                     return Err(Violation::new(
@@ -25,8 +23,13 @@ pub(super) fn check(store: &Store) -> Result<(), Violation> {
     Ok(())
 }
 
+/// A step fails without having begun if a client removes its service while it waits.
+fn has_begun(step: &Step) -> bool {
+    step.since_version != 0
+}
+
 fn is_met(store: &Store, stack: &Stack, step: &Step, condition: Condition) -> bool {
-    if step.phase == StepPhase::Waiting {
+    if !has_begun(step) {
         return false;
     }
     let is_tolerated = step.phase == StepPhase::Failed && stack.revision.rollback_to.is_some();
@@ -67,6 +70,7 @@ mod tests {
             let step = Step {
                 phase: StepPhase::Done,
                 service: Some(job.id),
+                since_version: 1,
                 ..Step::default()
             };
             let mut stack = Stack {
