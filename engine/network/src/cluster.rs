@@ -74,9 +74,7 @@ impl Core {
 
         let mut errors = Collected::default();
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
-        if *self.ingress_applied.lock() != self.ingress() {
-            errors.note(self.sync_ingress());
-        }
+        errors.note(self.update_ingress());
 
         if mesh {
             errors.note(self.sync_mesh_ports());
@@ -486,9 +484,9 @@ impl Core {
     ) -> Result<()> {
         if let std::collections::btree_map::Entry::Vacant(entry) = overlays.entry(id) {
             self.prepare_netns_folder()?;
-            // The new bridge has no port for the host yet. Clearing this value makes the next
-            // update connect the host to the routing mesh again.
-            *self.ingress_applied.lock() = None;
+            // The new bridge has no port for the host yet. So the next update has to
+            // connect the host to the routing mesh again.
+            self.mesh.invalidate();
             entry.insert(Overlay::open(
                 &self.overlay_path(id),
                 device.mtu,

@@ -22,7 +22,7 @@ use super::types::{
     ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions, NetworkStatus,
     OverlayAttachment, PortPublish, Sandbox, SandboxOptions, SandboxUser,
 };
-use super::{companion, files, inspect, resync};
+use super::{companion, files, inspect, repair};
 use shoal_model::Filters;
 use shoal_model::network::{
     NetworkContainer, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworksPruneReport,
@@ -61,7 +61,7 @@ impl NetworkController {
 
         let core = Arc::new(blocking(open).await?);
         let timers = vec![
-            tokio::spawn(resync::run(Arc::downgrade(&core), every)).abort_handle(),
+            tokio::spawn(repair::run(Arc::downgrade(&core), every)).abort_handle(),
             tokio::spawn(companion::run(Arc::downgrade(&core))).abort_handle(),
         ];
         Ok(Self {
@@ -493,15 +493,7 @@ impl NetworkController {
 
     /// Returns the result of the last comparison with the kernel.
     pub fn status(&self) -> NetworkStatus {
-        let repaired = self
-            .core
-            .repaired
-            .load(std::sync::atomic::Ordering::Relaxed);
-
-        NetworkStatus {
-            repaired,
-            problems: self.core.problems.lock().clone(),
-        }
+        self.core.repairs.lock().status.clone()
     }
 
     /// Stops the periodic comparison. Namespaces, links and rules stay in the kernel if containers or the
@@ -511,7 +503,7 @@ impl NetworkController {
 
         let _ = self
             .run(|core| {
-                core.drop_spares();
+                core.spares.close();
                 let _applying = core.applying.lock();
                 core.companion.lock().leave();
                 if let Err(error) = core.leave_unused_host() {
@@ -537,7 +529,7 @@ impl NetworkController {
     pub async fn purge(&self) -> Result<(), Failure> {
         self.stop_timers();
         self.run(|core| {
-            core.drop_spares();
+            core.spares.close();
             core.purge()
         })
         .await
@@ -555,7 +547,7 @@ impl NetworkController {
 /// starts, but only after a sandbox was created.
 fn refill(core: &Arc<Core>) {
     let core = Arc::clone(core);
-    tokio::task::spawn_blocking(move || core.refill_spares());
+    tokio::task::spawn_blocking(move || core.spares.refill(core.options.id_map.as_ref()));
 }
 
 /// Returns the addresses that a container's `/etc/hosts` lists for its host name. Addresses on the

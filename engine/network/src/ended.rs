@@ -33,7 +33,7 @@ impl Core {
             };
             if network.record.ingress {
                 let ended = ended.iter().map(|addr| self.mesh_address(*addr)).collect();
-                forget(self.rules.lock().socket(), &ended);
+                forget(self.rules.lock().table.socket(), &ended);
                 continue;
             }
 

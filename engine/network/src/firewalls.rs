@@ -5,8 +5,9 @@ mod refusals;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_engine_sys::nft::foreign::{self, user_chain};
 use shoal_engine_sys::process;
@@ -28,14 +29,43 @@ pub(super) fn has_docker_rules(socket: &mut NetlinkSocket) -> bool {
     foreign::has_chain(socket, "nat", "DOCKER") || legacy::has_chain("nat", "DOCKER")
 }
 
+/// The daemon's knowledge of the firewalls of other programs.
+#[derive(Debug, Default)]
+pub(super) struct Firewalls {
+    /// Whether the host had Docker's rules for published ports when the daemon started.
+    pub had_docker_rules: bool,
+    /// Whether these rules are still there, and Docker has not been seen since.
+    has_docker_leftovers: AtomicBool,
+    /// The zone of firewalld that contains the links of networks.
+    firewalld: Mutex<Firewalld>,
+    /// Whether this daemon has updated the firewalls before.
+    were_updated: AtomicBool,
+    /// Chains of other programs that the log has named as opened for containers.
+    opened_chains: Mutex<BTreeSet<String>>,
+    /// Whether the chain `DOCKER-USER` leaves out the routing mesh.
+    mesh_guard: Mutex<mesh_guard::MeshGuard>,
+}
+
+impl Firewalls {
+    pub(super) fn new(had_docker_rules: bool) -> Self {
+        Self {
+            had_docker_rules,
+            has_docker_leftovers: AtomicBool::new(had_docker_rules),
+            ..Self::default()
+        }
+    }
+}
+
 impl Core {
     /// Returns the warnings that the last checks of the firewalls have left.
     pub(super) fn firewall_warnings(&self) -> Vec<&'static str> {
         let leftovers = self
+            .firewalls
             .has_docker_leftovers
             .load(Ordering::Relaxed)
             .then_some(LEFTOVERS);
         let open_mesh = self
+            .firewalls
             .mesh_guard
             .lock()
             .is_missing
@@ -53,14 +83,16 @@ impl Core {
 
     /// Checks whether Docker's rules are still there without its bridge. Logs this if the check `is_first`.
     pub(super) fn check_docker_leftovers(&self, is_first: bool) -> Result<usize> {
-        if !self.has_docker_leftovers.load(Ordering::Relaxed) {
+        if !self.firewalls.has_docker_leftovers.load(Ordering::Relaxed) {
             return Ok(0);
         }
 
         let has_bridge = link::find(&mut self.route.lock(), "docker0")?.is_some();
         let are_left = !has_bridge
-            && self.in_host_namespace(|| has_docker_rules(self.rules.lock().socket()))?;
-        self.has_docker_leftovers.store(are_left, Ordering::Relaxed);
+            && self.in_host_namespace(|| has_docker_rules(self.rules.lock().table.socket()))?;
+        self.firewalls
+            .has_docker_leftovers
+            .store(are_left, Ordering::Relaxed);
         if are_left && is_first {
             tracing::warn!("{LEFTOVERS}");
         }
@@ -69,7 +101,7 @@ impl Core {
 
     pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
         // With this lock, no call removes the rules of a network that a later call knows.
-        let mut firewalld = self.firewalld.lock();
+        let mut firewalld = self.firewalls.firewalld.lock();
         let mut links: BTreeSet<String> = self
             .state
             .lock()
@@ -93,9 +125,9 @@ impl Core {
             _ => "",
         };
 
-        let changed = foreign::accept_forwarding(&mut self.rules.lock(), &links, skipped);
+        let changed = foreign::accept_forwarding(&mut self.rules.lock().table, &links, skipped);
         self.name_opened_chains();
-        let is_first = !self.has_met_firewalls.swap(true, Ordering::Relaxed);
+        let is_first = !self.firewalls.were_updated.swap(true, Ordering::Relaxed);
         let in_legacy =
             self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links, is_first));
         let connected = self.connect_user_chain(is_first);
@@ -111,7 +143,7 @@ impl Core {
 
         let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
         Ok(user_chain::connect(
-            &mut self.rules.lock(),
+            &mut self.rules.lock().table,
             creates,
             is_first,
         )?)
@@ -126,7 +158,7 @@ impl Core {
             return Ok(0);
         }
 
-        let owner = self.rules.lock().name().to_owned();
+        let owner = self.rules.lock().table.name().to_owned();
         self.in_host_namespace(|| change(&owner))?
             .map_err(NetworkError::io("change the rules of iptables-legacy"))
     }
@@ -138,7 +170,7 @@ impl Core {
         links: &BTreeSet<String>,
     ) -> Result<Option<usize>> {
         let read_table = || {
-            let mut rules = self.rules.lock();
+            let rules = &mut self.rules.lock().table;
             Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
         };
 
@@ -147,8 +179,8 @@ impl Core {
 
     /// Warns once of each chain that may have been written to guard the published ports of dockerd.
     fn name_opened_chains(&self) {
-        let chains = foreign::opened_chains(&self.rules.lock()).clone();
-        let mut named = self.opened_chains.lock();
+        let chains = foreign::opened_chains(&self.rules.lock().table).clone();
+        let mut named = self.firewalls.opened_chains.lock();
         for chain in chains {
             if named.insert(chain.clone()) {
                 tracing::warn!(
@@ -163,12 +195,12 @@ impl Core {
     /// Removes what this daemon has added to the firewalls.
     pub(super) fn clear_foreign_chains(&self, errors: &mut Collected) {
         errors.note(foreign::accept_forwarding(
-            &mut self.rules.lock(),
+            &mut self.rules.lock().table,
             &BTreeSet::new(),
             "",
         ));
-        errors.note(self.sync_firewalld(&mut self.firewalld.lock(), &BTreeSet::new()));
+        errors.note(self.sync_firewalld(&mut self.firewalls.firewalld.lock(), &BTreeSet::new()));
         errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
-        errors.note(user_chain::remove_if_unused(&mut self.rules.lock()));
+        errors.note(user_chain::remove_if_unused(&mut self.rules.lock().table));
     }
 }

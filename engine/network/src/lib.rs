@@ -17,7 +17,7 @@
 //! ## Design notes
 //! - The wanted state of the kernel is computed as plain values ([`rules`], [`overlay::plan`],
 //!   [`dns::zone`]), and tested without a kernel.
-//! - A periodic comparison (`resync`) repairs the kernel's tables. API calls use the same functions
+//! - A periodic comparison (`repair`) repairs the kernel's tables. API calls use the same functions
 //!   as this comparison, so both produce the same state.
 //! - Each netlink socket stays open in the network namespace in which it was opened. Threads of the
 //!   tokio runtime never change their namespace. Only firewalld and `iptables-legacy` need helper processes.
@@ -42,6 +42,8 @@ mod files;
 mod firewalls;
 #[cfg(test)]
 mod golden;
+mod host_settings;
+mod host_table;
 mod inspect;
 mod mesh;
 mod neighbours;
@@ -49,11 +51,13 @@ pub mod overlay;
 mod ports;
 mod probe;
 mod relay;
-mod resync;
+mod repair;
+mod restore;
 pub mod rules;
 mod sandbox;
 mod spares;
 mod state;
+mod teardown;
 pub mod types;
 mod underlay;
 

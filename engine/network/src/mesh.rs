@@ -16,9 +16,10 @@ mod router;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ipnet::Ipv4Net;
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::address::{self, Address, Route};
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
@@ -40,15 +41,40 @@ pub(super) const ROUTER_FILE: &str = "mesh";
 
 /// This node's connection to the routing mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Ingress {
+struct Ingress {
     network: NetworkId,
     /// The node's address, with the prefix length of the mesh's subnet.
     addr: Ipv4Net,
 }
 
+/// The host's connection to the routing mesh in the kernel.
+#[derive(Debug, Default)]
+pub(super) struct Mesh {
+    /// The connection as last applied; `None` if there is none, or if the kernel must be updated.
+    applied: Mutex<Option<Ingress>>,
+    /// Whether the host is connected without a router.
+    is_direct: AtomicBool,
+}
+
+impl Mesh {
+    /// Makes the next update compare the connection with the kernel.
+    pub(super) fn invalidate(&self) {
+        *self.applied.lock() = None;
+    }
+}
+
 impl Core {
+    /// Applies the wanted connection, unless it is the one that was last applied.
+    pub(super) fn update_ingress(&self) -> Result<bool> {
+        let wanted = self.ingress();
+        if *self.mesh.applied.lock() == wanted {
+            return Ok(false);
+        }
+        self.sync_ingress()
+    }
+
     /// Returns the wanted connection; `None` if the node needs none.
-    pub(super) fn ingress(&self) -> Option<Ingress> {
+    fn ingress(&self) -> Option<Ingress> {
         let state = self.state.lock();
         let record = &state.joined_ingress()?.1.record;
         Some(Ingress {
@@ -68,7 +94,7 @@ impl Core {
 
     /// Returns the address by which the host knows an address of the routing mesh.
     pub(super) fn mesh_address(&self, addr: Ipv4Addr) -> Ipv4Addr {
-        if self.is_mesh_direct.load(Ordering::Acquire) {
+        if self.mesh.is_direct.load(Ordering::Acquire) {
             addr
         } else {
             alias(addr)
@@ -93,7 +119,7 @@ impl Core {
 
         let addresses = address::list_of(&mut route, found.index)?;
         let is_direct = addresses.iter().any(|own| !ALIASES.contains(&own.addr));
-        self.is_mesh_direct.store(is_direct, Ordering::Release);
+        self.mesh.is_direct.store(is_direct, Ordering::Release);
         Ok(())
     }
 
@@ -101,9 +127,9 @@ impl Core {
     /// disconnects the host. Returns whether anything was changed.
     pub(super) fn sync_ingress(&self) -> Result<bool> {
         let wanted = self.ingress();
-        *self.ingress_applied.lock() = None;
+        self.mesh.invalidate();
         let changed = self.apply_ingress(wanted)?;
-        *self.ingress_applied.lock() = wanted;
+        *self.mesh.applied.lock() = wanted;
         Ok(changed)
     }
 
@@ -122,7 +148,7 @@ impl Core {
             self.route.lock().request(link::delete(found.index))?;
         }
         self.remove_router()?;
-        if self.is_mesh_direct.swap(false, Ordering::AcqRel) {
+        if self.mesh.is_direct.swap(false, Ordering::AcqRel) {
             self.sync_host_rules()?;
             self.sync_mesh()?;
         }
@@ -189,7 +215,7 @@ impl Core {
             overlay.route.request(link::set_mtu(port.index, mtu))?;
             mtu
         };
-        if !self.is_mesh_direct.load(Ordering::Acquire) {
+        if !self.mesh.is_direct.load(Ordering::Acquire) {
             router::set_mtu(&self.router_path(), mtu)?;
         }
         // This link comes last, so an interrupted change is repeated.

@@ -8,6 +8,7 @@ mod cluster;
 mod endpoint;
 mod mac;
 mod publish;
+mod rules;
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

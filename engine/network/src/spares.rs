@@ -9,8 +9,9 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, link};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::user_namespace::UserNamespace;
@@ -149,7 +150,7 @@ impl Core {
             }
         };
 
-        let spare = self.spares.lock().pop();
+        let spare = self.spares.namespaces.lock().pop();
         spare.map_or_else(
             || {
                 map.map_or_else(
@@ -160,25 +161,35 @@ impl Core {
             Ok,
         )
     }
+}
 
+/// Network namespaces that were created in advance.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    namespaces: Mutex<Vec<NewNamespace>>,
+    /// Whether the controller shuts down.
+    is_closed: AtomicBool,
+}
+
+impl Spares {
     /// Creates spare namespaces until [`SPARES`] exist. Errors are ignored here. If the kernel
-    /// still cannot create a namespace when a container needs one, [`Self::fresh_namespace`]
+    /// still cannot create a namespace when a container needs one, [`Core::fresh_namespace`]
     /// returns the error.
-    pub(super) fn refill_spares(&self) {
-        while self.keeps_spares.load(Ordering::Acquire) && self.spares.lock().len() < SPARES {
-            let made = self.options.id_map.as_ref().map_or_else(
+    pub(super) fn refill(&self, id_map: Option<&IdMap>) {
+        while !self.is_closed.load(Ordering::Acquire) && self.namespaces.lock().len() < SPARES {
+            let made = id_map.map_or_else(
                 NewNamespace::in_host_user_namespace,
                 NewNamespace::with_id_map,
             );
 
             let Ok(fresh) = made else { return };
-            self.spares.lock().push(fresh);
+            self.namespaces.lock().push(fresh);
         }
     }
 
     /// Removes all spare namespaces and creates no more.
-    pub(super) fn drop_spares(&self) {
-        self.keeps_spares.store(false, Ordering::Release);
-        self.spares.lock().clear();
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.namespaces.lock().clear();
     }
 }

@@ -36,7 +36,7 @@ impl Core {
     /// Checks whether `DOCKER-USER` leaves out the routing mesh, and logs the warning when this begins.
     pub(crate) fn check_mesh_guard(&self) -> Result<()> {
         if !self.options.local.rules || !self.has_ingress_network() {
-            *self.mesh_guard.lock() = MeshGuard::default();
+            *self.firewalls.mesh_guard.lock() = MeshGuard::default();
             return Ok(());
         }
 
@@ -52,7 +52,7 @@ impl Core {
             .map(|(_, bridge)| (bridge.link.clone(), bridge.subnet))
             .collect();
 
-        let mut guard = self.mesh_guard.lock();
+        let mut guard = self.firewalls.mesh_guard.lock();
         let all = guard.in_nftables.iter().chain(&in_legacy);
         let is_missing = leaves_out_mesh(all, &bridges, &self.ingress_link());
         if is_missing && !guard.is_missing {
@@ -64,13 +64,13 @@ impl Core {
 
     /// Reads the chain again if another program has changed nftables.
     fn read_refusals_of_nftables(&self) -> Result<()> {
-        let transactions = Some(self.rules.lock().other_transactions()?);
-        if self.mesh_guard.lock().transactions == transactions {
+        let transactions = Some(self.rules.lock().table.other_transactions()?);
+        if self.firewalls.mesh_guard.lock().transactions == transactions {
             return Ok(());
         }
 
         let mut found = Vec::new();
-        if foreign::has_chain(self.rules.lock().socket(), "filter", user_chain::NAME) {
+        if foreign::has_chain(self.rules.lock().table.socket(), "filter", user_chain::NAME) {
             let read = || legacy::run("iptables-nft-save", &["--table", "filter"]);
             match self.in_host_namespace(read)? {
                 Ok(saved) => found = refusals::parse(&saved),
@@ -80,7 +80,7 @@ impl Core {
             }
         }
 
-        let mut guard = self.mesh_guard.lock();
+        let mut guard = self.firewalls.mesh_guard.lock();
         guard.transactions = transactions;
         guard.in_nftables = found;
         Ok(())

@@ -3,7 +3,7 @@
 //! The kernel translates a packet's destination before it looks for a socket. So the rules of the mesh have to
 //! spare the addresses on which a program of the host had the port first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::core::Core;
 use crate::error::Result;
 use crate::ports::{PortKey, ReserveError, open_port};
+use crate::rules::mesh::MeshPort;
 use crate::state::State;
 
 /// Time for which a released port stays free, so that its program can restart.
@@ -36,6 +37,37 @@ pub(crate) struct Refusal {
 }
 
 impl Core {
+    /// Returns the ports of the routing mesh with their backends.
+    pub(crate) fn mesh_ports(&self, state: &State) -> Vec<MeshPort> {
+        let mut mesh = Vec::new();
+        let Some((cluster, ingress)) = state.joined_ingress() else {
+            return mesh;
+        };
+
+        let serving = state.serving.get(&ingress.record.id);
+        let outdated = ingress.endpoints.values();
+        let outdated = outdated.filter(|endpoint| !endpoint.former_ports.is_empty());
+        let former: BTreeMap<_, _> = outdated.map(|one| (one.addr, &one.former_ports)).collect();
+        for (service, record) in &cluster.published {
+            let tasks = serving.and_then(|serving| serving.get(service));
+            for port in record.ports.iter().filter(|port| port.published != 0) {
+                let Some(spared) = state.spared_by_mesh(port.protocol, port.published) else {
+                    continue;
+                };
+                let backends = tasks.into_iter().flatten().map(|addr| {
+                    let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
+                    (self.mesh_address(*addr), ports)
+                });
+                mesh.push(MeshPort {
+                    spared,
+                    ..MeshPort::new(port, backends)
+                });
+            }
+        }
+
+        mesh
+    }
+
     /// Repairs the ports of the routing mesh, and takes those that another program has released.
     pub(crate) fn resync_mesh_ports(&self) -> Result<()> {
         let is_complete = {

@@ -1,17 +1,13 @@
-//! The periodic comparison of the kernel's state with the wanted state. This file also restores the
-//! controller after a restart. When a node is decommissioned, it removes everything that the
-//! controller created in the kernel.
+//! The periodic comparison of the kernel's state with the wanted state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
-use shoal_engine_sys::netlink::{Family, NetlinkSocket, address};
-use shoal_engine_sys::netns;
-use shoal_engine_sys::nft::{Ruleset, Verified};
+use shoal_engine_sys::nft::Verified;
 use shoal_proto::error::Failure;
 
 use super::cluster::Scope;
@@ -19,11 +15,29 @@ use super::core::Core;
 use super::dns::forward::{chosen_servers, servers_of};
 use super::error::{Collected, NetworkError, Result};
 use super::files;
-use super::mesh::ROUTER_FILE;
-use super::overlay::device::Overlay;
-use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
-use super::state::{LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
+use super::state::{State, Target};
 use super::types::NetworkStatus;
+
+/// Results of all comparisons since the daemon started.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    has_compared: bool,
+    pub status: NetworkStatus,
+}
+
+impl Repairs {
+    /// Stores the result of a comparison, and logs the problems that are new.
+    fn add(&mut self, findings: Findings) -> NetworkStatus {
+        for problem in findings.problems.difference(&self.status.problems) {
+            tracing::warn!(problem, "could not repair the network, will try again");
+        }
+
+        self.has_compared = true;
+        self.status.repaired += findings.repaired;
+        self.status.problems = findings.problems;
+        self.status.clone()
+    }
+}
 
 /// Result of one comparison of the kernel's state with the wanted state.
 #[derive(Debug, Default)]
@@ -64,7 +78,7 @@ impl Core {
         let _applying = self.applying.lock();
         self.read_host_servers();
         let mut findings = Findings {
-            is_first: !self.has_compared.swap(true, Ordering::Relaxed),
+            is_first: !self.repairs.lock().has_compared,
             ..Findings::default()
         };
         findings.note("forwarding", self.ensure_forwarding_if_needed());
@@ -93,21 +107,7 @@ impl Core {
             );
         }
 
-        let repaired = self
-            .repaired
-            .fetch_add(findings.repaired, Ordering::Relaxed)
-            + findings.repaired;
-
-        let mut known = self.problems.lock();
-        for problem in findings.problems.difference(&known) {
-            tracing::warn!(problem, "could not repair the network, will try again");
-        }
-
-        *known = findings.problems;
-        NetworkStatus {
-            repaired,
-            problems: known.clone(),
-        }
+        self.repairs.lock().add(findings)
     }
 
     /// Reads the host's name servers, which answer queries for names outside Shoal.
@@ -226,7 +226,7 @@ impl Core {
     }
 
     fn verify_host_rules(&self) -> Result<usize> {
-        let verified = self.rules.lock().verify()?;
+        let verified = self.rules.lock().table.verify()?;
         self.sync_host_rules()?;
         Ok(usize::from(verified == Verified::Repaired))
     }
@@ -256,237 +256,6 @@ impl Core {
         }
 
         errors.finish().map(|()| count)
-    }
-
-    /// Takes over the networks of an earlier daemon: sandboxes, DNS servers, host ports and overlay
-    /// networks.
-    ///
-    /// The containers continue to run. Errors that concern a single container are only logged.
-    pub(super) fn take_over(&self) -> Result<()> {
-        self.read_host_servers();
-        if let Err(error) = self.show_presence() {
-            tracing::warn!(
-                error = %Failure::from(error),
-                "other daemons on this host may remove unused bridges of this daemon"
-            );
-        }
-
-        self.ensure_local_networks()?;
-        for record in self.disk.load_sandboxes() {
-            let id = record.id.clone();
-            if let Err(error) = self.take_over_sandbox(record) {
-                tracing::warn!(
-                    container = id,
-                    error = %Failure::from(error),
-                    "could not take over the container's network namespace"
-                );
-            }
-        }
-
-        self.adopt_overlays();
-        self.take_over_ingress()?;
-        self.take_over_names();
-        // The companion goes on with the tables of the earlier daemon until all new ones are complete.
-        self.adopt_companion();
-        let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
-        for id in ids {
-            if let Err(error) = self.sync_sandbox(&id).and_then(|()| self.save_sandbox(&id)) {
-                tracing::warn!(
-                    container = id,
-                    error = %Failure::from(error),
-                    "could not restore DNS and network rules of the container"
-                );
-            }
-        }
-
-        self.tidy_companion();
-        self.sync_host_rules()
-    }
-
-    fn take_over_sandbox(&self, record: SandboxRecord) -> Result<()> {
-        let path = self.netns_folder().join(&record.id);
-        if record.own_namespace {
-            if !netns::is_bound(&path) {
-                // The namespace is missing because the machine was restarted. So remove the record
-                // of the sandbox.
-                return self.disk.remove_sandbox(&record.id);
-            }
-
-            let what = || format!("open a socket in {}", path.display());
-            let namespace = netns::Namespace::open(&path).map_err(NetworkError::io(what()))?;
-            let route = namespace
-                .enter(|| NetlinkSocket::open(Family::Route))
-                .and_then(|opened| opened);
-            let route = route.map_err(NetworkError::io(what()))?;
-            let kernel = Mutex::new(SandboxKernel {
-                route,
-                rules: None,
-                applied: Default::default(),
-                unused: None,
-            });
-
-            let live = LiveSandbox { path, kernel };
-
-            self.state
-                .lock()
-                .live
-                .insert(record.id.clone(), Arc::new(live));
-        }
-
-        let ports: Vec<_> = record
-            .endpoints
-            .iter()
-            .flat_map(|endpoint| endpoint.info.ports.clone())
-            .collect();
-
-        let mut state = self.state.lock();
-        state.ports.record(&ports);
-        state.records.insert(record.id.clone(), record);
-        Ok(())
-    }
-
-    fn take_over_names(&self) {
-        self.recall_taken_ports();
-        let cluster = self.disk.load_cluster();
-        let mut state = self.state.lock();
-        let ids: Vec<_> = state.networks.keys().cloned().collect();
-        ids.iter().for_each(|id| state.rebuild_zone(id));
-        let Some(cluster) = cluster else { return };
-        let published = cluster.published.values().flat_map(|record| &record.ports);
-        for port in published.filter(|port| port.published != 0) {
-            if !state
-                .taken_before
-                .contains_key(&(port.protocol, port.published))
-                && state.ports.record_mesh(port.protocol, port.published)
-            {
-                state.mesh.insert((port.protocol, port.published));
-            }
-        }
-
-        let ids: Vec<_> = cluster.networks.keys().copied().collect();
-        state.cluster = Some(Arc::new(cluster));
-        for id in ids {
-            state.update_backends(id);
-            state.rebuild_zone(&id.to_string());
-        }
-    }
-
-    /// Destroys all sandboxes except those of the containers in `live`, and removes network
-    /// namespaces that belong to no recorded sandbox.
-    ///
-    /// What cannot be removed is only logged, so that the daemon starts. Other errors are returned together.
-    pub(super) fn restore(&self, live: &BTreeSet<String>) -> Result<()> {
-        let mut errors = Collected::default();
-        let dead: Vec<_> = self
-            .state
-            .lock()
-            .records
-            .keys()
-            .filter(|id| !live.contains(*id))
-            .cloned()
-            .collect();
-
-        for id in dead {
-            if let Err(error) = self.destroy_sandbox(&id) {
-                tracing::warn!(
-                    container = id,
-                    ?error,
-                    "cannot remove the network of a container that has ended"
-                );
-            }
-        }
-
-        for entry in std::fs::read_dir(self.netns_folder())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let id = name.strip_prefix(USER_PREFIX).unwrap_or(&name);
-            let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
-            if !is_network && !self.state.lock().records.contains_key(id) {
-                let path = entry.path();
-                if let Err(error) = netns::unbind(&path) {
-                    tracing::warn!(path = %path.display(), %error, "cannot remove an old network namespace");
-                }
-            }
-        }
-
-        let _applying = self.applying.lock();
-        errors.note(self.sync_overlays(Scope::Kernel));
-        errors.note(self.sync_ingress());
-        errors.finish()
-    }
-
-    /// Ends the routing of loopback addresses on all bridges. Those of the administrator stay, without the
-    /// protection of the rules. A bridge may be missing.
-    fn close_loopback(&self) {
-        for (_, bridge) in self.named_bridges() {
-            drop(self.route_loopback(&bridge.link, false));
-        }
-    }
-
-    /// Removes the links and the packet filter rules of this daemon from the host.
-    fn clear_host(&self, errors: &mut Collected) {
-        self.close_loopback();
-        errors.note(self.rules.lock().apply(&Ruleset::default()));
-        self.clear_foreign_chains(errors);
-
-        match self.route.lock().request(link::delete_group(self.group)) {
-            Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),
-            _ => {}
-        }
-    }
-
-    /// Removes links and rules from the host when the daemon stops, unless a container or the cluster still
-    /// needs them. The next daemon creates them again.
-    pub(super) fn leave_unused_host(&self) -> Result<()> {
-        let is_used = {
-            let state = self.state.lock();
-            // A node that has left its cluster keeps an empty state of it.
-            let mut cluster = state.cluster.iter();
-            !state.records.is_empty() || cluster.any(|one| !one.networks.is_empty())
-        };
-        let mut errors = Collected::default();
-        if !is_used {
-            self.clear_host(&mut errors);
-        }
-        errors.finish()
-    }
-
-    /// Removes everything that this daemon created in the kernel.
-    ///
-    /// If a step fails, the remaining steps are still carried out. All errors are returned
-    /// together.
-    pub(super) fn purge(&self) -> Result<()> {
-        let mut errors = Collected::default();
-        errors.note(self.restore(&BTreeSet::new()));
-        self.close_mesh_ports();
-        self.companion.lock().leave();
-        let _applying = self.applying.lock();
-        for (_, overlay) in std::mem::take(&mut *self.overlays.lock()) {
-            errors.note(Overlay::remove(overlay));
-        }
-
-        self.close_loopback();
-        {
-            let mut state = self.state.lock();
-            state.networks.clear();
-            state.cluster = None;
-            state.mesh.clear();
-            state.ports = Default::default();
-        }
-
-        errors.note(self.remove_router());
-        self.clear_host(&mut errors);
-        let folder = self.netns_folder();
-        errors.note(
-            netns::remove_folder(&folder)
-                .map_err(NetworkError::io(format!("remove {}", folder.display()))),
-        );
-
-        errors.note(self.disk.remove_transient());
-        errors.finish()
     }
 }
 
