@@ -5,15 +5,16 @@
 //! network records that they use. A new item replaces the item with the same key. An agent that
 //! missed a difference requests the complete set again.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use crate::object::{Attachment, Config, Secret, Task};
 use crate::spec::{EndpointMode, PortConfig};
+use crate::subnets::{Subnet, Subnets};
 
 /// The key of an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -75,16 +76,22 @@ impl AssignmentItem {
 }
 
 /// The part of a network that nodes need.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NetworkRecord {
     pub id: NetworkId,
     /// Name for display and DNS.
     pub name: String,
     /// `overlay`, `host` or `bridge`.
     pub driver: String,
-    /// Subnet; `None` for predefined networks.
+    /// First IPv4 subnet; `None` for predefined networks.
     pub subnet: Option<Ipv4Net>,
     pub gateway: Option<Ipv4Addr>,
+    /// IPv4 subnets after the first one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_subnets: Vec<Subnet>,
+    /// `None` if the network has only IPv4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_subnet: Option<Ipv6Net>,
     /// VXLAN network identifier; 0 for predefined networks.
     pub vni: u32,
     /// MTU of the containers' interfaces; 0 selects the MTU of the underlay minus 50.
@@ -101,6 +108,24 @@ pub struct NetworkRecord {
     pub attachable: bool,
     /// Address of this node on the routing mesh; `None` for other networks.
     pub node_address: Option<Ipv4Addr>,
+}
+
+impl NetworkRecord {
+    /// Returns `None` for networks without addresses of the cluster.
+    pub fn subnets(&self) -> Option<Subnets<'_>> {
+        let subnet = self.subnet?;
+        let gateway = self.gateway.unwrap_or(subnet.network());
+        Some(Subnets {
+            first: Subnet { subnet, gateway },
+            further: &self.further_subnets,
+            ipv6: self.ipv6_subnet,
+        })
+    }
+
+    /// Returns the IPv6 address that belongs to an IPv4 address of a task, container, service or node.
+    pub fn ipv6_of(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
+        Some(self.subnets()?.ipv6_of(addr)?.addr())
+    }
 }
 
 /// An address on a network.

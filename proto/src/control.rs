@@ -2,7 +2,7 @@
 //! leader.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,6 +169,9 @@ pub struct AttachmentSpec {
     pub aliases: Vec<String>,
     /// Required address; `None` allows any.
     pub addr: Option<Ipv4Addr>,
+    /// Required IPv6 address, which determines the IPv4 address; `None` allows any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ipv6_addr: Option<Ipv6Addr>,
     /// Last address of the container, which it gets again if the address is free; `None` if it had
     /// none.
     pub last_addr: Option<Ipv4Addr>,

@@ -34,6 +34,8 @@ pub enum Feature {
     ClusterImages,
     /// Nodes report their own subnets, and problems of their data path and published ports.
     HostNetworks,
+    /// Overlay networks can have several IPv4 subnets, and an IPv6 subnet.
+    Subnets,
     /// The root certificate can be replaced, and external CAs can sign for it.
     RootRotation,
     /// The cluster stores join tokens with limits and labels.
@@ -70,6 +72,7 @@ impl Feature {
             | Self::SuspectNodes
             | Self::VolumeAffinity
             | Self::ClusterImages
+            | Self::Subnets
             | Self::RootRotation
             | Self::LimitedTokens
             | Self::NodeRemoval

@@ -28,6 +28,7 @@ pub mod rollout;
 pub mod size;
 pub mod spec;
 pub mod stack;
+pub mod subnets;
 pub mod task_state;
 pub mod template;
 pub mod text;

@@ -349,6 +349,7 @@ mod tests {
             name: String::new(),
             aliases: Vec::new(),
             addr: None,
+            ipv6_addr: None,
             last_addr: None,
         }
     }

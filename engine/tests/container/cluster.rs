@@ -73,6 +73,8 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         driver: "overlay".to_owned(),
         subnet: Some("10.77.0.0/24".parse().unwrap()),
         gateway: None,
+        further_subnets: Vec::new(),
+        ipv6_subnet: None,
         vni: 7700,
         mtu: 0,
         path_mtu: None,

@@ -11,6 +11,7 @@
 //! stop keeps its address.
 
 mod former;
+mod ipv6;
 mod network;
 mod service;
 mod task;
@@ -19,10 +20,12 @@ use std::net::Ipv4Addr;
 
 use shoal_proto::object::Network;
 use shoal_proto::spec::{PortConfig, PublishMode};
+use shoal_proto::subnets::Subnets;
 
 use crate::store::Store;
 
 pub(crate) use former::{former_networks, has_former_networks};
+pub(crate) use ipv6::overlapping_ipv6;
 pub(crate) use network::{
     allocate_networks, allocate_nodes, find_subnet, mesh_subnet, overlapping,
 };
@@ -45,17 +48,26 @@ pub(crate) fn uses_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|port| port.mode == PublishMode::Ingress)
 }
 
-/// Returns the first and the last address that can be allocated on a network.
-fn usable_range(network: &Network) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let subnet = network.allocation.as_ref()?.subnet;
-    let mut first = u32::from(subnet.network()) + 1;
-    let mut last = u32::from(subnet.broadcast()).saturating_sub(1);
-    if let Some(range) = network.spec.ipam.iter().find_map(|ipam| ipam.range) {
-        first = first.max(range.network().into());
-        last = last.min(range.broadcast().into());
+/// Returns for each subnet the first and the last address that can be allocated.
+fn usable_ranges(network: &Network, subnets: Subnets<'_>) -> Vec<(Ipv4Addr, Ipv4Addr)> {
+    let mut ranges = Vec::new();
+    for (index, one) in subnets.ipv4().enumerate() {
+        let mut first = u32::from(one.subnet.network()) + 1;
+        let mut last = u32::from(one.subnet.broadcast()).saturating_sub(1);
+        if let Some(range) = network.spec.ipam.get(index).and_then(|ipam| ipam.range) {
+            first = first.max(range.network().into());
+            last = last.min(range.broadcast().into());
+        }
+        ranges.push((first.into(), last.into()));
     }
 
-    Some((first.into(), last.into()))
+    ranges
+}
+
+/// Lists the IPv4 subnets for a message.
+pub(crate) fn list_subnets(subnets: Subnets<'_>) -> String {
+    let texts: Vec<_> = subnets.ipv4().map(|one| one.subnet.to_string()).collect();
+    texts.join(", ")
 }
 
 /// Returns a free address of a network, or the reason why none is available. The address must be
@@ -66,21 +78,18 @@ pub(crate) fn free_address(
     network: &Network,
 ) -> Result<Ipv4Addr, String> {
     let name = &network.spec.name;
-    let Some((first, last)) = usable_range(network) else {
+    let Some(subnets) = network.subnets() else {
         return Err(format!(
             "network {name} has no subnet: the address pools have no free one"
         ));
     };
+    let ranges = usable_ranges(network, subnets);
     let free = match store.addresses(network.id) {
-        Some(space) => space.next_free(base.addresses(network.id), first, last),
-        None => Some(first),
+        Some(space) => space.next_free(base.addresses(network.id), &ranges),
+        None => ranges.first().map(|(first, _)| *first),
     };
     free.ok_or_else(|| {
-        let subnet = network
-            .allocation
-            .as_ref()
-            .map(|allocation| allocation.subnet.to_string())
-            .unwrap_or_default();
-        format!("network {name} has no free address left in {subnet}")
+        let subnets = list_subnets(subnets);
+        format!("network {name} has no free address left in {subnets}")
     })
 }

@@ -18,5 +18,6 @@ mod requests;
 mod restart;
 mod rollout;
 mod silence;
+mod subnets;
 mod update;
 mod volumes;

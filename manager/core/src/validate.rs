@@ -5,6 +5,7 @@ mod container;
 mod host;
 mod network;
 mod service;
+mod subnets;
 
 use std::time::Duration;
 

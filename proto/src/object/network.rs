@@ -2,12 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::id::{AttachmentId, NetworkId, NodeId};
+use crate::level::Feature;
 use crate::spec::NetworkSpec;
+use crate::subnets::{Subnet, Subnets};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,11 +27,37 @@ pub struct Network {
     pub pending_delete: bool,
 }
 
+impl Network {
+    /// Returns `None` until the subnets are allocated.
+    pub fn subnets(&self) -> Option<Subnets<'_>> {
+        let allocation = self.allocation.as_ref()?;
+        Some(Subnets {
+            first: Subnet {
+                subnet: allocation.subnet,
+                gateway: allocation.gateway,
+            },
+            further: &allocation.further_subnets,
+            ipv6: allocation.ipv6_subnet,
+        })
+    }
+
+    /// Returns a feature without which a node would connect its containers to this network wrongly.
+    pub fn needed_feature(&self) -> Option<Feature> {
+        (self.spec.ipv6 || self.spec.ipam.len() > 1).then_some(Feature::Subnets)
+    }
+}
+
 /// The values that the allocator assigned to a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkAllocation {
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
+    /// IPv4 subnets after the first one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_subnets: Vec<Subnet>,
+    /// `None` if the network has only IPv4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_subnet: Option<Ipv6Net>,
     /// VXLAN network identifier, 4096 or larger.
     pub vni: u32,
     /// MTU in bytes that the paths between the nodes carried when the network was created. `None` if the

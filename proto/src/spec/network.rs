@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 use super::Labels;
@@ -31,10 +31,12 @@ pub struct NetworkSpec {
     pub attachable: bool,
     /// Whether this is the routing mesh. A cluster has at most one.
     pub ingress: bool,
-    /// Whether IPv6 is requested. Such networks are refused, because overlay networks do not
-    /// support IPv6 yet.
+    /// Whether the endpoints have an IPv6 address beside their IPv4 address.
     pub ipv6: bool,
-    /// Requested subnets. If empty, the network gets a subnet from the cluster's address pools.
+    /// Requested IPv6 subnet; `None` selects unique local addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ipv6_subnet: Option<Ipv6Net>,
+    /// Requested IPv4 subnets. If empty, the network gets a subnet from the cluster's address pools.
     pub ipam: Vec<IpamConfig>,
 }
 

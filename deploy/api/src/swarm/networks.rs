@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use shoal_engine::model::Filters;
 use shoal_engine::model::network::{
-    Ipam, IpamPool, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
+    Ipam, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
 };
 use shoal_manager_core::hosts::overlap_warning;
 use shoal_manager_core::store::Store;
@@ -113,14 +113,6 @@ pub(crate) fn inspect(store: &Store, network: &Network) -> NetworkInspect {
 
 /// Describes a network as a worker knows it. Only managers know its labels and creation time.
 pub(crate) fn inspect_known(record: &NetworkRecord) -> NetworkInspect {
-    let pool = record.subnet.map(|subnet| IpamPool {
-        subnet: subnet.to_string(),
-        gateway: record
-            .gateway
-            .map(|addr| addr.to_string())
-            .unwrap_or_default(),
-        ..IpamPool::default()
-    });
     NetworkInspect {
         name: record.name.clone(),
         id: record.id.to_string(),
@@ -130,10 +122,11 @@ pub(crate) fn inspect_known(record: &NetworkRecord) -> NetworkInspect {
         scope: "swarm".to_owned(),
         driver: record.driver.clone(),
         enable_ipv4: true,
+        enable_ipv6: record.ipv6_subnet.is_some(),
         ipam: Ipam {
             driver: "default".to_owned(),
             options: None,
-            config: Some(pool.into_iter().collect()),
+            config: Some(convert::ipam_pools(record.subnets())),
         },
         internal: record.internal,
         attachable: record.attachable,
@@ -273,10 +266,11 @@ pub(crate) async fn create(
             }
 
             let store = cluster.manager().local();
-            let allocation = store
-                .network(network.id)
-                .and_then(|new| new.allocation.as_ref());
-            let warning = allocation.and_then(|new| overlap_warning(&store, new.subnet));
+            let subnets = store.network(network.id).and_then(|new| new.subnets());
+            let warning = subnets.and_then(|all| {
+                all.ipv4()
+                    .find_map(|one| overlap_warning(&store, one.subnet))
+            });
             Ok(NetworkCreateResponse {
                 id: network.id.to_string(),
                 warning: warning.unwrap_or_default(),
@@ -342,6 +336,8 @@ mod tests {
             driver: driver.to_owned(),
             subnet: Some("10.0.1.0/24".parse().expect("subnet")),
             gateway: Some([10, 0, 1, 1].into()),
+            further_subnets: Vec::new(),
+            ipv6_subnet: None,
             vni: 4097,
             mtu: 0,
             path_mtu: None,

@@ -32,16 +32,7 @@ type Answer = Result<Response, ApiError>;
 const UPDATE_START_LIMIT: Duration = Duration::from_secs(1);
 
 fn shown(store: &Store, service: &Service) -> model::Service {
-    convert::service(service, |network| {
-        Some(
-            store
-                .network(network)?
-                .allocation
-                .as_ref()?
-                .subnet
-                .prefix_len(),
-        )
-    })
+    convert::service(service, |id| store.network(id).map(AsRef::as_ref))
 }
 
 /// Returns whether a task counts as running. A task on a node that is down or disconnected does not

@@ -100,6 +100,8 @@ pub(super) fn store() -> Store {
             ..NetworkSpec::default()
         },
         allocation: Some(NetworkAllocation {
+            further_subnets: Vec::new(),
+            ipv6_subnet: None,
             subnet: "10.0.1.0/24".parse().expect("subnet"),
             gateway: [10, 0, 1, 1].into(),
             vni: 4097,

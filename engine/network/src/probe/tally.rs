@@ -144,6 +144,8 @@ mod tests {
             driver: "overlay".to_owned(),
             subnet: None,
             gateway: None,
+            further_subnets: Vec::new(),
+            ipv6_subnet: None,
             vni: 1,
             mtu: 0,
             path_mtu: None,

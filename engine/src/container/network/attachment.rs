@@ -74,6 +74,7 @@ async fn attach_by_name(
         name: record.name.clone(),
         aliases: Vec::new(),
         addr: None,
+        ipv6_addr: None,
         last_addr: None,
     };
     match cluster.attach(request).await {
@@ -144,6 +145,7 @@ fn request(
         name: record.name.clone(),
         aliases: options.aliases,
         addr: options.ip,
+        ipv6_addr: None,
         last_addr: record.places.get(name).map(|endpoint| endpoint.addr),
     })
 }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use ipnet::Ipv4Net;
 use shoal_proto::id::{NetworkId, NodeId};
 use shoal_proto::object::{Network, NetworkAllocation};
-use shoal_proto::spec::AddressPools;
+use shoal_proto::spec::{AddressPools, IpamConfig};
+use shoal_proto::subnets::{Subnet, Subnets};
 
-use super::{FIRST_VNI, LAST_VNI, free_address, is_managed};
+use super::{FIRST_VNI, LAST_VNI, free_address, ipv6, is_managed};
 use crate::change::{Change, Expect, NodePatch};
 use crate::draft::Draft;
 use crate::hosts;
@@ -30,48 +31,60 @@ pub(crate) fn allocate_networks(draft: &mut Draft<'_>, networks: &[NetworkId]) {
                 allocated.allocation = Some(allocation);
                 draft.push(Change::update(allocated));
             }
-            Err(reason) => draft.wait(None, None, reason),
+            Err(reason) => {
+                let name = &network.spec.name;
+                draft.wait(None, None, format!("network {name}: {reason}"));
+            }
         }
     }
 }
 
 fn allocate(store: &Store, network: &Network) -> Result<NetworkAllocation, String> {
-    let wanted = network.spec.ipam.iter().find_map(|ipam| ipam.subnet);
-    let subnet = match wanted {
-        Some(subnet) => {
-            match overlapping(store, subnet.trunc()).find(|other| other.id != network.id) {
-                None => subnet.trunc(),
-                Some(other) => {
-                    return Err(format!(
-                        "network {}: subnet {subnet} overlaps with network {}",
-                        network.spec.name, other.spec.name
-                    ));
-                }
-            }
-        }
-        None => find_subnet(store)
-            .map_err(|reason| format!("network {}: {reason}", network.spec.name))?,
-    };
-    let gateway = network.spec.ipam.iter().find_map(|ipam| ipam.gateway);
-    let gateway = gateway.unwrap_or_else(|| (u32::from(subnet.network()) + 1).into());
+    let requested = network.spec.ipam.iter();
+    let mut subnets = requested.map(|ipam| allocate_subnet(store, network.id, ipam));
+    let automatic = || allocate_subnet(store, network.id, &IpamConfig::default());
+    let first = subnets.next().unwrap_or_else(automatic)?;
     let vni = find_vni(store).ok_or("all VXLAN identifiers are in use")?;
+    let ipv6_subnet = network
+        .spec
+        .ipv6
+        .then(|| ipv6::allocate(store, network, vni));
     Ok(NetworkAllocation {
-        subnet,
-        gateway,
+        subnet: first.subnet,
+        gateway: first.gateway,
+        further_subnets: subnets.collect::<Result<_, _>>()?,
+        ipv6_subnet: ipv6_subnet.transpose()?,
         vni,
         path_mtu: hosts::path_mtu(store),
     })
 }
 
+fn allocate_subnet(store: &Store, network: NetworkId, ipam: &IpamConfig) -> Result<Subnet, String> {
+    let subnet = match ipam.subnet {
+        Some(subnet) => match overlapping(store, subnet).find(|other| other.id != network) {
+            None => subnet.trunc(),
+            Some(other) => {
+                let other = &other.spec.name;
+                return Err(format!("subnet {subnet} overlaps with network {other}"));
+            }
+        },
+        None => find_subnet(store)?,
+    };
+    let first_host = (u32::from(subnet.network()) + 1).into();
+    let gateway = ipam.gateway.unwrap_or(first_host);
+    Ok(Subnet { subnet, gateway })
+}
+
+fn allocated_subnets(network: &Network) -> impl Iterator<Item = Ipv4Net> {
+    let subnets = network.subnets().into_iter().flat_map(Subnets::ipv4);
+    subnets.map(|one| one.subnet)
+}
+
 /// Returns the networks whose subnets overlap with `subnet`.
 pub(crate) fn overlapping(store: &Store, subnet: Ipv4Net) -> impl Iterator<Item = &Network> {
     let overlaps = move |other: &&Network| {
-        let taken = other
-            .allocation
-            .as_ref()
-            .map(|allocation| allocation.subnet);
         let asked = other.spec.ipam.iter().filter_map(|ipam| ipam.subnet);
-        taken.into_iter().chain(asked).any(|other| {
+        allocated_subnets(other).chain(asked).any(|other| {
             other.network() <= subnet.broadcast() && subnet.network() <= other.broadcast()
         })
     };
@@ -118,8 +131,8 @@ fn bounds(network: &Ipv4Net) -> (u32, u32) {
 fn next_subnet(store: &Store, pools: &AddressPools, avoided: &[(u32, u32)]) -> Option<Ipv4Net> {
     let taken: BTreeMap<u32, u32> = store
         .networks()
-        .filter_map(|network| network.allocation.as_ref())
-        .map(|allocation| bounds(&allocation.subnet))
+        .flat_map(|network| allocated_subnets(network))
+        .map(|subnet| bounds(&subnet))
         .collect();
     let mut asked: Vec<(u32, u32)> = store
         .networks()

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
 use shoal_proto::object::{Network, NetworkAttachment, Service, Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
@@ -158,10 +157,6 @@ fn attach(
     let addr = free_address(draft.base(), &draft.store, network).inspect_err(|reason| {
         full.insert(network.id, reason.clone());
     })?;
-    let prefix = network
-        .allocation
-        .as_ref()
-        .map_or(32, |allocation| allocation.subnet.prefix_len());
-    attachment.addr = Ipv4Net::new(addr, prefix).ok();
+    attachment.addr = network.subnets().and_then(|all| all.with_prefix(addr));
     Ok(attachment)
 }

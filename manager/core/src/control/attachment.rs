@@ -18,9 +18,10 @@ use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{AttachmentId, IdSource, NodeId};
 use shoal_proto::object::{Attachment, Network};
+use shoal_proto::subnets::Subnets;
 
 use super::{Planned, Reply, one};
-use crate::allocator::free_address;
+use crate::allocator::{free_address, list_subnets};
 use crate::change::{Change, ObjectKey};
 use crate::store::Store;
 
@@ -30,12 +31,23 @@ pub(super) fn attach(
     spec: &AttachmentSpec,
     ids: &mut dyn IdSource,
 ) -> Result<Planned, Failure> {
-    if store.node(node).is_none() {
+    let Some(host) = store.node(node) else {
         return Err(Failure::not_found(format!("node {node} not found")));
-    }
+    };
 
     check(spec)?;
     let network = find(store, &spec.network)?;
+    if network
+        .needed_feature()
+        .is_some_and(|feature| !host.supports(feature))
+    {
+        return Err(Failure::conflict(format!(
+            "network {} needs a newer release of Shoal on node {}: upgrade the node",
+            network.spec.name,
+            store.node_name(node)
+        )));
+    }
+
     let known = store.attachment_of(node, network.id, &spec.container_id);
     let attachment = Attachment {
         id: known.map_or_else(|| AttachmentId::generate(ids), |known| known.id),
@@ -128,28 +140,33 @@ fn address(
     now: Option<Ipv4Addr>,
 ) -> Result<Ipv4Net, Failure> {
     let name = &network.spec.name;
-    let Some(allocation) = &network.allocation else {
+    let Some(subnets) = network.subnets() else {
         return Err(Failure::unavailable(format!(
             "network {name} has no subnet yet"
         )));
     };
     let is_usable = |addr: Ipv4Addr| {
-        allocation.subnet.contains(&addr)
-            && addr != allocation.subnet.network()
-            && addr != allocation.subnet.broadcast()
+        let own = subnets.with_prefix(addr);
+        own.is_some_and(|own| addr != own.network() && addr != own.broadcast())
     };
     let is_free = |addr: Ipv4Addr| is_usable(addr) && !store.is_address_taken(network.id, addr);
-    let addr = match (spec.addr, now) {
+    let shown = |addr: Ipv4Addr| match spec.ipv6_addr {
+        Some(ipv6) => format!("{ipv6}, which belongs to {addr},"),
+        None => addr.to_string(),
+    };
+    let addr = match (required_address(name, subnets, spec)?, now) {
         (Some(wanted), Some(now)) if wanted == now => now,
         (Some(wanted), _) if !is_usable(wanted) => {
-            let subnet = allocation.subnet;
+            let subnet = list_subnets(subnets);
             return Err(Failure::invalid(format!(
-                "address {wanted} is not in the subnet {subnet} of network {name}"
+                "address {} is not in the subnet {subnet} of network {name}",
+                shown(wanted)
             )));
         }
         (Some(wanted), _) if !is_free(wanted) => {
             return Err(Failure::conflict(format!(
-                "address {wanted} is already in use on network {name}"
+                "address {} is already in use on network {name}",
+                shown(wanted)
             )));
         }
         (Some(wanted), _) => wanted,
@@ -159,5 +176,44 @@ fn address(
             None => free_address(store, store, network).map_err(Failure::conflict)?,
         },
     };
-    Ipv4Net::new(addr, allocation.subnet.prefix_len()).map_err(|error| Failure::internal(&error))
+    subnets.with_prefix(addr).ok_or_else(|| {
+        let message = format!("address {addr} is in no subnet of network {name}");
+        Failure::new(ErrorKind::Internal, message)
+    })
+}
+
+/// Returns the IPv4 address that a request names, itself or by the IPv6 address that belongs to it.
+fn required_address(
+    name: &str,
+    subnets: Subnets<'_>,
+    spec: &AttachmentSpec,
+) -> Result<Option<Ipv4Addr>, Failure> {
+    let Some(ipv6) = spec.ipv6_addr else {
+        return Ok(spec.addr);
+    };
+    let end = subnets
+        .ipv4()
+        .last()
+        .unwrap_or(subnets.first)
+        .subnet
+        .broadcast();
+    let Some(end) = subnets.ipv6_of(end) else {
+        return Err(Failure::invalid(format!(
+            "cannot use address {ipv6}: network {name} has no IPv6"
+        )));
+    };
+
+    match (subnets.ipv4_of(ipv6), spec.addr) {
+        (None, _) => Err(Failure::invalid(format!(
+            "address {ipv6} is not available on network {name}: an overlay network has one IPv6 \
+             address for each IPv4 address, so choose one between {} and {}",
+            end.network(),
+            end.addr()
+        ))),
+        (Some(own), Some(other)) if own != other => Err(Failure::invalid(format!(
+            "address {ipv6} belongs to {own} on network {name}, not to {other}: name only one of \
+             the addresses"
+        ))),
+        (own, _) => Ok(own),
+    }
 }

@@ -18,7 +18,7 @@ use crate::hosts::answers_probes;
 use crate::store::Store;
 
 /// Size of the headers that an overlay network adds to a packet.
-const VXLAN_BYTES: u32 = 50;
+pub(crate) const VXLAN_BYTES: u32 = 50;
 
 /// Number of digits in the short id of a container.
 const SHORT_ID: usize = 12;
@@ -88,19 +88,16 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
         .get("com.docker.network.driver.mtu")
         .and_then(|mtu| mtu.parse::<u32>().ok());
     let overhead = if spec.mtu_is_of_path { VXLAN_BYTES } else { 0 };
+    let subnets = network.subnets();
     let own_address = store.node(node).and_then(|node| node.ingress_address);
     Some(AssignmentItem::Network(NetworkRecord {
         id,
         name: spec.name.clone(),
         driver: spec.driver.clone(),
-        subnet: network
-            .allocation
-            .as_ref()
-            .map(|allocation| allocation.subnet),
-        gateway: network
-            .allocation
-            .as_ref()
-            .map(|allocation| allocation.gateway),
+        subnet: subnets.map(|all| all.first.subnet),
+        gateway: subnets.map(|all| all.first.gateway),
+        further_subnets: subnets.map_or_else(Vec::new, |all| all.further.to_vec()),
+        ipv6_subnet: subnets.and_then(|all| all.ipv6),
         vni: network
             .allocation
             .as_ref()

@@ -389,13 +389,6 @@ fn networks() {
         },
         "invalid driver \"macvlan\": only overlay networks span the cluster",
     );
-    refuses(
-        NetworkSpec {
-            ipv6: true,
-            ..overlay("net")
-        },
-        "overlay networks do not support IPv6: leave out --ipv6; ports in the mode host also listen on IPv6",
-    );
     let option = |name: &str, value: &str| NetworkSpec {
         driver_options: [(name.to_owned(), value.to_owned())].into(),
         ..overlay("net")

@@ -64,33 +64,29 @@ impl AddressSpace {
         }
     }
 
-    /// Returns the next address in `first..=last` that is free in both `self` and `also`. The
-    /// search starts after the cursor and wraps around.
+    /// Returns the next address that is free in both `self` and `also`. Each range is a first and a last
+    /// address. The search starts after the cursor, goes on in the following ranges, and wraps around.
     pub(crate) fn next_free(
         &self,
         also: Option<&Self>,
-        first: Ipv4Addr,
-        last: Ipv4Addr,
+        ranges: &[(Ipv4Addr, Ipv4Addr)],
     ) -> Option<Ipv4Addr> {
-        let first = u32::from(first);
-        let last = u32::from(last);
-        if first > last {
-            return None;
-        }
+        let ranges = ranges
+            .iter()
+            .map(|(first, last)| (first.to_bits(), last.to_bits()));
+        let present = ranges
+            .clone()
+            .enumerate()
+            .find(|(_, (first, last))| (*first..=*last).contains(&self.cursor));
+        let rest = present.and_then(|(_, (_, last))| Some((self.cursor.checked_add(1)?, last)));
+        let passed = present.map_or(0, |(index, _)| index + 1);
 
-        let start = match self.cursor.checked_add(1) {
-            Some(next) if (first..=last).contains(&next) => next,
-            _ => first,
-        };
-        let found = self.search_both(also, start, last);
-        let found = found.or_else(|| {
-            if start > first {
-                self.search_both(also, first, start - 1)
-            } else {
-                None
-            }
-        });
-        found.map(Ipv4Addr::from)
+        rest.into_iter()
+            .chain(ranges.clone().skip(passed))
+            .chain(ranges.take(passed))
+            .filter(|(first, last)| first <= last)
+            .find_map(|(first, last)| self.search_both(also, first, last))
+            .map(Ipv4Addr::from)
     }
 
     fn search_both(&self, also: Option<&Self>, first: u32, last: u32) -> Option<u32> {
@@ -143,19 +139,29 @@ mod tests {
     fn an_address_rests_until_the_search_comes_round() {
         let mut space = AddressSpace::default();
         for expected in 1..=3 {
-            let found = space.next_free(None, addr(1), addr(4)).unwrap();
+            let found = space.next_free(None, &[(addr(1), addr(4))]).unwrap();
             assert_eq!(found, addr(expected));
             assert!(space.take(found));
             space.cursor = u32::from(found);
         }
 
         space.release(addr(1));
-        assert_eq!(space.next_free(None, addr(1), addr(4)), Some(addr(4)));
+        assert_eq!(space.next_free(None, &[(addr(1), addr(4))]), Some(addr(4)));
         space.take(addr(4));
         space.cursor = u32::from(addr(4));
-        assert_eq!(space.next_free(None, addr(1), addr(4)), Some(addr(1)));
+        assert_eq!(space.next_free(None, &[(addr(1), addr(4))]), Some(addr(1)));
         space.take(addr(1));
-        assert_eq!(space.next_free(None, addr(1), addr(4)), None);
+        assert_eq!(space.next_free(None, &[(addr(1), addr(4))]), None);
+    }
+
+    #[test]
+    fn the_search_passes_through_all_ranges_before_it_comes_round() {
+        let ranges = [(addr(20), addr(21)), (addr(1), addr(2))];
+        let mut space = AddressSpace::default();
+        for expected in [20, 21, 1, 2, 20] {
+            assert_eq!(space.next_free(None, &ranges), Some(addr(expected)));
+            space.cursor = u32::from(addr(expected));
+        }
     }
 
     #[test]
@@ -164,9 +170,9 @@ mod tests {
         let last = Ipv4Addr::BROADCAST;
         assert!(space.take(last));
         space.cursor = u32::MAX;
-        assert_eq!(space.next_free(None, last, last), None);
+        assert_eq!(space.next_free(None, &[(last, last)]), None);
         let first = Ipv4Addr::from(u32::MAX - 1);
-        assert_eq!(space.next_free(None, first, last), Some(first));
+        assert_eq!(space.next_free(None, &[(first, last)]), Some(first));
     }
 
     proptest! {
@@ -189,14 +195,14 @@ mod tests {
             }
 
             space.cursor = u32::from(addr(cursor));
-            let found = space.next_free(None, addr(10), addr(290));
+            let found = space.next_free(None, &[(addr(10), addr(290))]);
             let expected = (cursor + 1..=290)
                 .chain(10..=290)
                 .find(|i| (10..=290).contains(i) && !model.contains(i));
             prop_assert_eq!(found, expected.map(addr));
             let mut other = AddressSpace::default();
             (0..300).step_by(3).for_each(|index| assert!(other.take(addr(index))));
-            let found = space.next_free(Some(&other), addr(10), addr(290));
+            let found = space.next_free(Some(&other), &[(addr(10), addr(290))]);
             let expected = (cursor + 1..=290)
                 .chain(10..=290)
                 .find(|i| (10..=290).contains(i) && !model.contains(i) && i % 3 != 0);

@@ -659,14 +659,13 @@ fn networks_of(service: &Service) -> impl Iterator<Item = NetworkId> + '_ {
 /// Returns the addresses of a network that are never allocated: network, broadcast and gateway
 /// address, and those reserved by the user.
 fn reserved_addresses(network: &Network) -> Vec<Ipv4Addr> {
-    let Some(allocation) = &network.allocation else {
+    let Some(subnets) = network.subnets() else {
         return Vec::new();
     };
-    let mut reserved = vec![
-        allocation.subnet.network(),
-        allocation.subnet.broadcast(),
-        allocation.gateway,
-    ];
+    let mut reserved: Vec<_> = subnets
+        .ipv4()
+        .flat_map(|one| [one.subnet.network(), one.subnet.broadcast(), one.gateway])
+        .collect();
     reserved.extend(
         network
             .spec

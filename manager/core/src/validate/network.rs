@@ -2,12 +2,15 @@
 
 use std::net::Ipv4Addr;
 
+use ipnet::IpNet;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::Network;
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
+use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
-use super::{dns_name, size};
+use super::{dns_name, size, subnets};
 use crate::allocator;
+use crate::dispatch::VXLAN_BYTES;
 use crate::slot::is_runnable;
 use crate::store::Store;
 
@@ -23,28 +26,17 @@ pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
             "invalid driver {driver:?}: only overlay networks span the cluster"
         )));
     }
-    if spec.ipv6 {
-        return Err(Failure::new(
-            ErrorKind::NotImplemented,
-            "overlay networks do not support IPv6: leave out --ipv6; ports in the mode host also listen on IPv6",
-        ));
-    }
 
     ingress(spec, store)?;
     options(spec)?;
-    match spec.ipam.as_slice() {
-        [] => {}
-        [one] => ipam(one, store)?,
-        _ => {
-            return Err(Failure::invalid(
-                "an overlay network can have only one IPv4 subnet",
-            ));
-        }
-    }
+    subnets::several(spec, store)?;
+    spec.ipam.iter().try_for_each(|one| ipam(one, store))?;
 
-    if spec.ipam.iter().all(|ipam| ipam.subnet.is_none()) {
-        allocator::find_subnet(store).map_err(Failure::conflict)?;
+    let mut ipv4: Vec<_> = spec.ipam.iter().filter_map(|ipam| ipam.subnet).collect();
+    if ipv4.is_empty() {
+        ipv4.push(allocator::find_subnet(store).map_err(Failure::conflict)?);
     }
+    subnets::ipv6(spec, &ipv4, store)?;
 
     size("network", spec)
 }
@@ -83,6 +75,13 @@ fn options(spec: &NetworkSpec) -> Result<(), Failure> {
                 if mtu.is_none() {
                     return Err(Failure::invalid(format!(
                         "invalid value {value:?} of {MTU}: 576 to 65535 are allowed"
+                    )));
+                }
+
+                let smallest = SMALLEST_IPV6_MTU + VXLAN_BYTES;
+                if spec.ipv6 && mtu.is_some_and(|mtu| (1..smallest).contains(&mtu)) {
+                    return Err(Failure::invalid(format!(
+                        "invalid value {value:?} of {MTU}: a network with IPv6 needs at least {smallest}"
                     )));
                 }
             }
@@ -155,19 +154,24 @@ fn ipam(ipam: &IpamConfig, store: &Store) -> Result<(), Failure> {
             "auxiliary address {name}={addr} is not in the subnet {subnet}"
         )));
     }
-    if let Some(other) = allocator::overlapping(store, subnet.trunc()).next() {
-        let remark = match other.pending_delete {
-            true => ", which was removed but has tasks that are still stopping",
-            false => "",
-        };
-        return Err(Failure::conflict(format!(
-            "invalid pool request: Pool overlaps with other one on this address space: {subnet} \
-             overlaps with network {}{remark}",
-            other.spec.name,
-        )));
-    }
 
-    Ok(())
+    match allocator::overlapping(store, subnet.trunc()).next() {
+        Some(other) => Err(overlap(subnet.into(), other)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the failure for a subnet that overlaps with a subnet of `other`.
+pub(super) fn overlap(subnet: IpNet, other: &Network) -> Failure {
+    let remark = match other.pending_delete {
+        true => ", which was removed but has tasks that are still stopping",
+        false => "",
+    };
+    Failure::conflict(format!(
+        "invalid pool request: Pool overlaps with other one on this address space: {subnet} \
+         overlaps with network {}{remark}",
+        other.spec.name,
+    ))
 }
 
 /// Returns whether a new network has to wait until the tasks of removed networks have stopped, because
@@ -175,8 +179,10 @@ fn ipam(ipam: &IpamConfig, store: &Store) -> Result<(), Failure> {
 pub fn awaits_removal(spec: &NetworkSpec, store: &Store) -> bool {
     let subnets = spec.ipam.iter().filter_map(|ipam| ipam.subnet);
     let ingress = store.ingress_network().filter(|_| spec.ingress);
+    let ipv6 = spec.ipv6_subnet.into_iter();
     let mut others = subnets
         .flat_map(|subnet| allocator::overlapping(store, subnet.trunc()))
+        .chain(ipv6.flat_map(|subnet| allocator::overlapping_ipv6(store, subnet)))
         .chain(ingress.map(AsRef::as_ref))
         .peekable();
     others.peek().is_some() && others.all(|other| other.pending_delete)

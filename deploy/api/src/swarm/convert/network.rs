@@ -2,13 +2,15 @@
 //! `/networks` routes.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use shoal_engine::model::network::{Ipam, IpamPool, NetworkCreate, NetworkInspect};
 use shoal_proto::object::Network;
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
+use shoal_proto::subnets::Subnets;
 
-use super::unsupported;
+use super::{replaced, unsupported};
 use crate::error::ApiError;
 use crate::swarm::model;
 
@@ -27,7 +29,10 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
         ));
     }
     if request.enable_ipv4 == Some(false) {
-        return Err(unsupported("a cluster network without IPv4"));
+        return Err(replaced(
+            "an overlay network without IPv4",
+            "leave out --ipv4=false; with --ipv6, it has both families",
+        ));
     }
     let ipam = request.ipam.unwrap_or_default();
     if !matches!(ipam.driver.as_str(), "" | "default") {
@@ -42,6 +47,21 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
             "IPAM.Options {name:?} of a cluster network"
         )));
     }
+    let ipv6 = request.enable_ipv6.unwrap_or(false);
+    let pools = ipam.config.unwrap_or_default().into_iter();
+    let (ipv6_pools, pools): (Vec<_>, Vec<_>) = pools.partition(|pool| pool.subnet.contains(':'));
+    let pools: Vec<_> = pools.into_iter().map(pool).collect::<Result<_, _>>()?;
+    let ipv6_subnet = match ipv6_pools.as_slice() {
+        [only] if ipv6 => Some(ipv6_pool(only, pools.first())?),
+        [_, _, ..] if ipv6 => {
+            return Err(ApiError::invalid(
+                "an overlay network can have only one IPv6 subnet",
+            ));
+        }
+        // As in dockerd, the IPv6 subnets of a network without IPv6 do not count.
+        _ => None,
+    };
+
     let driver_options = request.options.unwrap_or_default();
     Ok(NetworkSpec {
         name: request.name,
@@ -52,16 +72,48 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
         internal: request.internal,
         attachable: request.attachable,
         ingress: request.ingress,
-        ipv6: request.enable_ipv6.unwrap_or(false),
-        ipam: ipam
-            .config
-            .unwrap_or_default()
-            .into_iter()
-            // As in dockerd, the IPv6 subnets of a network without IPv6 do not count.
-            .filter(|pool| pool.subnet.parse::<ipnet::Ipv6Net>().is_err())
-            .map(pool)
-            .collect::<Result<_, _>>()?,
+        ipv6,
+        ipv6_subnet,
+        ipam: pools,
     })
+}
+
+/// Returns the subnet of an IPv6 pool. Its other settings follow from those of IPv4, and can only be repeated.
+fn ipv6_pool(pool: &IpamPool, ipv4: Option<&IpamConfig>) -> Result<Ipv6Net, ApiError> {
+    let subnet: Ipv6Net = pool.subnet.parse().map_err(|_| {
+        ApiError::invalid(format!(
+            "invalid subnet {}: expected an IPv6 network such as fd00:1::/64",
+            pool.subnet
+        ))
+    })?;
+    let refusal = |setting: String| {
+        ApiError::invalid(format!(
+            "invalid {setting}: the IPv6 addresses of an overlay network follow from its IPv4 \
+             addresses, so set this for the IPv4 subnet only"
+        ))
+    };
+
+    if !pool.ip_range.is_empty() {
+        return Err(refusal(format!("ip-range {}", pool.ip_range)));
+    }
+    if let Some((name, addr)) = pool.auxiliary_addresses.iter().flatten().next() {
+        return Err(refusal(format!("auxiliary address {name}={addr}")));
+    }
+
+    let position = |ipam: &IpamConfig| {
+        ipam.gateway?
+            .to_bits()
+            .checked_sub(ipam.subnet?.network().to_bits())
+    };
+    let position = ipv4.and_then(position).unwrap_or(1);
+    let gateway = Ipv6Addr::from(subnet.network().to_bits() | u128::from(position));
+    if !pool.gateway.is_empty() && pool.gateway.parse() != Ok(gateway) {
+        return Err(refusal(format!(
+            "gateway {} (it is {gateway})",
+            pool.gateway
+        )));
+    }
+    Ok(subnet)
 }
 
 fn pool(pool: IpamPool) -> Result<IpamConfig, ApiError> {
@@ -108,23 +160,47 @@ fn driver_options(network: &Network) -> BTreeMap<String, String> {
     options
 }
 
+/// Describes the subnets of a network: those of IPv4 in their order, then that of IPv6.
+pub(crate) fn ipam_pools(subnets: Option<Subnets<'_>>) -> Vec<IpamPool> {
+    let Some(subnets) = subnets else {
+        return Vec::new();
+    };
+    let ipv4 = subnets
+        .ipv4()
+        .map(|one| (one.subnet.to_string(), one.gateway.to_string()));
+    let ipv6 = subnets.ipv6_of(subnets.first.gateway);
+    let ipv6 = ipv6.map(|gateway| (gateway.trunc().to_string(), gateway.addr().to_string()));
+    let pools = ipv4.chain(ipv6).map(|(subnet, gateway)| IpamPool {
+        subnet,
+        gateway,
+        ..IpamPool::default()
+    });
+    pools.collect()
+}
+
+/// Returns the addresses that belong to an IPv4 address of a network, each with its prefix length.
+pub(super) fn addresses(network: Option<&Network>, addr: Ipv4Net) -> Vec<String> {
+    let subnets = network.and_then(Network::subnets);
+    let ipv4 = subnets.and_then(|all| all.with_prefix(addr.addr()));
+    let ipv6 = subnets.and_then(|all| all.ipv6_of(addr.addr()));
+    let mut texts = vec![ipv4.unwrap_or(addr).to_string()];
+    texts.extend(ipv6.map(|ipv6| ipv6.to_string()));
+    texts
+}
+
 /// Converts a cluster network to the form of the `/networks` routes.
 pub(crate) fn network_inspect(network: &Network) -> NetworkInspect {
-    let asked = network.spec.ipam.first();
-    let pools = network.allocation.iter().map(|allocation| IpamPool {
-        subnet: allocation.subnet.to_string(),
-        gateway: allocation.gateway.to_string(),
-        ip_range: asked
-            .and_then(|ipam| ipam.range)
+    let mut pools = ipam_pools(network.subnets());
+    for (pool, asked) in pools.iter_mut().zip(&network.spec.ipam) {
+        let reserved = asked.reserved.iter();
+        let reserved = reserved.map(|(name, addr)| (name.clone(), addr.to_string()));
+        pool.auxiliary_addresses = (!asked.reserved.is_empty()).then(|| reserved.collect());
+        pool.ip_range = asked
+            .range
             .map(|range| range.to_string())
-            .unwrap_or_default(),
-        auxiliary_addresses: asked.filter(|ipam| !ipam.reserved.is_empty()).map(|ipam| {
-            ipam.reserved
-                .iter()
-                .map(|(name, addr)| (name.clone(), addr.to_string()))
-                .collect()
-        }),
-    });
+            .unwrap_or_default();
+    }
+
     NetworkInspect {
         name: network.spec.name.clone(),
         id: network.id.to_string(),
@@ -136,7 +212,7 @@ pub(crate) fn network_inspect(network: &Network) -> NetworkInspect {
         ipam: Ipam {
             driver: "default".to_owned(),
             options: None,
-            config: Some(pools.collect()),
+            config: Some(pools),
         },
         internal: network.spec.internal,
         attachable: network.spec.attachable,
@@ -161,17 +237,20 @@ pub(super) fn network(network: &Network) -> model::Network {
         name: name.to_owned(),
         options: BTreeMap::new(),
     };
-    let allocated = network
-        .allocation
-        .as_ref()
-        .map(|allocation| model::IpamOptions {
-            driver: driver("default"),
-            configs: vec![model::IpamConfig {
-                subnet: allocation.subnet.to_string(),
-                range: String::new(),
-                gateway: allocation.gateway.to_string(),
-            }],
-        });
+    let config = |subnet: String, gateway: String| model::IpamConfig {
+        subnet,
+        range: String::new(),
+        gateway,
+    };
+    let asked_ipv6 = network.spec.ipv6_subnet;
+    let asked = asked.chain(asked_ipv6.map(|subnet| config(subnet.to_string(), String::new())));
+    let pools = ipam_pools(network.subnets()).into_iter();
+    let allocated = network.allocation.as_ref().map(|_| model::IpamOptions {
+        driver: driver("default"),
+        configs: pools
+            .map(|pool| config(pool.subnet, pool.gateway))
+            .collect(),
+    });
     model::Network {
         id: network.id.to_string(),
         meta: (&network.meta).into(),

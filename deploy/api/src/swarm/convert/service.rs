@@ -188,15 +188,18 @@ pub(super) fn attachment(
     })
 }
 
-/// Converts a service. `prefix_len` returns the prefix length of a network's subnet.
-pub(crate) fn service(
+/// Converts a service. On a network with IPv6, it has a virtual address of each family.
+pub(crate) fn service<'a>(
     service: &Service,
-    prefix_len: impl Fn(shoal_proto::id::NetworkId) -> Option<u8>,
+    find: impl Fn(shoal_proto::id::NetworkId) -> Option<&'a shoal_proto::object::Network>,
 ) -> model::Service {
     let endpoint = &service.endpoint;
-    let virtual_ips = endpoint.virtual_ips.iter().map(|vip| model::VirtualIp {
-        network_id: vip.network.to_string(),
-        addr: format!("{}/{}", vip.addr, prefix_len(vip.network).unwrap_or(32)),
+    let virtual_ips = endpoint.virtual_ips.iter().flat_map(|vip| {
+        let addresses = super::network::addresses(find(vip.network), vip.addr.into());
+        addresses.into_iter().map(|addr| model::VirtualIp {
+            network_id: vip.network.to_string(),
+            addr,
+        })
     });
     model::Service {
         id: service.id.to_string(),

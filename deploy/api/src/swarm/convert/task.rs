@@ -307,7 +307,10 @@ pub(crate) fn task<'a>(
                     ..model::Network::default()
                 },
             },
-            addresses: attachment.addr.iter().map(ToString::to_string).collect(),
+            addresses: attachment
+                .addr
+                .map(|addr| network::addresses(find(attachment.network), addr))
+                .unwrap_or_default(),
         });
     // Ansible reads the container of each task, also of a rejected one.
     let has_ended = task.node_id.is_some() && status.state.is_terminal();

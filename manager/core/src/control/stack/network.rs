@@ -65,6 +65,7 @@ fn changed_setting(old: &NetworkSpec, new: &NetworkSpec) -> Option<&'static str>
         attachable,
         ingress,
         ipv6,
+        ipv6_subnet,
         ipam,
     } = new;
     let settings = [
@@ -74,7 +75,7 @@ fn changed_setting(old: &NetworkSpec, new: &NetworkSpec) -> Option<&'static str>
         ("attachable", *attachable != old.attachable),
         ("ingress", *ingress != old.ingress),
         ("enable_ipv6", *ipv6 != old.ipv6),
-        ("ipam", *ipam != old.ipam),
+        ("ipam", *ipam != old.ipam || *ipv6_subnet != old.ipv6_subnet),
     ];
     settings
         .into_iter()

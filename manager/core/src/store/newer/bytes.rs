@@ -17,6 +17,7 @@ use shoal_proto::object::{
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
 use shoal_proto::stack::{Dependency, Stack, StackService, Step};
+use shoal_proto::subnets::Subnet;
 use shoal_proto::time::Timestamp;
 
 use super::Restrict;
@@ -95,9 +96,15 @@ fn task() -> Object {
 fn network() -> Object {
     let mut network = Network::default();
     network.spec.mtu_is_of_path = true;
+    network.spec.ipv6_subnet = "fd00::/64".parse().ok();
     network.allocation = Some(NetworkAllocation {
         subnet: "10.0.1.0/24".parse().unwrap(),
         gateway: [10, 0, 1, 1].into(),
+        further_subnets: vec![Subnet {
+            subnet: "10.0.2.0/24".parse().unwrap(),
+            gateway: [10, 0, 2, 1].into(),
+        }],
+        ipv6_subnet: network.spec.ipv6_subnet,
         vni: 4097,
         path_mtu: Some(1500),
     });

@@ -215,6 +215,13 @@ impl Restrict for Network {
         if !Feature::PathMtu.is_in(level) {
             self.spec.mtu_is_of_path = false;
         }
+        if !Feature::Subnets.is_in(level) {
+            self.spec.ipv6_subnet = None;
+            if let Some(allocation) = &mut self.allocation {
+                allocation.further_subnets.clear();
+                allocation.ipv6_subnet = None;
+            }
+        }
         if !Feature::HostNetworks.is_in(level)
             && let Some(allocation) = &mut self.allocation
         {
