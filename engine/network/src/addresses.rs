@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -43,6 +44,14 @@ pub(super) fn default_pools() -> Vec<AddressPool> {
     pools
 }
 
+/// Returns the subnet if it is one of IPv4.
+pub(super) fn v4_net(net: IpNet) -> Option<Ipv4Net> {
+    match net {
+        IpNet::V4(net) => Some(net),
+        IpNet::V6(_) => None,
+    }
+}
+
 /// Returns whether two subnets have an address in common.
 pub(super) fn overlap(one: &Ipv4Net, other: &Ipv4Net) -> bool {
     one.contains(&other.network()) || other.contains(&one.network())
@@ -54,9 +63,8 @@ pub(super) fn overlap(one: &Ipv4Net, other: &Ipv4Net) -> bool {
 /// # Errors
 /// Fails if the kernel does not list the routes.
 pub fn routed_networks(socket: &mut NetlinkSocket) -> Result<Vec<Ipv4Net>, NetlinkError> {
-    let routes = address::list_routes(socket)?.into_iter();
-    let networks =
-        routes.filter_map(|route| Ipv4Net::new(route.destination, route.prefix_len).ok());
+    let routes = address::list_routes(socket, IpVersion::V4)?.into_iter();
+    let networks = routes.filter_map(|route| v4_net(route.net()));
     Ok(networks
         .filter(|network| network.prefix_len() > 1)
         .collect())

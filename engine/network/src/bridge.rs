@@ -5,11 +5,12 @@ mod subnets;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link;
 use shoal_proto::error::{ErrorKind, Failure};
 
-use super::addresses::{is_host, mac_of, overlap};
+use super::addresses::{is_host, mac_of, overlap, v4_net};
 use super::core::Core;
 use super::definition::{
     Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, check_overlap,
@@ -227,10 +228,8 @@ impl Core {
             return Err(Failure::invalid(message).into());
         };
 
-        let addresses = address::list_of(&mut route, found.index)?;
-        let nets = addresses
-            .iter()
-            .filter_map(|own| Ipv4Net::new(own.addr, own.prefix_len).ok());
+        let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
+        let nets = addresses.iter().filter_map(|own| v4_net(own.net()));
         // Among several addresses, the range for containers selects one.
         let fixed = self.options.local.fixed_cidr;
         let net = nets.min_by_key(|net| {
@@ -245,7 +244,7 @@ impl Core {
 
     fn default_mtu(&self) -> Result<u32> {
         let mut route = self.route.lock();
-        let Some(default) = address::find_default_route(&mut route)? else {
+        let Some(default) = address::find_default_route(&mut route, IpVersion::V4)? else {
             return Ok(LARGEST_DEFAULT_MTU);
         };
 
@@ -442,11 +441,11 @@ impl Core {
 
         let own = Address {
             link: found.index,
-            addr: bridge.gateway,
+            addr: bridge.gateway.into(),
             prefix_len: bridge.subnet.prefix_len(),
         };
 
-        let addresses = address::list_of(&mut route, found.index)?;
+        let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
         if !bridge.has_no_address && !addresses.contains(&own) {
             // The link can still have the address of an earlier default bridge with another subnet.
             // Remove such addresses, but only if the daemon created the link.

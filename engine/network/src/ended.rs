@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::{NetlinkSocket, conntrack};
 use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::id::NetworkId;
@@ -78,7 +79,7 @@ fn forget(socket: &mut NetlinkSocket, ended: &BTreeSet<Ipv4Addr>) {
     let forgotten = conntrack::forget(socket, |connection| {
         connection.protocol == TCP
             && connection.destination != connection.answers_from
-            && ended.contains(&connection.answers_from)
+            && ip::v4(connection.answers_from).is_some_and(|addr| ended.contains(&addr))
     });
     if let Err(error) = forgotten {
         tracing::warn!(%error, "could not reset TCP connections to tasks that have ended");

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_engine_sys::nft::foreign::{self, user_chain};
 use shoal_engine_sys::process;
@@ -125,7 +126,12 @@ impl Core {
             _ => "",
         };
 
-        let changed = foreign::accept_forwarding(&mut self.rules.lock().table, &links, skipped);
+        let changed = foreign::accept_forwarding(
+            &mut self.rules.lock().table,
+            &links,
+            &BTreeSet::new(),
+            skipped,
+        );
         self.name_opened_chains();
         let is_first = !self.firewalls.were_updated.swap(true, Ordering::Relaxed);
         let in_legacy =
@@ -144,6 +150,7 @@ impl Core {
         let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
         Ok(user_chain::connect(
             &mut self.rules.lock().table,
+            IpVersion::V4,
             creates,
             is_first,
         )?)
@@ -197,10 +204,14 @@ impl Core {
         errors.note(foreign::accept_forwarding(
             &mut self.rules.lock().table,
             &BTreeSet::new(),
+            &BTreeSet::new(),
             "",
         ));
         errors.note(self.sync_firewalld(&mut self.firewalls.firewalld.lock(), &BTreeSet::new()));
         errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
-        errors.note(user_chain::remove_if_unused(&mut self.rules.lock().table));
+        errors.note(user_chain::remove_if_unused(
+            &mut self.rules.lock().table,
+            IpVersion::V4,
+        ));
     }
 }

@@ -1,5 +1,6 @@
 //! Changes the kernel settings of the host that containers need.
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::foreign;
 
@@ -29,7 +30,7 @@ impl Core {
                 self.in_host_namespace(legacy::drop_forwarded)?
                     .map_err(NetworkError::io("set the policy of chain FORWARD"))?;
             } else {
-                foreign::drop_forwarded(self.rules.lock().table.socket())?;
+                foreign::drop_forwarded(self.rules.lock().table.socket(), IpVersion::V4)?;
             }
         }
         self.in_host_namespace(|| netns::write_setting(SETTING_FORWARD, "1"))?

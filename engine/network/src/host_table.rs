@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::conntrack;
 use shoal_engine_sys::nft::{Ruleset, Table};
 use shoal_proto::spec::Protocol;
@@ -99,7 +100,9 @@ impl Core {
         let forgotten = conntrack::forget(table.socket(), |connection| {
             let gone = lost.get(&connection.destination_port);
             connection.protocol == 17
-                && gone.is_some_and(|gone| gone.contains(&connection.answers_from))
+                && gone
+                    .zip(ip::v4(connection.answers_from))
+                    .is_some_and(|(gone, addr)| gone.contains(&addr))
         });
 
         if let Err(error) = forgotten {
@@ -131,7 +134,7 @@ impl Core {
         let forgotten = conntrack::forget(table.socket(), |connection| {
             connection.protocol == 17
                 && (udp.contains(&connection.destination_port)
-                    || former.contains(&connection.source))
+                    || former.iter().any(|addr| *addr == connection.source))
         });
         if let Err(error) = forgotten {
             tracing::warn!(

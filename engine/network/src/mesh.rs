@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
+use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::address::{self, Address, Route};
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
@@ -105,7 +106,7 @@ impl Core {
     fn host_address(&self, link: u32, wanted: Ingress) -> Address {
         Address {
             link,
-            addr: self.mesh_address(wanted.addr.addr()),
+            addr: self.mesh_address(wanted.addr.addr()).into(),
             prefix_len: wanted.addr.prefix_len().max(ALIASES.prefix_len()),
         }
     }
@@ -117,8 +118,8 @@ impl Core {
             return Ok(());
         };
 
-        let addresses = address::list_of(&mut route, found.index)?;
-        let is_direct = addresses.iter().any(|own| !ALIASES.contains(&own.addr));
+        let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
+        let is_direct = addresses.iter().any(|own| !is_alias(own.addr));
         self.mesh.is_direct.store(is_direct, Ordering::Release);
         Ok(())
     }
@@ -162,7 +163,7 @@ impl Core {
     /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, and
     /// no other program has a reason to change the router. So the router is not compared in detail.
     fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
-        let addresses = address::list_of(&mut self.route.lock(), found.index)?;
+        let addresses = address::list_of(&mut self.route.lock(), IpVersion::V4, found.index)?;
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
             && addresses.contains(&self.host_address(found.index, wanted))
@@ -173,16 +174,14 @@ impl Core {
     /// than searching a large routing table for it.
     fn write_route(&self, own: Address) -> Result<()> {
         // The route of a direct link could replace that to a network of the site.
-        if !ALIASES.contains(&own.addr) {
+        if !is_alias(own.addr) {
             return Ok(());
         }
-        let subnet = Ipv4Net::new_assert(own.addr, own.prefix_len);
-        Ok(self.route.lock().request(address::put_route(Route {
-            destination: subnet.network(),
-            prefix_len: own.prefix_len,
-            gateway: None,
-            link: own.link,
-        }))?)
+
+        Ok(self
+            .route
+            .lock()
+            .request(address::put_route(Route::direct(own.link, own.net())))?)
     }
 
     /// Returns whether the network's bridge has a port for the host. The port is missing after the network was
@@ -270,4 +269,8 @@ impl Core {
             );
         }
     }
+}
+
+fn is_alias(addr: std::net::IpAddr) -> bool {
+    ip::v4(addr).is_some_and(|addr| ALIASES.contains(&addr))
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::nft::Verified;
@@ -141,7 +142,7 @@ impl Core {
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
         let links = link::list(&mut self.route.lock())?;
-        let addresses = address::list(&mut self.route.lock())?;
+        let addresses = address::list(&mut self.route.lock(), IpVersion::V4)?;
         let addresses = BTreeSet::from_iter(addresses.iter().map(|one| (one.link, one.addr)));
         let mut count = 0;
         let missing: Vec<_> = {
@@ -153,7 +154,7 @@ impl Core {
                 let is_whole = |link: &&Link| {
                     link.group != self.group
                         || bridge.has_no_address
-                        || addresses.contains(&(link.index, bridge.gateway))
+                        || addresses.contains(&(link.index, bridge.gateway.into()))
                 };
                 !present.get(bridge.link.as_str()).is_some_and(is_whole)
             });

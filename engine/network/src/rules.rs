@@ -24,7 +24,7 @@ mod names;
 pub mod router;
 pub mod sandbox;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use shoal_engine_sys::nft::{Action, Datum, Match, Rule, Verdict};
 use shoal_proto::spec::Protocol;
@@ -63,8 +63,8 @@ pub(super) fn discard(matches: impl Into<Vec<Match>>) -> Rule {
 ///
 /// Each action needs a rule of its own. When the kernel replaces a balancing rule, a packet that has already
 /// entered the old chain finds the rule's map empty. The last action has no map, and takes such a packet.
-fn balance(backends: &[Ipv4Addr], rotation: u64, port: Option<u16>) -> Vec<Action> {
-    let mut turned = backends.to_vec();
+fn balance(backends: &[impl Into<IpAddr> + Copy], rotation: u64, port: Option<u16>) -> Vec<Action> {
+    let mut turned = Vec::from_iter(backends.iter().map(|addr| (*addr).into()));
     let start = usize::try_from(rotation % (backends.len().max(1) as u64)).unwrap_or(0);
     turned.rotate_left(start);
 

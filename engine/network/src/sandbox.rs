@@ -330,7 +330,7 @@ impl Core {
         requests.extend(endpoint.info.ip.map(|addr| {
             address::add(Address {
                 link: index,
-                addr,
+                addr: addr.into(),
                 prefix_len,
             })
         }));
@@ -368,7 +368,7 @@ impl Core {
             for addr in &options.link_local {
                 kernel.route.request(address::add(Address {
                     link: index,
-                    addr: *addr,
+                    addr: (*addr).into(),
                     prefix_len: 16,
                 }))?;
             }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::Ipv4Net;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, address, link};
 use shoal_proto::host_network::ETHERNET_MTU;
 
-use super::addresses::routed_networks;
+use super::addresses::{routed_networks, v4_net};
 use super::core::Core;
 use super::error::{NetworkError, Result};
 use super::rules::router::ALIASES;
@@ -23,9 +24,10 @@ impl Core {
     pub(super) fn underlay_mtu(&self, addr: IpAddr) -> Result<u32> {
         let mut route = self.route.lock();
         let index = if addr.is_unspecified() {
-            address::find_default_route(&mut route)?.map(|default| default.link)
+            address::find_default_route(&mut route, IpVersion::of(addr))?
+                .map(|default| default.link)
         } else {
-            let mut all = address::list(&mut route)?.into_iter();
+            let mut all = address::list(&mut route, IpVersion::of(addr))?.into_iter();
             all.find(|own| own.addr == addr).map(|own| own.link)
         };
         // A route over several links names none.
@@ -42,8 +44,8 @@ impl Core {
         // A long list of routes on the shared socket would delay the starts of containers.
         let socket = self.in_host_namespace(|| NetlinkSocket::open(Family::Route))?;
         let mut socket = socket.map_err(NetworkError::io("open a netlink socket"))?;
-        let own = address::list(&mut socket)?.into_iter();
-        let attached = own.flat_map(|own| Ipv4Net::new(own.addr, own.prefix_len));
+        let own = address::list(&mut socket, IpVersion::V4)?.into_iter();
+        let attached = own.filter_map(|own| v4_net(own.net()));
         let attached: BTreeSet<_> = attached.map(|network| network.trunc()).collect();
         let mut routed = routed_networks(&mut socket)?;
 

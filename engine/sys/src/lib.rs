@@ -19,6 +19,7 @@
 pub mod cgroup;
 pub mod datagram;
 pub mod fs;
+pub mod ip;
 pub mod memory;
 pub mod mount;
 pub mod mount_tree;

@@ -2,7 +2,9 @@
 //! kernel.
 //!
 //! ## Design notes
-//! - A [`Ruleset`] holds all rules of one program in one network namespace.
+//! - A [`Ruleset`] holds all rules of one program for one IP version in one network namespace. Kinds and
+//!   fields of addresses follow that version, so one function can build the rules of both.
+//! - A [`Table`] stands for the kernel's two tables of one name, `ip` and `ip6`, and changes them together.
 //! - [`Ruleset::to_text`] renders the format of `nft -f`. Tests compare this text with golden
 //!   files.
 //! - [`Table::apply`] sends only the difference from the last applied ruleset, as one netlink
@@ -12,8 +14,10 @@
 //!   checks that the kernel lists the same rules.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
+
+use crate::ip::IpVersion;
 
 mod difference;
 mod expression;
@@ -24,10 +28,12 @@ mod wire;
 
 pub use table::{Table, Verified};
 
-/// Contents of a table of the family `ip`. Sets and chains are reference-counted, so that copying
+/// Contents of a table of the family `ip` or `ip6`. Sets and chains are reference-counted, so that copying
 /// and comparing large rulesets is cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ruleset {
+    /// Version of all addresses in the rules, and of the packets that pass them.
+    pub version: IpVersion,
     /// Sets and maps, by name.
     pub sets: BTreeMap<String, Arc<Set>>,
     /// Chains, by name.
@@ -35,6 +41,14 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
+    /// Creates an empty ruleset.
+    pub fn new(version: IpVersion) -> Self {
+        Self {
+            version,
+            ..Self::default()
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sets.is_empty() && self.chains.is_empty()
     }
@@ -53,7 +67,7 @@ impl Ruleset {
 /// Type of a component of a key or value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// IPv4 address.
+    /// Address of the ruleset's IP version.
     Address,
     /// Number of a transport protocol.
     Protocol,
@@ -66,8 +80,8 @@ pub enum Kind {
 /// A component of a key or value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Datum {
-    /// IPv4 address.
-    Address(Ipv4Addr),
+    /// Address of the ruleset's IP version.
+    Address(IpAddr),
     /// Number of a transport protocol.
     Protocol(u8),
     /// Port of a transport protocol.
@@ -276,9 +290,9 @@ pub enum Match {
     /// The packet does not use this link.
     NotInterface(Field, String),
     /// The address is in this subnet, given by its first address and prefix length.
-    Subnet(Field, Ipv4Addr, u8),
+    Subnet(Field, IpAddr, u8),
     /// The address is not in this subnet, given by its first address and prefix length.
-    NotSubnet(Field, Ipv4Addr, u8),
+    NotSubnet(Field, IpAddr, u8),
     /// The set contains the key that is formed from the given fields.
     In(Vec<Field>, String),
     /// The set does not contain the key that is formed from the given fields.
@@ -308,14 +322,14 @@ pub enum Action {
     /// holds for them. If the map has no such entry, the next rule is evaluated.
     Lookup(Vec<Field>, String),
     /// Sends the connection to another address, and to another port if one is given.
-    Redirect(Ipv4Addr, Option<u16>),
+    Redirect(IpAddr, Option<u16>),
     /// Sends the connection to the address and port that a map holds for the key.
     RedirectBy(Vec<Field>, String),
     /// Sends the connection to the address that has the same host part in another subnet, given by its
     /// first address and prefix length.
-    RedirectInto(Ipv4Addr, u8),
+    RedirectInto(IpAddr, u8),
     /// Distributes connections to the given addresses in turn, and to another port if one is given.
-    Balance(Vec<Ipv4Addr>, Option<u16>),
+    Balance(Vec<IpAddr>, Option<u16>),
     /// Replaces the source address with that of the link through which the packet leaves.
     Masquerade,
     /// Rejects the packet with the ICMP error "port unreachable".

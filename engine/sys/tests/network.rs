@@ -11,6 +11,7 @@ use std::os::fd::AsFd;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link::{self, Veth, Vxlan};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, neighbour};
@@ -63,12 +64,22 @@ fn listing() -> Vec<String> {
     words
 }
 
-fn ip(text: &str) -> Ipv4Addr {
+fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
+/// Returns an IPv4 address, or an IPv6 address that begins with its bytes.
+fn ip_of(version: IpVersion, text: &str) -> IpAddr {
+    version.address(shoal_engine_sys::ip::number(ip(text)) << (version.bits() - 32))
+}
+
 fn everything() -> Ruleset {
-    let mut ruleset = Ruleset::default();
+    everything_of(IpVersion::V4)
+}
+
+fn everything_of(version: IpVersion) -> Ruleset {
+    let ip = |text: &str| ip_of(version, text);
+    let mut ruleset = Ruleset::new(version);
     let address = Kind::Address;
     let protocol = Kind::Protocol;
     let port = Kind::Port;
@@ -284,7 +295,7 @@ fn networks(ruleset: &mut Ruleset) {
     let pair = [Kind::Interface, Kind::Interface];
     ruleset.set("neighbours", Set::of(&pair, [vec![link(), link()]]));
     let subnet = [Kind::Address, Kind::Interface];
-    let own = vec![Datum::Address(ip("10.1.16.0")), link()];
+    let own = vec![Datum::Address(ip_of(ruleset.version, "10.1.16.0")), link()];
     ruleset.set("subnets", Set::of(&subnet, [own]));
     let accept = || Action::Verdict(Verdict::Accept);
     let within = vec![Field::Input, Field::Output];
@@ -300,16 +311,18 @@ fn networks(ruleset: &mut Ruleset) {
 
 #[test]
 fn the_kernel_reads_both_forms_alike() {
-    let ruleset = everything();
+    let rulesets = IpVersion::BOTH.map(everything_of);
     let (_, text) = Namespace::create(|| {
-        nft(&["-f", "-"], &ruleset.to_text("shoal"));
+        for ruleset in &rulesets {
+            nft(&["-f", "-"], &ruleset.to_text("shoal"));
+        }
         listing()
     })
     .unwrap();
     let (_, raw) = Namespace::create(|| {
         let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
-        assert!(table.apply(&ruleset).unwrap());
-        assert!(!table.apply(&ruleset).unwrap(), "applied twice");
+        assert!(table.apply_all(&rulesets).unwrap());
+        assert!(!table.apply_all(&rulesets).unwrap(), "applied twice");
         listing()
     })
     .unwrap();
@@ -353,7 +366,7 @@ fn variants() -> Vec<Ruleset> {
     );
 
     let many = (1..=1200u32)
-        .map(|n| Ipv4Addr::from(0x0a00_0000 + n))
+        .map(|n| Ipv4Addr::from(0x0a00_0000 + n).into())
         .collect();
     let mut large = full.clone();
     large.chain(
@@ -364,7 +377,15 @@ fn variants() -> Vec<Ruleset> {
         )]),
     );
 
-    vec![Ruleset::default(), full, less, values, moved, large]
+    vec![
+        Ruleset::default(),
+        everything_of(IpVersion::V6),
+        full,
+        less,
+        values,
+        moved,
+        large,
+    ]
 }
 
 #[test]
@@ -419,6 +440,7 @@ fn tampering_is_found_and_undone_and_strangers_are_left_alone() {
             "delete element ip shoal published { tcp . 8080 }",
             "delete table ip shoal",
             "add chain ip shoal extra",
+            "add table ip6 shoal",
             "add table ip shoal { flags dormant; }",
         ] {
             nft(&["-f", "-"], tampering);
@@ -469,15 +491,15 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
         let links = ["shoal0".to_owned()].into();
         let others = ["b".to_owned()].into();
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, "").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, &[].into(), "").unwrap(),
             2
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, "").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, &[].into(), "").unwrap(),
             0
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut second, &others, "").unwrap(),
+            foreign::accept_forwarding(&mut second, &others, &[].into(), "").unwrap(),
             2
         );
         let text = nft(&["list", "ruleset"], "");
@@ -488,16 +510,16 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
         assert!(at("invalid drop") < at("iifname \"shoal0\" accept comment \"shoal from shoal0\""));
         assert!(text.contains("oifname \"shoal0\" accept"));
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut first, &[].into(), &[].into(), "").unwrap(),
             2
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut second, &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut second, &[].into(), &[].into(), "").unwrap(),
             2
         );
         assert!(!nft(&["list", "ruleset"], "").contains("accept"));
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, "filter").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, &[].into(), "filter").unwrap(),
             0,
             "the table was to be skipped"
         );
@@ -514,7 +536,7 @@ fn rules_of_new_links_follow_the_changes_of_other_programs() {
         let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
         let mut accept = |names: &[&str]| {
             let links = names.iter().map(|name| name.to_string()).collect();
-            let changed = foreign::accept_forwarding(&mut table, &links, "").unwrap();
+            let changed = foreign::accept_forwarding(&mut table, &links, &[].into(), "").unwrap();
             let text = nft(&["list", "ruleset"], "");
             let (reached, _) = text.split_once("reject").unwrap();
             for name in names {
@@ -559,8 +581,8 @@ fn a_table_that_is_created_again_has_another_number() {
 fn a_chain_that_cannot_be_changed_does_not_keep_others_from_it() {
     Namespace::create(|| {
         let mut socket = NetlinkSocket::open(Family::Netfilter).unwrap();
-        foreign::drop_forwarded(&mut socket).unwrap();
-        foreign::drop_forwarded(&mut socket).unwrap();
+        foreign::drop_forwarded(&mut socket, IpVersion::V4).unwrap();
+        foreign::drop_forwarded(&mut socket, IpVersion::V4).unwrap();
         let text = nft(&["list", "ruleset"], "");
         let policy = "type filter hook forward priority filter; policy drop;";
         assert!(text.contains(policy), "{text}");
@@ -576,7 +598,7 @@ fn a_chain_that_cannot_be_changed_does_not_keep_others_from_it() {
         }
         let links = ["shoal0".to_owned()].into();
         let mut table = Table::new(socket, "shoal");
-        let error = foreign::accept_forwarding(&mut table, &links, "").unwrap_err();
+        let error = foreign::accept_forwarding(&mut table, &links, &[].into(), "").unwrap_err();
         assert_eq!(error.source.kind(), std::io::ErrorKind::PermissionDenied);
         assert!(nft(&["list", "ruleset"], "").contains("oifname \"shoal0\" accept"));
         drop(input);
@@ -664,7 +686,7 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
         let vxlan = Vxlan {
             name: "vxlan0",
             vni: 4097,
-            local: IpAddr::V4(ip("10.9.9.9")),
+            local: ip("10.9.9.9"),
             port: 4790,
             mtu: 1350,
             netns: inner.as_fd(),
@@ -678,8 +700,12 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
         };
 
         socket.request(address::add(address)).unwrap();
-        assert!(address::list(&mut socket).unwrap().contains(&address));
-        let own = address::list_of(&mut socket, bridge.index).unwrap();
+        assert!(
+            address::list(&mut socket, IpVersion::V4)
+                .unwrap()
+                .contains(&address)
+        );
+        let own = address::list_of(&mut socket, IpVersion::V4, bridge.index).unwrap();
         assert_eq!(own, [address]);
         socket.request(link::create_vxlan(&vxlan)).unwrap();
     })
@@ -711,16 +737,20 @@ fn links_addresses_routes_and_forwarding_entries_come_back_as_they_were_put() {
     );
 
     assert!(results[2].as_ref().unwrap_err().missing());
-    assert!(address::list_routes(&mut socket).unwrap().contains(&route));
+    assert!(
+        address::list_routes(&mut socket, IpVersion::V4)
+            .unwrap()
+            .contains(&route)
+    );
     let vxlan = link::find(&mut socket, "vxlan0").unwrap().unwrap();
     assert_eq!(
         (vxlan.vni, vxlan.vxlan_port, vxlan.vxlan_local),
-        (4097, 4790, Some(IpAddr::V4(ip("10.9.9.9"))))
+        (4097, 4790, Some(ip("10.9.9.9")))
     );
 
     let mac = [2, 0x42, 10, 1, 0, 5];
-    let peer = IpAddr::V4(ip("10.9.9.8"));
-    let other = IpAddr::V4(ip("10.9.9.7"));
+    let peer = ip("10.9.9.8");
+    let other = ip("10.9.9.7");
     socket
         .request(neighbour::put_forwarding(vxlan.index, mac, other))
         .unwrap();

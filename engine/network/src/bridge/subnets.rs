@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use ipnet::Ipv4Net;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
@@ -13,7 +14,7 @@ use shoal_model::options::AddressPool;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::BRIDGE_ALIAS;
-use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_size};
+use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_size, v4_net};
 use crate::core::Core;
 use crate::definition::{Bridge, POOL_OVERLAPS};
 use crate::error::{NetworkError, Result};
@@ -39,10 +40,10 @@ impl Core {
                 None => None,
             };
 
-            (address::list_routes(&mut route)?, except)
+            (address::list_routes(&mut route, IpVersion::V4)?, except)
         };
 
-        let net = |route: &address::Route| Ipv4Net::new(route.destination, route.prefix_len).ok();
+        let net = |route: &address::Route| v4_net(route.net());
         let routed = routes
             .iter()
             // VPNs split the default route into two halves.
@@ -133,11 +134,11 @@ impl Core {
     /// not exist. A published port would otherwise lead to a container of that program. A subnet that the user
     /// chose stays.
     pub(super) fn leave_taken_subnets(&self) -> Result<()> {
-        let routes = address::list_routes(&mut self.route.lock())?;
+        let routes = address::list_routes(&mut self.route.lock(), IpVersion::V4)?;
         let taken: Vec<_> = routes
             .iter()
             .filter(|route| route.prefix_len > 1 && route.gateway.is_none())
-            .filter_map(|route| Ipv4Net::new(route.destination, route.prefix_len).ok())
+            .filter_map(|route| v4_net(route.net()))
             .collect();
         let networks: Vec<_> = self.state.lock().networks.values().cloned().collect();
         for mut network in networks.into_iter().filter(|one| !one.is_predefined()) {

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
+use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::address;
 use shoal_proto::spec::Protocol;
 use tokio::time::Instant;
@@ -133,8 +134,8 @@ impl Core {
         }
         drop(state);
 
-        let addresses = address::list(&mut self.route.lock())?;
-        let addresses = Vec::from_iter(addresses.iter().map(|own| own.addr));
+        let addresses = address::list(&mut self.route.lock(), IpVersion::V4)?;
+        let addresses = Vec::from_iter(addresses.iter().filter_map(|own| ip::v4(own.addr)));
         self.in_host_namespace(|| {
             let mut state = self.state.lock();
             for (protocol, port) in &wanted - &state.mesh {

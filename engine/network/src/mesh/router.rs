@@ -89,11 +89,8 @@ impl Router {
 
         let index = self.index_of(MESH_LINK)?;
         self.route.request(link::set_up(index))?;
-        self.route.request(address::add(Address {
-            link: index,
-            addr: self.addr.addr(),
-            prefix_len: self.addr.prefix_len(),
-        }))?;
+        self.route
+            .request(address::add(Address::new(index, self.addr)))?;
         Ok(mtu)
     }
 
@@ -114,11 +111,8 @@ impl Router {
         let index = self.index_of(HOST_LINK)?;
         self.route.request(link::set_mac(index, mac))?;
         self.route.request(link::set_up_without_arp(index))?;
-        Ok(self.route.request(address::put_route(Route {
-            destination: ALIASES.network(),
-            prefix_len: ALIASES.prefix_len(),
-            gateway: None,
-            link: index,
-        }))?)
+        Ok(self
+            .route
+            .request(address::put_route(Route::direct(index, ALIASES)))?)
     }
 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::link::{self, Link, Mac, Vxlan};
 use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, neighbour};
 use shoal_engine_sys::netns::{self, Namespace};
@@ -119,6 +120,7 @@ impl Overlay {
                 .collect::<BTreeSet<_>>(),
             neighbours: neighbour::list(&mut self.route, device.index)?
                 .into_iter()
+                .filter_map(|(addr, mac)| Some((ip::v4(addr)?, mac)))
                 .collect::<BTreeMap<_, _>>(),
         })
     }

@@ -63,7 +63,7 @@ impl BridgeSets {
 /// Returns the elements of a bridge, each with the name of its set.
 fn elements_of(bridge: &BridgeRules) -> Vec<(String, Vec<Datum>, Value)> {
     let link = || Datum::Interface(bridge.link.clone());
-    let address = || Datum::Address(bridge.subnet.network());
+    let address = || Datum::Address(bridge.subnet.network().into());
     let jump = |chain: &str| Value::Verdict(Verdict::Jump(chain.to_owned()));
     let length = bridge.subnet.prefix_len();
 

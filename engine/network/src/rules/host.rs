@@ -71,7 +71,7 @@ fn to(link: &str) -> Match {
 }
 
 fn loopback(field: Field) -> Match {
-    Match::Subnet(field, Ipv4Addr::new(127, 0, 0, 0), 8)
+    Match::Subnet(field, Ipv4Addr::new(127, 0, 0, 0).into(), 8)
 }
 
 fn jump(chain: &str) -> Action {
@@ -113,7 +113,10 @@ impl HostRules {
 
     fn ports(&self, ruleset: &mut Ruleset) {
         let backend = |port: &PublishedPort, addr: Ipv4Addr| {
-            vec![Datum::Address(addr), Datum::Port(port.container_port)]
+            vec![
+                Datum::Address(addr.into()),
+                Datum::Port(port.container_port),
+            ]
         };
 
         // Ports on IPv6 addresses need no rules. The companion relays them.
@@ -141,7 +144,7 @@ impl HostRules {
                 return None;
             };
 
-            let mut key = vec![Datum::Address(host_ip)];
+            let mut key = vec![Datum::Address(host_ip.into())];
             key.extend(service_key(port.protocol, port.host_port));
             Some((key, backend(port, *addr)))
         });
@@ -174,7 +177,7 @@ impl HostRules {
         ruleset.set("on_loopback", Set::of(&SERVICE_KIND, keys));
         let published = Match::In(SERVICE.to_vec(), "on_loopback".to_owned());
         // Unlike `accept`, a translation that changes nothing keeps the packet from Docker's saved rules.
-        let keep = Action::RedirectInto(Ipv4Addr::new(127, 0, 0, 0), 8);
+        let keep = Action::RedirectInto(Ipv4Addr::new(127, 0, 0, 0).into(), 8);
         Rule::new([loopback(Field::Destination), published], keep)
     }
 

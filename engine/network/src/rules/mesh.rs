@@ -59,7 +59,7 @@ impl MeshPort {
         // A balancing rule has one target port, so each other backend takes its share before.
         let remaining = (0..=u32::try_from(self.backends.len()).unwrap_or(u32::MAX)).rev();
         let shares = others.iter().zip(remaining).map(|(one, count)| {
-            let redirect = Action::Redirect(*one.ip(), Some(one.port()));
+            let redirect = Action::Redirect((*one.ip()).into(), Some(one.port()));
             Rule::new([protocol(), Match::OneOf(count)], redirect)
         });
         let alike = Vec::from_iter(alike.iter().map(|one| *one.ip()));
@@ -67,7 +67,11 @@ impl MeshPort {
             .into_iter()
             .map(|action| Rule::new([protocol()], action));
         let spared = self.spared.iter().map(|network| {
-            let is_spared = Match::Subnet(Field::Destination, network.addr(), network.prefix_len());
+            let is_spared = Match::Subnet(
+                Field::Destination,
+                network.addr().into(),
+                network.prefix_len(),
+            );
             Rule::new([is_spared], Action::Verdict(Verdict::Return))
         });
         spared.chain(shares).chain(rest).collect()
@@ -190,7 +194,7 @@ mod tests {
         });
         let rules = MeshPort::new(&port(81), tasks).rules(0);
         assert_eq!(
-            Vec::from_iter(rules.iter().map(Rule::to_string)),
+            Vec::from_iter(rules.iter().map(|rule| rule.to_text(Default::default()))),
             [
                 "meta l4proto tcp numgen inc mod 4 0 dnat to 10.0.0.2:80",
                 "meta l4proto tcp numgen inc mod 3 0 dnat to 10.0.0.4:80",

@@ -24,7 +24,7 @@ pub fn alias(addr: Ipv4Addr) -> Ipv4Addr {
 pub fn ruleset(own: Ipv4Addr) -> Ruleset {
     let from_host = || Match::Interface(Field::Input, HOST_LINK.to_owned());
     let to_mesh = Match::Interface(Field::Output, MESH_LINK.to_owned());
-    let real = Action::RedirectInto(own & ALIASES.netmask(), ALIASES.prefix_len());
+    let real = Action::RedirectInto((own & ALIASES.netmask()).into(), ALIASES.prefix_len());
 
     let mut ruleset = Ruleset::default();
     let rules = vec![Rule::new([from_host()], real)];

@@ -48,7 +48,11 @@ fn keep_off(subnet: Ipv4Net, ruleset: &mut Ruleset) {
         ("mesh_forward", Hook::Forward),
     ] {
         let others = [
-            Match::Subnet(Field::Destination, subnet.network(), subnet.prefix_len()),
+            Match::Subnet(
+                Field::Destination,
+                subnet.network().into(),
+                subnet.prefix_len(),
+            ),
             Match::NotInterface(Field::Output, "lo".to_owned()),
         ];
         let rules = vec![
@@ -77,13 +81,13 @@ impl SandboxRules {
         if let Some((udp, tcp)) = self.names {
             for (protocol, port) in [(17, udp), (6, tcp)] {
                 let matches = [
-                    Match::Subnet(Field::Destination, NAME_SERVER, 32),
+                    Match::Subnet(Field::Destination, NAME_SERVER.into(), 32),
                     Match::Port(protocol, 53),
                 ];
 
                 rules.push(Rule::new(
                     matches,
-                    Action::Redirect(NAME_SERVER, Some(port)),
+                    Action::Redirect(NAME_SERVER.into(), Some(port)),
                 ));
             }
         }
@@ -96,7 +100,7 @@ impl SandboxRules {
             // A filter rule would make `sendto` fail, which senders of metrics and logs do not expect. The
             // kernel answers this closed port with "port unreachable".
             let idle = Match::In(vec![Field::Destination], "idle".to_owned());
-            let nowhere = Action::Redirect(NAME_SERVER, Some(CLOSED_PORT));
+            let nowhere = Action::Redirect(NAME_SERVER.into(), Some(CLOSED_PORT));
             rules.push(Rule::new([idle, Match::Protocol(17)], nowhere));
 
             // A container may route for others: the clients of a VPN, or containers of its own.
@@ -131,7 +135,7 @@ impl SandboxRules {
 
         let lead = served.iter().map(|(addr, _)| {
             (
-                vec![Datum::Address(**addr)],
+                vec![Datum::Address((**addr).into())],
                 Verdict::Jump(chain_of(**addr)),
             )
         });
@@ -141,7 +145,8 @@ impl SandboxRules {
             "idle",
             Set::of(
                 &[Kind::Address],
-                idle.iter().map(|(addr, _)| vec![Datum::Address(**addr)]),
+                idle.iter()
+                    .map(|(addr, _)| vec![Datum::Address((**addr).into())]),
             ),
         );
 

@@ -1,5 +1,6 @@
 //! Applies the wanted names, ports and nftables rules to a sandbox.
 
+use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::nft::Table;
 
@@ -70,10 +71,16 @@ impl Core {
 
         let old = &before.virtual_addresses;
         let forgotten = conntrack::forget(table.socket(), |connection| {
-            let behind = after.get(&connection.destination);
+            let (Some(service), Some(backend)) = (
+                ip::v4(connection.destination),
+                ip::v4(connection.answers_from),
+            ) else {
+                return false;
+            };
+            let behind = after.get(&service);
             connection.protocol == 17
-                && old.contains_key(&connection.destination)
-                && behind.is_none_or(|now| !now.contains(&connection.answers_from))
+                && old.contains_key(&service)
+                && behind.is_none_or(|now| !now.contains(&backend))
         });
 
         if let Err(error) = forgotten {

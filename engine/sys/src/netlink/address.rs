@@ -1,11 +1,14 @@
-//! IPv4 addresses and routes.
+//! Addresses and routes of both IP versions.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
 
 use super::{
     NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attributes,
     u32_of,
 };
+use crate::ip::{IpVersion, from_octets, octets};
 
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
@@ -25,30 +28,65 @@ const RTA_TABLE: u16 = 15;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
-const AF_INET: u8 = 2;
+const IFA_F_NODAD: u8 = 2;
 
-/// An IPv4 address of a link.
+/// An address of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// Interface index of the link.
     pub link: u32,
-    pub addr: Ipv4Addr,
+    pub addr: IpAddr,
     /// Prefix length of the address's subnet.
     pub prefix_len: u8,
 }
 
-/// An IPv4 route of the main routing table.
+/// A route of the main routing table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// First address of the destination. The default route has the destination 0.0.0.0 and the
+    /// First address of the destination. The default route has the unspecified address and the
     /// prefix length 0.
-    pub destination: Ipv4Addr,
+    pub destination: IpAddr,
     pub prefix_len: u8,
     /// Address of the next router; `None` if the destination is directly reachable through the
     /// link.
-    pub gateway: Option<Ipv4Addr>,
+    pub gateway: Option<IpAddr>,
     /// Interface index of the link; 0 if the route names no link.
     pub link: u32,
+}
+
+impl Address {
+    /// Describes the address of `net` on a link.
+    pub fn new(link: u32, net: impl Into<IpNet>) -> Self {
+        let net = net.into();
+        Self {
+            link,
+            addr: net.addr(),
+            prefix_len: net.prefix_len(),
+        }
+    }
+
+    /// Returns the address with the prefix length of its subnet.
+    pub fn net(&self) -> IpNet {
+        IpNet::new(self.addr, self.prefix_len).unwrap_or_else(|_| self.addr.into())
+    }
+}
+
+impl Route {
+    /// Describes the route to a subnet that is directly reachable through a link.
+    pub fn direct(link: u32, subnet: impl Into<IpNet>) -> Self {
+        let subnet = subnet.into();
+        Self {
+            destination: subnet.network(),
+            prefix_len: subnet.prefix_len(),
+            gateway: None,
+            link,
+        }
+    }
+
+    /// Returns the destination as a subnet.
+    pub fn net(&self) -> IpNet {
+        IpNet::new(self.destination, self.prefix_len).unwrap_or_else(|_| self.destination.into())
+    }
 }
 
 fn address_request(kind: u16, flags: u16, what: &str, address: Address) -> Request {
@@ -58,28 +96,28 @@ fn address_request(kind: u16, flags: u16, what: &str, address: Address) -> Reque
         prefix_len,
     } = address;
 
-    let mut head = [AF_INET, prefix_len, 0, 0, 0, 0, 0, 0];
+    let mut head = [IpVersion::of(addr).family(), prefix_len, 0, 0, 0, 0, 0, 0];
+    if addr.is_ipv6() {
+        head[2] = IFA_F_NODAD;
+    }
     head[4..].copy_from_slice(&link.to_ne_bytes());
-    let host_bits = u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
     let request = Request::new(
         kind,
         flags,
         format!("{what} {addr}/{prefix_len} of link {link}"),
     )
     .body(&head)
-    .attr(IFA_LOCAL, &addr.octets())
-    .attr(IFA_ADDRESS, &addr.octets());
-    if kind == RTM_NEWADDR && prefix_len < 31 {
-        request.attr(
-            IFA_BROADCAST,
-            &Ipv4Addr::from(u32::from(addr) | host_bits).octets(),
-        )
+    .attr(IFA_LOCAL, &octets(addr))
+    .attr(IFA_ADDRESS, &octets(addr));
+    if kind == RTM_NEWADDR && addr.is_ipv4() && prefix_len < 31 {
+        request.attr(IFA_BROADCAST, &octets(address.net().broadcast()))
     } else {
         request
     }
 }
 
-/// Returns a request that adds an address to a link.
+/// Returns a request that adds an address to a link. An IPv6 address is usable at once, because the kernel
+/// does not search the link for a duplicate.
 pub fn add(address: Address) -> Request {
     address_request(
         RTM_NEWADDR,
@@ -94,26 +132,30 @@ pub fn remove(address: Address) -> Request {
     address_request(RTM_DELADDR, 0, "remove address", address)
 }
 
-/// Returns all IPv4 addresses in the network namespace of the socket.
-pub fn list(socket: &mut NetlinkSocket) -> Result<Vec<Address>, NetlinkError> {
-    list_of(socket, 0)
+/// Returns all addresses of one version in the network namespace of the socket.
+pub fn list(socket: &mut NetlinkSocket, version: IpVersion) -> Result<Vec<Address>, NetlinkError> {
+    list_of(socket, version, 0)
 }
 
-/// Returns the IPv4 addresses of a link, or those of all links if `link` is 0.
-pub fn list_of(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<Address>, NetlinkError> {
-    let mut head = [AF_INET, 0, 0, 0, 0, 0, 0, 0];
+/// Returns the addresses of one version of a link, or those of all links if `link` is 0.
+pub fn list_of(
+    socket: &mut NetlinkSocket,
+    version: IpVersion,
+    link: u32,
+) -> Result<Vec<Address>, NetlinkError> {
+    let mut head = [version.family(), 0, 0, 0, 0, 0, 0, 0];
     head[4..].copy_from_slice(&link.to_ne_bytes());
     let request = Request::new(RTM_GETADDR, 0, "list addresses").body(&head);
     let parse = |body: &[u8]| {
         let (head, rest) = body.split_at_checked(8)?;
-        let local = attributes(rest)
-            .find(|(kind, _)| *kind == IFA_LOCAL)?
-            .1
-            .first_chunk::<4>()?;
+        let find = |wanted| attributes(rest).find(|(kind, _)| *kind == wanted);
+        // IPv6 has the first attribute only for an address with a peer.
+        let (_, local) = find(IFA_LOCAL).or_else(|| find(IFA_ADDRESS))?;
 
         Some(Address {
             link: u32_of(&head[4..]),
-            addr: Ipv4Addr::from(*local),
+            // A kernel without IPv6 answers with the addresses of other families.
+            addr: from_octets(local).filter(|addr| version.has(*addr))?,
             prefix_len: head[1],
         })
     };
@@ -130,7 +172,7 @@ pub fn list_of(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<Address>, Ne
 fn route_request(kind: u16, flags: u16, what: &str, route: Route) -> Request {
     let scope = if route.gateway.is_some() { 0 } else { 253 };
     let head = [
-        AF_INET,
+        IpVersion::of(route.destination).family(),
         route.prefix_len,
         0,
         0,
@@ -151,11 +193,11 @@ fn route_request(kind: u16, flags: u16, what: &str, route: Route) -> Request {
     )
     .body(&head);
     if route.prefix_len > 0 {
-        request.put(RTA_DST, &route.destination.octets());
+        request.put(RTA_DST, &octets(route.destination));
     }
 
     if let Some(gateway) = route.gateway {
-        request.put(RTA_GATEWAY, &gateway.octets());
+        request.put(RTA_GATEWAY, &octets(gateway));
     }
 
     if route.link != 0 {
@@ -176,19 +218,23 @@ pub fn remove_route(route: Route) -> Request {
 }
 
 /// Returns the default route through `gateway`.
-pub const fn default_route(gateway: Ipv4Addr, link: u32) -> Route {
+pub fn default_route(gateway: impl Into<IpAddr>, link: u32) -> Route {
+    let gateway = gateway.into();
     Route {
-        destination: Ipv4Addr::UNSPECIFIED,
+        destination: IpVersion::of(gateway).unspecified(),
         prefix_len: 0,
         gateway: Some(gateway),
         link,
     }
 }
 
-/// Returns all IPv4 routes of the main table in the network namespace of the socket.
-pub fn list_routes(socket: &mut NetlinkSocket) -> Result<Vec<Route>, NetlinkError> {
+/// Returns all routes of one version of the main table in the network namespace of the socket.
+pub fn list_routes(
+    socket: &mut NetlinkSocket,
+    version: IpVersion,
+) -> Result<Vec<Route>, NetlinkError> {
     let request = Request::new(RTM_GETROUTE, 0, "list routes")
-        .body(&[AF_INET, 0, 0, 0, RT_TABLE_MAIN, 0, 0, RTN_UNICAST])
+        .body(&[version.family(), 0, 0, 0, RT_TABLE_MAIN, 0, 0, RTN_UNICAST])
         .body(&0u32.to_ne_bytes());
     let listed = match socket.dump(&request) {
         // The kernel creates the table with its first route.
@@ -197,18 +243,32 @@ pub fn list_routes(socket: &mut NetlinkSocket) -> Result<Vec<Route>, NetlinkErro
     };
 
     let routes = listed.iter().map(|message| main_route(&message.body));
-    Ok(routes.flatten().collect())
+    Ok(routes
+        .flatten()
+        .filter(|route| version.has(route.destination))
+        .collect())
 }
 
 /// Returns the route that packets to `addr` take, if it is in the main table. No packet is sent.
 ///
 /// # Errors
 /// Fails with `ENETUNREACH` if there is no route.
-pub fn route_to(socket: &mut NetlinkSocket, addr: Ipv4Addr) -> Result<Option<Route>, NetlinkError> {
+pub fn route_to(
+    socket: &mut NetlinkSocket,
+    addr: impl Into<IpAddr>,
+) -> Result<Option<Route>, NetlinkError> {
+    let addr = addr.into();
+    let version = IpVersion::of(addr);
+    // IPv6 always names the table, and refuses the flag that asks for it.
+    let table = if addr.is_ipv4() {
+        RTM_F_LOOKUP_TABLE
+    } else {
+        0
+    };
     let request = Request::new(RTM_GETROUTE, 0, format!("find the route to {addr}"))
-        .body(&[AF_INET, 32, 0, 0, 0, 0, 0, 0])
-        .body(&(RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE).to_ne_bytes())
-        .attr(RTA_DST, &addr.octets());
+        .body(&[version.family(), version.bits(), 0, 0, 0, 0, 0, 0])
+        .body(&(RTM_F_FIB_MATCH | table).to_ne_bytes())
+        .attr(RTA_DST, &octets(addr));
     Ok(main_route(&socket.get(&request)?.body))
 }
 
@@ -216,22 +276,31 @@ pub fn route_to(socket: &mut NetlinkSocket, addr: Ipv4Addr) -> Result<Option<Rou
 ///
 /// Listing all routes takes time in proportion to their number. So this first asks for the route to an
 /// address that is reserved for documentation.
-pub fn find_default_route(socket: &mut NetlinkSocket) -> Result<Option<Route>, NetlinkError> {
+pub fn find_default_route(
+    socket: &mut NetlinkSocket,
+    version: IpVersion,
+) -> Result<Option<Route>, NetlinkError> {
     let is_default = |route: &Route| route.prefix_len == 0;
-    match route_to(socket, Ipv4Addr::new(203, 0, 113, 1)) {
+    let reserved: IpAddr = match version {
+        IpVersion::V4 => Ipv4Addr::new(203, 0, 113, 1).into(),
+        IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1).into(),
+    };
+    match route_to(socket, reserved) {
         Ok(Some(route)) if is_default(&route) => Ok(Some(route)),
         Err(error) if error.errno() == libc::ENETUNREACH => Ok(None),
         // A closer route or another table has taken the address, as with a VPN.
-        _ => Ok(list_routes(socket)?.into_iter().find(is_default)),
+        _ => Ok(list_routes(socket, version)?.into_iter().find(is_default)),
     }
 }
 
 /// Reads the kernel's description of a route. Returns only unicast routes of the main table.
 fn main_route(body: &[u8]) -> Option<Route> {
-    let addr = |value: &[u8]| value.first_chunk::<4>().map(|b| Ipv4Addr::from(*b));
     let (head, rest) = body.split_at_checked(12)?;
+    let version = IpVersion::BOTH
+        .into_iter()
+        .find(|one| one.family() == head[0])?;
     let mut route = Route {
-        destination: Ipv4Addr::UNSPECIFIED,
+        destination: version.unspecified(),
         prefix_len: head[1],
         gateway: None,
         link: 0,
@@ -240,8 +309,8 @@ fn main_route(body: &[u8]) -> Option<Route> {
     let mut table = u32::from(head[4]);
     for (kind, value) in attributes(rest) {
         match kind {
-            RTA_DST => route.destination = addr(value)?,
-            RTA_GATEWAY => route.gateway = addr(value),
+            RTA_DST => route.destination = from_octets(value)?,
+            RTA_GATEWAY => route.gateway = from_octets(value),
             RTA_OIF => route.link = u32_of(value),
             RTA_TABLE => table = u32_of(value),
             _ => {}
@@ -259,30 +328,37 @@ mod tests {
 
     #[test]
     fn as_root_the_default_route_is_found_also_behind_the_routes_of_a_vpn() {
-        let open = || NetlinkSocket::open(Family::Route).unwrap();
-        let (_namespace, mut socket) = Namespace::create(open).unwrap();
-        let bridge = link::create_bridge("uplink", None, 1400, 1);
-        socket.request(bridge).unwrap();
-        let link = link::find(&mut socket, "uplink").unwrap().unwrap().index;
-        let own = Address {
-            link,
-            addr: Ipv4Addr::new(10, 0, 0, 2),
-            prefix_len: 24,
-        };
-        socket.request(add(own)).unwrap();
-        assert_eq!(find_default_route(&mut socket).unwrap(), None);
+        for (own, router, half, tunnel) in [
+            ("10.0.0.2/24", "10.0.0.1", "128.0.0.0/1", "10.0.0.9"),
+            ("fd00::2/64", "fd00::1", "::/1", "fd00::9"),
+        ] {
+            let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+            let net = |text: &str| text.parse::<IpNet>().unwrap();
+            let version = IpVersion::of(ip(router));
+            let open = || NetlinkSocket::open(Family::Route).unwrap();
+            let (_namespace, mut socket) = Namespace::create(open).unwrap();
+            let bridge = link::create_bridge("uplink", None, 1400, 1);
+            socket.request(bridge).unwrap();
+            let link = link::find(&mut socket, "uplink").unwrap().unwrap().index;
+            let own = Address::new(link, net(own));
+            socket.request(add(own)).unwrap();
+            assert!(list_of(&mut socket, version, link).unwrap().contains(&own));
+            assert_eq!(find_default_route(&mut socket, version).unwrap(), None);
 
-        let default = default_route(Ipv4Addr::new(10, 0, 0, 1), link);
-        let upper_half = Route {
-            destination: Ipv4Addr::new(128, 0, 0, 0),
-            prefix_len: 1,
-            ..default_route(Ipv4Addr::new(10, 0, 0, 9), link)
-        };
-        for route in [default, upper_half] {
-            socket.request(put_route(route)).unwrap();
-            assert_eq!(find_default_route(&mut socket).unwrap(), Some(default));
+            let default = default_route(ip(router), link);
+            let half = Route {
+                gateway: Some(ip(tunnel)),
+                ..Route::direct(link, net(half))
+            };
+            for route in [default, half] {
+                socket.request(put_route(route)).unwrap();
+                assert_eq!(
+                    find_default_route(&mut socket, version).unwrap(),
+                    Some(default)
+                );
+            }
+            socket.request(remove_route(default)).unwrap();
+            assert_eq!(find_default_route(&mut socket, version).unwrap(), None);
         }
-        socket.request(remove_route(default)).unwrap();
-        assert_eq!(find_default_route(&mut socket).unwrap(), None);
     }
 }

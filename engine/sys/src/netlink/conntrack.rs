@@ -1,8 +1,9 @@
 //! Tracked connections, for which the kernel remembers how their addresses are translated.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::{NetlinkError, NetlinkSocket, Request, attributes};
+use crate::ip::from_octets;
 
 const IPCTNL_MSG_CT_GET: u16 = 0x101;
 const IPCTNL_MSG_CT_DELETE: u16 = 0x102;
@@ -13,22 +14,25 @@ const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_ID: u16 = 12;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
-const AF_INET: u8 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
 
-/// A tracked IPv4 connection.
+/// A tracked connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connection {
     /// Protocol number of the IP header.
     pub protocol: u8,
     /// Address of the client.
-    pub source: Ipv4Addr,
+    pub source: IpAddr,
     /// Address to which the client connected, before address translation.
-    pub destination: Ipv4Addr,
+    pub destination: IpAddr,
     /// Port to which the client connected, before address translation; 0 for protocols without
     /// ports.
     pub destination_port: u16,
     /// Address of the server, after address translation.
-    pub answers_from: Ipv4Addr,
+    pub answers_from: IpAddr,
 }
 
 /// Removes tracked connections for which `choose` returns true. The kernel then applies the current
@@ -41,8 +45,7 @@ pub fn forget(
     if is_empty(socket)? {
         return Ok(0);
     }
-    let request =
-        Request::new(IPCTNL_MSG_CT_GET, 0, "list tracked connections").body(&[AF_INET, 0, 0, 0]);
+    let request = Request::new(IPCTNL_MSG_CT_GET, 0, "list tracked connections").body(&[0; 4]);
     let mut requests = Vec::new();
     for message in socket.dump(&request)? {
         let attrs = message.body.get(4..).unwrap_or(&[]);
@@ -51,7 +54,7 @@ pub fn forget(
         }
 
         let mut request = Request::new(IPCTNL_MSG_CT_DELETE, 0, "remove a tracked connection")
-            .body(&[AF_INET, 0, 0, 0]);
+            .body(&[message.body[0], 0, 0, 0]);
         for (kind, value) in attributes(attrs) {
             match kind {
                 CTA_TUPLE_ORIG => request.put_nest(kind, |tuple| tuple.put_raw(value)),
@@ -90,20 +93,20 @@ fn parse(attrs: &[u8]) -> Option<Connection> {
 
     let original = find(attrs, CTA_TUPLE_ORIG)?;
     let reply = find(attrs, CTA_TUPLE_REPLY)?;
-    let addr = |tuple, kind| {
-        find(find(tuple, CTA_TUPLE_IP)?, kind)?
-            .first_chunk::<4>()
-            .map(|bytes| Ipv4Addr::from(*bytes))
+    let addr = |tuple, kinds: [u16; 2]| {
+        let addresses = find(tuple, CTA_TUPLE_IP)?;
+        from_octets(kinds.into_iter().find_map(|kind| find(addresses, kind))?)
     };
+    let source = [CTA_IP_V4_SRC, CTA_IP_V6_SRC];
 
     let protocol = find(original, CTA_TUPLE_PROTO)?;
     Some(Connection {
         protocol: *find(protocol, 1)?.first()?,
-        source: addr(original, 1)?,
-        destination: addr(original, 2)?,
+        source: addr(original, source)?,
+        destination: addr(original, [CTA_IP_V4_DST, CTA_IP_V6_DST])?,
         destination_port: find(protocol, 3)
             .and_then(|b| b.first_chunk::<2>())
             .map_or(0, |b| u16::from_be_bytes(*b)),
-        answers_from: addr(reply, 1)?,
+        answers_from: addr(reply, source)?,
     })
 }

@@ -3,12 +3,13 @@
 //! A neighbour entry maps an IP address to a MAC address. A forwarding entry maps a MAC address to
 //! a VXLAN peer or to a port of a bridge.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use super::link::Mac;
 use super::{
     NLM_F_CREATE, NLM_F_REPLACE, NetlinkError, NetlinkSocket, Request, attributes, u32_of,
 };
+use crate::ip::{IpVersion, from_octets, octets};
 
 const RTM_NEWNEIGH: u16 = 28;
 const RTM_DELNEIGH: u16 = 29;
@@ -21,7 +22,6 @@ const NUD_NOARP: u16 = 0x40;
 const NTF_SELF: u8 = 2;
 const NTF_MASTER: u8 = 4;
 const NTF_STICKY: u8 = 0x40;
-const AF_INET: u8 = 2;
 const AF_BRIDGE: u8 = 7;
 
 fn header(family: u8, link: u32, flags: u8) -> [u8; 12] {
@@ -34,33 +34,28 @@ fn header(family: u8, link: u32, flags: u8) -> [u8; 12] {
 }
 
 /// Returns a request that adds or replaces a permanent neighbour entry.
-pub fn put(link: u32, addr: Ipv4Addr, mac: Mac) -> Request {
+pub fn put(link: u32, addr: impl Into<IpAddr>, mac: Mac) -> Request {
+    let addr = addr.into();
     Request::new(
         RTM_NEWNEIGH,
         NLM_F_CREATE | NLM_F_REPLACE,
         format!("set neighbour {addr} of link {link}"),
     )
-    .body(&header(AF_INET, link, 0))
-    .attr(NDA_DST, &addr.octets())
+    .body(&header(IpVersion::of(addr).family(), link, 0))
+    .attr(NDA_DST, &octets(addr))
     .attr(NDA_LLADDR, &mac)
 }
 
 /// Returns a request that removes a neighbour entry.
-pub fn remove(link: u32, addr: Ipv4Addr) -> Request {
+pub fn remove(link: u32, addr: impl Into<IpAddr>) -> Request {
+    let addr = addr.into();
     Request::new(
         RTM_DELNEIGH,
         0,
         format!("remove neighbour {addr} of link {link}"),
     )
-    .body(&header(AF_INET, link, 0))
-    .attr(NDA_DST, &addr.octets())
-}
-
-fn octets(addr: IpAddr) -> Vec<u8> {
-    match addr {
-        IpAddr::V4(addr) => addr.octets().to_vec(),
-        IpAddr::V6(addr) => addr.octets().to_vec(),
-    }
+    .body(&header(IpVersion::of(addr).family(), link, 0))
+    .attr(NDA_DST, &octets(addr))
 }
 
 /// Returns a request that adds a forwarding entry: the kernel then sends frames for the MAC address
@@ -105,10 +100,9 @@ pub fn put_port(port: u32, mac: Mac) -> Request {
     .attr(NDA_LLADDR, &mac)
 }
 
-/// Returns the permanent neighbour entries of a link.
-pub fn list(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<(Ipv4Addr, Mac)>, NetlinkError> {
-    let mut head = [0; 12];
-    head[0] = AF_INET;
+/// Returns the permanent neighbour entries of a link, of both IP versions.
+pub fn list(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<(IpAddr, Mac)>, NetlinkError> {
+    let head = [0; 12];
     let request = Request::new(RTM_GETNEIGH, 0, "list neighbours")
         .body(&head)
         .attr_u32(NDA_IFINDEX, link);
@@ -119,10 +113,7 @@ pub fn list(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<(Ipv4Addr, Mac)
             return None;
         }
 
-        let addr = attributes(rest)
-            .find(|(kind, _)| *kind == NDA_DST)?
-            .1
-            .first_chunk::<4>()?;
+        let addr = attributes(rest).find(|(kind, _)| *kind == NDA_DST)?.1;
 
         let mac: Mac = attributes(rest)
             .find(|(kind, _)| *kind == NDA_LLADDR)?
@@ -130,7 +121,7 @@ pub fn list(socket: &mut NetlinkSocket, link: u32) -> Result<Vec<(Ipv4Addr, Mac)
             .try_into()
             .ok()?;
 
-        Some((Ipv4Addr::from(*addr), mac))
+        Some((from_octets(addr)?, mac))
     };
 
     Ok(socket
@@ -163,12 +154,7 @@ pub fn list_forwarding(
             .ok()?;
 
         let peer = attributes(rest).find(|(kind, _)| *kind == NDA_DST)?.1;
-        let peer = match peer.len() {
-            4 => IpAddr::from(*peer.first_chunk::<4>()?),
-            _ => IpAddr::from(*peer.first_chunk::<16>()?),
-        };
-
-        Some((mac, peer))
+        Some((mac, from_octets(peer)?))
     };
 
     Ok(socket

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 
-use super::wire;
+use super::wire::{self, TableId};
 use super::{Chain, Ruleset, Set};
 use crate::netlink::Request;
 
 /// Returns messages that replace the whole table.
-pub(super) fn replace(table: &str, wanted: &Ruleset) -> Vec<Request> {
+pub(super) fn replace(table: TableId<'_>, wanted: &Ruleset) -> Vec<Request> {
     // Deleting a missing table would fail. The table is therefore created first.
     let mut out = vec![
         wire::table(wire::NEWTABLE, table),
@@ -26,7 +26,11 @@ pub(super) fn replace(table: &str, wanted: &Ruleset) -> Vec<Request> {
 ///
 /// Returns `None` if a chain moved to another hook or a set changed its type. The kernel cannot
 /// change these properties, so the caller must [`replace`] the table.
-pub(super) fn difference(table: &str, have: &Ruleset, wanted: &Ruleset) -> Option<Vec<Request>> {
+pub(super) fn difference(
+    table: TableId<'_>,
+    have: &Ruleset,
+    wanted: &Ruleset,
+) -> Option<Vec<Request>> {
     let moved = wanted.chains.iter().any(|(name, chain)| {
         have.chains
             .get(name)
@@ -48,7 +52,7 @@ pub(super) fn difference(table: &str, have: &Ruleset, wanted: &Ruleset) -> Optio
     Some(out)
 }
 
-fn fill(table: &str, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Request>) {
+fn fill(table: TableId<'_>, have: &Ruleset, wanted: &Ruleset, out: &mut Vec<Request>) {
     let mut next_set = 1;
     for (name, chain) in wanted
         .chains
@@ -123,7 +127,7 @@ fn changed_chain(old: &Arc<Chain>, new: &Arc<Chain>) -> bool {
 }
 
 fn remove_elements(
-    table: &str,
+    table: TableId<'_>,
     name: &str,
     old: &Arc<Set>,
     new: &Arc<Set>,
@@ -144,7 +148,7 @@ fn remove_elements(
 }
 
 fn add_elements(
-    table: &str,
+    table: TableId<'_>,
     name: &str,
     old: Option<&Arc<Set>>,
     new: &Arc<Set>,

@@ -1,9 +1,10 @@
 //! Compiles rules to the expressions that the kernel evaluates. Expressions pass values to each
 //! other in registers.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::{Action, Datum, Field, Match, Rule, Verdict};
+use crate::ip::{self, IpVersion, octets};
 
 /// An expression of the kernel. Register 0 holds the verdict. Registers 1 to 4 hold 16 bytes each.
 /// Registers 8 to 23 refer to the same memory in units of 4 bytes.
@@ -29,8 +30,8 @@ pub(super) enum Expression {
     /// Keeps the bits of `mask` in a register, and then flips those of `flip`.
     Mask {
         register: u32,
-        mask: [u8; 4],
-        flip: [u8; 4],
+        mask: Vec<u8>,
+        flip: Vec<u8>,
     },
     Compare {
         equal: bool,
@@ -64,7 +65,7 @@ pub(super) enum SetName {
     Named(String),
     /// An anonymous map that belongs to the rule. It maps the numbers 0, 1, 2, … to the given
     /// addresses.
-    Own(Vec<Ipv4Addr>),
+    Own(Vec<IpAddr>),
 }
 
 const NETWORK: u32 = 1;
@@ -87,28 +88,37 @@ fn register(quarters: u32) -> u32 {
 
 impl Field {
     /// Returns the size of the field in units of 4 bytes.
-    fn quarters(self) -> u32 {
-        if matches!(self, Self::Input | Self::Output) {
-            4
-        } else {
-            1
+    fn quarters(self, version: IpVersion) -> u32 {
+        match self {
+            Self::Input | Self::Output => 4,
+            Self::Protocol | Self::Port => 1,
+            Self::Source | Self::SourceNetwork(_) | Self::Destination => {
+                u32::from(version.bits() / 32)
+            }
         }
     }
 
-    fn load(self, register: u32) -> Expression {
+    /// Loads the first `bytes` of an address field.
+    fn load_address(self, version: IpVersion, bytes: u8, register: u32) -> Expression {
+        let offset = match (version, self == Self::Destination) {
+            (IpVersion::V4, false) => 12,
+            (IpVersion::V4, true) => 16,
+            (IpVersion::V6, false) => 8,
+            (IpVersion::V6, true) => 24,
+        };
+        Expression::Payload {
+            base: NETWORK,
+            offset,
+            length: bytes.into(),
+            register,
+        }
+    }
+
+    fn load(self, version: IpVersion, register: u32) -> Expression {
         match self {
-            Self::Source | Self::SourceNetwork(_) => Expression::Payload {
-                base: NETWORK,
-                offset: 12,
-                length: 4,
-                register,
-            },
-            Self::Destination => Expression::Payload {
-                base: NETWORK,
-                offset: 16,
-                length: 4,
-                register,
-            },
+            Self::Source | Self::SourceNetwork(_) | Self::Destination => {
+                self.load_address(version, version.bits() / 8, register)
+            }
             Self::Port => Expression::Payload {
                 base: TRANSPORT,
                 offset: 2,
@@ -131,24 +141,25 @@ impl Field {
     }
 }
 
-fn keep(register: u32, mask: [u8; 4]) -> Expression {
+fn keep(register: u32, mask: impl Into<Vec<u8>>) -> Expression {
+    let mask = mask.into();
     Expression::Mask {
         register,
+        flip: vec![0; mask.len()],
         mask,
-        flip: [0; 4],
     }
 }
 
-fn load_key(fields: &[Field], out: &mut Vec<Expression>) {
+fn load_key(version: IpVersion, fields: &[Field], out: &mut Vec<Expression>) {
     let mut quarters = 0;
     for field in fields {
         let register = register(quarters);
-        out.push(field.load(register));
+        out.push(field.load(version, register));
         if let Field::SourceNetwork(length) = field {
-            out.push(keep(register, netmask(*length).to_be_bytes()));
+            out.push(keep(register, octets(version.netmask(*length))));
         }
 
-        quarters += field.quarters();
+        quarters += field.quarters(version);
     }
 }
 
@@ -162,7 +173,7 @@ impl Datum {
     /// Returns the value as it is stored in registers, padded to a multiple of 4 bytes.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let mut bytes = match self {
-            Self::Address(addr) => addr.octets().to_vec(),
+            Self::Address(addr) => octets(*addr),
             Self::Protocol(number) => vec![*number],
             Self::Port(port) => port.to_be_bytes().to_vec(),
             Self::Interface(name) => interface_bytes(name),
@@ -173,40 +184,26 @@ impl Datum {
     }
 }
 
-/// Returns the mask that selects the first `length` bits of an address.
-pub(super) fn netmask(length: u8) -> u32 {
-    u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0)
+/// Returns the bytes of the first address of a subnet.
+fn network(addr: IpAddr, length: u8) -> Vec<u8> {
+    let version = IpVersion::of(addr);
+    octets(version.address(ip::number(addr) & ip::number(version.netmask(length))))
 }
 
-fn subnet(field: Field, addr: Ipv4Addr, length: u8, equal: bool, out: &mut Vec<Expression>) {
-    let mask = netmask(length);
-    let network = (u32::from(addr) & mask).to_be_bytes();
-    let offset = if field == Field::Source { 12 } else { 16 };
+fn subnet(field: Field, addr: IpAddr, length: u8, equal: bool, out: &mut Vec<Expression>) {
+    let version = IpVersion::of(addr);
+    let mut data = network(addr, length);
     if length > 0 && length.is_multiple_of(8) {
         // A prefix of whole bytes can be compared without a mask. `nft` generates the same
         // expressions.
-        let bytes = u32::from(length / 8);
-        out.push(Expression::Payload {
-            base: NETWORK,
-            offset,
-            length: bytes,
-            register: 1,
-        });
-
-        out.push(Expression::Compare {
-            equal,
-            data: network[..usize::from(length / 8)].to_vec(),
-        });
-
-        return;
+        out.push(field.load_address(version, length / 8, 1));
+        data.truncate(usize::from(length / 8));
+    } else {
+        out.push(field.load(version, 1));
+        out.push(keep(1, octets(version.netmask(length))));
     }
 
-    out.push(field.load(1));
-    out.push(keep(1, mask.to_be_bytes()));
-    out.push(Expression::Compare {
-        equal,
-        data: network.to_vec(),
-    });
+    out.push(Expression::Compare { equal, data });
 }
 
 fn bits(load: Expression, mask: u32, out: &mut Vec<Expression>) {
@@ -231,7 +228,10 @@ fn mark(value: u32, mask: u32, out: &mut Vec<Expression>) {
 }
 
 fn protocol(number: u8, out: &mut Vec<Expression>) {
-    out.push(Field::Protocol.load(1));
+    out.push(Expression::Meta {
+        key: META_L4PROTO,
+        register: 1,
+    });
     out.push(Expression::Compare {
         equal: true,
         data: vec![number],
@@ -239,10 +239,10 @@ fn protocol(number: u8, out: &mut Vec<Expression>) {
 }
 
 impl Match {
-    fn compile(&self, out: &mut Vec<Expression>) {
+    fn compile(&self, version: IpVersion, out: &mut Vec<Expression>) {
         match self {
             Self::Interface(field, name) | Self::NotInterface(field, name) => {
-                out.push(field.load(1));
+                out.push(field.load(version, 1));
                 let equal = matches!(self, Self::Interface(..));
                 out.push(Expression::Compare {
                     equal,
@@ -252,7 +252,7 @@ impl Match {
             Self::Subnet(field, addr, length) => subnet(*field, *addr, *length, true, out),
             Self::NotSubnet(field, addr, length) => subnet(*field, *addr, *length, false, out),
             Self::In(fields, set) | Self::NotIn(fields, set) => {
-                load_key(fields, out);
+                load_key(version, fields, out);
                 let negate = matches!(self, Self::NotIn(..));
                 out.push(Expression::Lookup {
                     set: SetName::Named(set.clone()),
@@ -263,7 +263,7 @@ impl Match {
             Self::Protocol(number) => protocol(*number, out),
             Self::Port(number, port) => {
                 protocol(*number, out);
-                out.push(Field::Port.load(1));
+                out.push(Field::Port.load(version, 1));
                 out.push(Expression::Compare {
                     equal: true,
                     data: port.to_be_bytes().to_vec(),
@@ -320,11 +320,11 @@ fn translate(port: Option<u16>, out: &mut Vec<Expression>) {
 }
 
 impl Action {
-    fn compile(&self, out: &mut Vec<Expression>) {
+    fn compile(&self, version: IpVersion, out: &mut Vec<Expression>) {
         match self {
             Self::Verdict(verdict) => out.push(Expression::Verdict(verdict.clone())),
             Self::Lookup(fields, map) => {
-                load_key(fields, out);
+                load_key(version, fields, out);
                 out.push(Expression::Lookup {
                     set: SetName::Named(map.clone()),
                     result: Some(0),
@@ -334,13 +334,13 @@ impl Action {
             Self::Redirect(addr, port) => {
                 out.push(Expression::Data {
                     register: 1,
-                    data: addr.octets().to_vec(),
+                    data: octets(*addr),
                 });
 
                 translate(*port, out);
             }
             Self::RedirectBy(fields, map) => {
-                load_key(fields, out);
+                load_key(version, fields, out);
                 out.push(Expression::Lookup {
                     set: SetName::Named(map.clone()),
                     result: Some(1),
@@ -348,16 +348,15 @@ impl Action {
                 });
 
                 out.push(Expression::Translate {
-                    port_register: Some(register(1)),
+                    port_register: Some(register(Field::Destination.quarters(version))),
                 });
             }
             Self::RedirectInto(addr, length) => {
-                let network = netmask(*length);
-                out.push(Field::Destination.load(1));
+                out.push(Field::Destination.load(version, 1));
                 out.push(Expression::Mask {
                     register: 1,
-                    mask: (!network).to_be_bytes(),
-                    flip: (u32::from(*addr) & network).to_be_bytes(),
+                    mask: octets(version.hostmask(*length)),
+                    flip: network(*addr, *length),
                 });
 
                 translate(None, out);
@@ -382,13 +381,13 @@ impl Action {
 }
 
 impl Rule {
-    pub(super) fn compile(&self) -> Vec<Expression> {
+    pub(super) fn compile(&self, version: IpVersion) -> Vec<Expression> {
         let mut out = Vec::with_capacity(8);
         for condition in &self.matches {
-            condition.compile(&mut out);
+            condition.compile(version, &mut out);
         }
 
-        self.action.compile(&mut out);
+        self.action.compile(version, &mut out);
         out
     }
 }

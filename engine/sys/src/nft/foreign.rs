@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use self::ending::{Effect, is_comment_of_shoal};
 use super::expression::interface_bytes;
 use super::{Table, wire};
+use crate::ip::IpVersion;
 use crate::netlink::{
     NLM_F_APPEND, NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, attributes, text_of, u32_of,
 };
@@ -28,7 +29,8 @@ const HOOK_FORWARD: u32 = 2;
 const POLICY_DROP: u32 = 0;
 const INET: u8 = 1;
 const IPV4: u8 = 2;
-const FAMILIES: [u8; 2] = [INET, IPV4];
+const IPV6: u8 = 10;
+const FAMILIES: [u8; 3] = [INET, IPV4, IPV6];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ChainRef {
@@ -60,12 +62,23 @@ pub(super) struct Accepted {
     other_transactions: u32,
     skipped: String,
     links: BTreeSet<String>,
+    ipv6_links: BTreeSet<String>,
     positions: Vec<Position>,
+}
+
+impl Accepted {
+    fn links_of(&self, chain: &ChainRef) -> &BTreeSet<String> {
+        if chain.family == IPV6 {
+            &self.ipv6_links
+        } else {
+            &self.links
+        }
+    }
 }
 
 /// Updates the rules that accept forwarded packets of `links` in chains of other programs. Only
 /// chains that refuse packets by default are changed. Rules for links that are no longer in `links`
-/// are removed.
+/// are removed. Chains for IPv6 alone get rules only for those `links` that are among the `ipv6_links`.
 ///
 /// `table` is the daemon's own table, which is not changed. Its name distinguishes the rules of this
 /// daemon from those of other daemons on the host. Tables with the name `skipped` are not changed either.
@@ -76,11 +89,14 @@ pub(super) struct Accepted {
 pub fn accept_forwarding(
     table: &mut Table,
     links: &BTreeSet<String>,
+    ipv6_links: &BTreeSet<String>,
     skipped: &str,
 ) -> Result<usize, NetlinkError> {
     let other_transactions = table.other_transactions()?;
     let is_current = |known: &Accepted| {
-        known.other_transactions == other_transactions && known.skipped == skipped
+        known.other_transactions == other_transactions
+            && known.skipped == skipped
+            && known.ipv6_links == *ipv6_links
     };
     // A call without new links always lists the chains, so that it repairs every difference.
     let only_lacks_links =
@@ -94,6 +110,7 @@ pub fn accept_forwarding(
                 other_transactions,
                 skipped: skipped.to_owned(),
                 links: links.clone(),
+                ipv6_links: ipv6_links.clone(),
                 positions: Vec::new(),
             };
             accept_in_all_chains(table, accepted)
@@ -111,12 +128,18 @@ fn unusual_chains(accepted: &Accepted) -> BTreeSet<String> {
     let positions = accepted
         .positions
         .iter()
-        .filter(|_| !accepted.links.is_empty());
+        .filter(|position| !accepted.links_of(&position.chain).is_empty());
     positions
         .map(|position| &position.chain)
-        .filter(|found| (found.family, &*found.table, &*found.chain) != (IPV4, "filter", "FORWARD"))
+        .filter(|found| {
+            found.family == INET || (&*found.table, &*found.chain) != ("filter", "FORWARD")
+        })
         .map(|found| {
-            let family = if found.family == INET { "inet" } else { "ip" };
+            let family = match found.family {
+                INET => "inet",
+                IPV6 => "ip6",
+                _ => "ip",
+            };
             format!("{family} {} {}", found.table, found.chain)
         })
         .collect()
@@ -130,7 +153,11 @@ fn accept_new_links(
 ) -> Result<usize, NetlinkError> {
     let new: Vec<_> = links.difference(&known.links).cloned().collect();
     let mut messages = Vec::new();
-    for position in &known.positions {
+    for position in known
+        .positions
+        .iter()
+        .filter(|one| one.chain.family != IPV6)
+    {
         messages.extend(missing_rules(
             table.name(),
             position,
@@ -150,17 +177,12 @@ fn accept_new_links(
 fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usize, NetlinkError> {
     let mut result = Ok(0);
     let owner = table.name().to_owned();
-    let links = &accepted.links;
-    // Some hosts have no such chain.
-    let wanted = std::cell::LazyCell::new(|| {
-        BTreeSet::from_iter(links.iter().flat_map(|link| comments(&owner, link)))
-    });
-
     for (found, drops) in forward_chains(table.socket())? {
         if found.table == owner || found.table == accepted.skipped {
             continue;
         }
-        match accept_in_chain(table, (found, drops), links, &wanted) {
+        let links = accepted.links_of(&found);
+        match accept_in_chain(table, (found, drops), links) {
             Ok((changed, position)) => {
                 accepted.positions.extend(position);
                 result = result.map(|count| count + changed);
@@ -169,20 +191,18 @@ fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usi
         }
     }
 
-    drop(wanted);
     table.opened = unusual_chains(&accepted);
     table.accepted = result.is_ok().then_some(accepted);
     result
 }
 
 /// Updates the rules in one chain. The flag beside the chain tells whether its policy drops packets.
-/// `wanted` contains the comments of the rules for all `links`. Returns the number of changed rules, and their
+///  Returns the number of changed rules, and their
 /// position if the chain needs them.
 fn accept_in_chain(
     table: &mut Table,
     (found, drops): (ChainRef, bool),
     links: &BTreeSet<String>,
-    wanted: &BTreeSet<String>,
 ) -> Result<(usize, Option<Position>), NetlinkError> {
     let mut messages = Vec::new();
     let owner = table.name().to_owned();
@@ -205,6 +225,10 @@ fn accept_in_chain(
     let place = ending::place(&Vec::from_iter(rules.iter().map(effect)), drops, &mut read)?;
     // No firewall has its default there. These chains are written to guard what dockerd accepts in `filter`.
     let place = place.filter(|_| !matches!(found.table.as_str(), "mangle" | "security"));
+    // Most chains have no rules of the daemon.
+    let wanted = std::cell::LazyCell::new(|| {
+        BTreeSet::from_iter(links.iter().flat_map(|link| comments(&owner, link)))
+    });
     let mut have = BTreeSet::new();
     for (position, rule) in rules.iter().enumerate() {
         let Some(comment) = rule.comment.as_ref().filter(|_| is_rule_of(rule, &owner)) else {
@@ -284,14 +308,14 @@ pub fn has_chain(socket: &mut NetlinkSocket, table: &str, chain: &str) -> bool {
 ///
 /// # Errors
 /// The kernel refuses the change.
-pub fn drop_forwarded(socket: &mut NetlinkSocket) -> Result<(), NetlinkError> {
-    let [table, chain] = create_forward_chain(Some(POLICY_DROP));
+pub fn drop_forwarded(socket: &mut NetlinkSocket, version: IpVersion) -> Result<(), NetlinkError> {
+    let [table, chain] = create_forward_chain(version, Some(POLICY_DROP));
     socket.transact(&[wire::begin(0), table, chain, wire::end()])
 }
 
 /// Returns the requests that create the chain `FORWARD` of iptables unless it exists, and set its policy.
-fn create_forward_chain(policy: Option<u32>) -> [Request; 2] {
-    let create = |kind, what: &str| message(IPV4, kind, NLM_F_CREATE, what.to_owned());
+fn create_forward_chain(version: IpVersion, policy: Option<u32>) -> [Request; 2] {
+    let create = |kind, what: &str| message(version.family(), kind, NLM_F_CREATE, what.to_owned());
     let table = create(wire::NEWTABLE, "create table filter").attr_str(1, "filter");
     let mut chain = create(wire::NEWCHAIN, "set up chain FORWARD")
         .attr_str(1, "filter")

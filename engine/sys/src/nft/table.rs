@@ -1,12 +1,13 @@
 //! Applies a ruleset to a table in the kernel, and detects changes by other programs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 
 use super::Ruleset;
 use super::difference::{difference, replace};
 use super::foreign::Accepted;
-use super::wire;
+use super::wire::{self, TableId};
+use crate::ip::IpVersion;
 use crate::netlink::{NetlinkError, NetlinkSocket, Request, attributes, text_of};
 
 const ATTEMPTS: usize = 20;
@@ -20,12 +21,16 @@ pub enum Verified {
     Repaired,
 }
 
-/// An nftables table in the network namespace of the socket.
+/// The nftables tables `ip` and `ip6` of one name in the network namespace of the socket.
+///
+/// The kernel counts the transactions of all tables together. Two handles in one namespace would take each
+/// other for another program.
 #[derive(Debug)]
 pub struct Table {
     socket: NetlinkSocket,
     name: String,
-    applied: Option<Ruleset>,
+    /// The rulesets that are not empty; `None` before the first change.
+    applied: Option<Vec<Ruleset>>,
     /// The kernel's transaction counter after the last transaction of this table. Transactions of
     /// other programs increase the counter too.
     generation: u32,
@@ -40,7 +45,7 @@ pub struct Table {
     pub(super) opened: BTreeSet<String>,
     /// The value of [`Self::other_transactions`] when the chain `DOCKER-USER` was last right, and whether the chain
     /// was to be created then.
-    pub(super) user_chain: Option<(u32, bool)>,
+    pub(super) user_chain: BTreeMap<IpVersion, (u32, bool)>,
 }
 
 impl Table {
@@ -56,13 +61,13 @@ impl Table {
             own_transactions: 0,
             accepted: None,
             opened: BTreeSet::new(),
-            user_chain: None,
+            user_chain: BTreeMap::new(),
         }
     }
 
-    /// Returns the ruleset that was last applied.
-    pub fn applied(&self) -> Option<&Ruleset> {
-        self.applied.as_ref()
+    /// Returns the rulesets that were last applied, without empty ones.
+    pub fn applied(&self) -> Option<&[Ruleset]> {
+        self.applied.as_deref()
     }
 
     pub fn name(&self) -> &str {
@@ -74,15 +79,22 @@ impl Table {
         &mut self.socket
     }
 
-    /// Changes the table to `wanted` in one transaction. An empty ruleset removes the table.
-    /// Returns whether anything was changed.
-    ///
-    /// If the kernel returns an error, the table is unchanged.
+    /// Calls [`Self::apply_all`] with one ruleset, so the table of the other IP version is removed.
     pub fn apply(&mut self, wanted: &Ruleset) -> Result<bool, NetlinkError> {
+        self.apply_all(std::slice::from_ref(wanted))
+    }
+
+    /// Changes the tables to `wanted`, at most one ruleset for each IP version, in one transaction. An empty
+    /// or missing ruleset removes its table. Returns whether anything was changed.
+    ///
+    /// If the kernel returns an error, the tables are unchanged.
+    pub fn apply_all(&mut self, wanted: &[Ruleset]) -> Result<bool, NetlinkError> {
+        let mut wanted = Vec::from_iter(wanted.iter().filter(|one| !one.is_empty()).cloned());
+        wanted.sort_by_key(|one| one.version);
         let mut force = self.applied.is_none();
         let mut refusal = None;
         for _ in 0..ATTEMPTS {
-            if !force && self.applied.as_ref() == Some(wanted) {
+            if !force && self.applied.as_ref() == Some(&wanted) {
                 return Ok(false);
             }
 
@@ -91,10 +103,10 @@ impl Table {
                 force = true;
             }
 
-            let messages = self.messages(wanted, force);
+            let messages = self.messages(&wanted, force);
             match self.commit(generation, messages) {
                 Ok(()) => {
-                    self.applied = Some(wanted.clone());
+                    self.applied = Some(wanted);
                     return Ok(true);
                 }
                 // Another program changed nftables in the meantime. Read the counter again and
@@ -112,21 +124,33 @@ impl Table {
         Err(refusal.unwrap_or_else(|| busy(&self.name)))
     }
 
-    fn messages(&self, wanted: &Ruleset, force: bool) -> Vec<Request> {
-        if wanted.is_empty() {
-            return vec![
-                wire::table(wire::NEWTABLE, &self.name),
-                wire::table(wire::DELTABLE, &self.name),
-            ];
+    fn messages(&mut self, wanted: &[Ruleset], force: bool) -> Vec<Request> {
+        let mut messages = Vec::new();
+        for version in IpVersion::BOTH {
+            let is_meant = |ruleset: &&Ruleset| ruleset.version == version;
+            let table = TableId {
+                version,
+                name: &self.name,
+            };
+            let have = self.applied.iter().flatten().find(is_meant);
+            if let Some(wanted) = wanted.iter().find(is_meant) {
+                let changes = have
+                    .filter(|_| !force)
+                    .and_then(|have| difference(table, have, wanted));
+                messages.extend(changes.unwrap_or_else(|| replace(table, wanted)));
+                continue;
+            }
+
+            // A kernel without IPv6 would refuse the whole transaction, so that table is named only if it exists.
+            let find = table.message(wire::GETTABLE, 0, "find a table".to_owned());
+            if have.is_some()
+                || force && (version == IpVersion::V4 || self.socket.get(&find).is_ok())
+            {
+                messages
+                    .extend([wire::NEWTABLE, wire::DELTABLE].map(|kind| wire::table(kind, table)));
+            }
         }
-
-        let have = self
-            .applied
-            .as_ref()
-            .filter(|have| !force && !have.is_empty());
-
-        have.and_then(|have| difference(&self.name, have, wanted))
-            .unwrap_or_else(|| replace(&self.name, wanted))
+        messages
     }
 
     fn commit(&mut self, generation: u32, messages: Vec<Request>) -> Result<(), NetlinkError> {
@@ -222,6 +246,7 @@ impl Table {
 
     fn read_generation(&mut self) -> Result<u32, NetlinkError> {
         let request = wire::message(
+            IpVersion::V4,
             wire::GETGEN,
             0,
             "read the generation of nftables".to_owned(),
@@ -240,16 +265,27 @@ impl Table {
     /// when a set grows. The hash is zero if there is no table. This is the expected state after an
     /// empty ruleset was applied.
     fn read_fingerprint(&mut self) -> Result<u64, NetlinkError> {
+        let first = self.hash_table(IpVersion::V4)?;
+        Ok(first ^ self.hash_table(IpVersion::V6)?.rotate_left(1))
+    }
+
+    fn hash_table(&mut self, version: IpVersion) -> Result<u64, NetlinkError> {
+        let name = self.name.clone();
+        let list = |kind, what: &str| {
+            TableId {
+                version,
+                name: &name,
+            }
+            .message(kind, 0, format!("list {what}"))
+        };
         // The flag `dormant` switches a whole table off.
-        let tables = wire::message(wire::GETTABLE, 0, "list tables".to_owned());
-        let mut sum = self.hash_dump(&tables, false)?;
-        let chains =
-            wire::message(wire::GETCHAIN, 0, "list chains".to_owned()).attr_str(1, &self.name);
-        sum = sum.wrapping_add(self.hash_dump(&chains, false)?);
-        let rules =
-            wire::message(wire::GETRULE, 0, "list rules".to_owned()).attr_str(1, &self.name);
-        sum = sum.wrapping_add(self.hash_dump(&rules, true)?);
-        let sets = wire::message(wire::GETSET, 0, "list sets".to_owned()).attr_str(1, &self.name);
+        let mut sum = self.hash_dump(&list(wire::GETTABLE, "tables"), false)?;
+        if sum == 0 {
+            return Ok(0);
+        }
+        sum = sum.wrapping_add(self.hash_dump(&list(wire::GETCHAIN, "chains"), false)?);
+        sum = sum.wrapping_add(self.hash_dump(&list(wire::GETRULE, "rules"), true)?);
+        let sets = list(wire::GETSET, "sets");
         let mut names = Vec::new();
         let listed = match self.socket.dump(&sets) {
             Err(error) if error.missing() => return Ok(0),
@@ -271,9 +307,8 @@ impl Table {
         }
 
         for name in names {
-            let elements = wire::message(wire::GETSETELEM, 0, format!("list elements of {name}"))
-                .attr_str(1, &self.name)
-                .attr_str(2, &name);
+            let elements =
+                list(wire::GETSETELEM, &format!("elements of {name}")).attr_str(2, &name);
             for message in self.socket.dump(&elements)? {
                 let body = message.body.get(4..).unwrap_or(&[]);
                 let lists = attributes(body)

@@ -2,24 +2,35 @@
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Write};
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 
-use super::expression::netmask;
 use super::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Values,
     Verdict,
 };
+use crate::ip::IpVersion;
+
+/// Returns the name of a table's family, which also begins the names of the fields of its header.
+pub(super) fn family(version: IpVersion) -> &'static str {
+    match version {
+        IpVersion::V4 => "ip",
+        IpVersion::V6 => "ip6",
+    }
+}
+
+/// A part of a rule in a table of this version.
+struct In<'a, T>(IpVersion, &'a T);
 
 impl Ruleset {
     /// Renders the ruleset as a table with the name `table`.
     pub fn to_text(&self, table: &str) -> String {
-        let mut text = format!("table ip {table} {{\n");
+        let mut text = format!("table {} {table} {{\n", family(self.version));
         for (name, set) in &self.sets {
-            write_set(&mut text, name, set);
+            write_set(&mut text, self.version, name, set);
         }
 
         for (name, chain) in &self.chains {
-            write_chain(&mut text, name, chain);
+            write_chain(&mut text, self.version, name, chain);
         }
 
         text.push_str("}\n");
@@ -40,13 +51,16 @@ fn joined<T>(items: &[T], each: impl Fn(&T) -> String) -> String {
     items.iter().map(each).collect::<Vec<_>>().join(" . ")
 }
 
-fn write_set(text: &mut String, name: &str, set: &Set) {
-    let key = joined(&set.key, |kind| kind.word().to_owned());
+fn write_set(text: &mut String, version: IpVersion, name: &str, set: &Set) {
+    let key = joined(&set.key, |kind| kind.word(version).to_owned());
     let (word, types) = match &set.values {
         Values::None => ("set", key),
         Values::Data(kinds) => (
             "map",
-            format!("{key} : {}", joined(kinds, |kind| kind.word().to_owned())),
+            format!(
+                "{key} : {}",
+                joined(kinds, |kind| kind.word(version).to_owned())
+            ),
         ),
         Values::Verdicts => ("map", format!("{key} : verdict")),
     };
@@ -74,7 +88,7 @@ fn write_set(text: &mut String, name: &str, set: &Set) {
     line(text, 1, "}");
 }
 
-fn write_chain(text: &mut String, name: &str, chain: &Chain) {
+fn write_chain(text: &mut String, version: IpVersion, name: &str, chain: &Chain) {
     line(text, 1, format_args!("chain {name} {{"));
     if let Some(base) = chain.base {
         let purpose = match base.purpose {
@@ -101,16 +115,17 @@ fn write_chain(text: &mut String, name: &str, chain: &Chain) {
     }
 
     for rule in &chain.rules {
-        line(text, 2, rule);
+        line(text, 2, rule.to_text(version));
     }
 
     line(text, 1, "}");
 }
 
 impl Kind {
-    fn word(self) -> &'static str {
+    fn word(self, version: IpVersion) -> &'static str {
         match self {
-            Self::Address => "ipv4_addr",
+            Self::Address if version == IpVersion::V4 => "ipv4_addr",
+            Self::Address => "ipv6_addr",
             Self::Protocol => "inet_proto",
             Self::Port => "inet_service",
             Self::Interface => "ifname",
@@ -150,14 +165,14 @@ impl Display for Verdict {
 }
 
 impl Field {
-    fn word(self) -> Cow<'static, str> {
+    fn word(self, version: IpVersion) -> Cow<'static, str> {
+        let ip = family(version);
         let word = match self {
-            Self::Source => "ip saddr",
+            Self::Source => return format!("{ip} saddr").into(),
             Self::SourceNetwork(length) => {
-                let mask = Ipv4Addr::from(netmask(length));
-                return format!("ip saddr & {mask}").into();
+                return format!("{ip} saddr & {}", version.netmask(length)).into();
             }
-            Self::Destination => "ip daddr",
+            Self::Destination => return format!("{ip} daddr").into(),
             Self::Protocol => "meta l4proto",
             Self::Port => "th dport",
             Self::Input => "iifname",
@@ -168,47 +183,62 @@ impl Field {
     }
 }
 
-fn fields(fields: &[Field]) -> String {
-    joined(fields, |field| field.word().into_owned())
+fn fields(version: IpVersion, fields: &[Field]) -> String {
+    joined(fields, |field| field.word(version).into_owned())
 }
 
-impl Display for Match {
+impl Display for In<'_, Match> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Interface(field, name) => write!(f, "{} \"{name}\"", field.word()),
-            Self::NotInterface(field, name) => write!(f, "{} != \"{name}\"", field.word()),
-            Self::Subnet(field, addr, 32) => write!(f, "{} {addr}", field.word()),
-            Self::Subnet(field, addr, length) => write!(f, "{} {addr}/{length}", field.word()),
-            Self::NotSubnet(field, addr, 32) => write!(f, "{} != {addr}", field.word()),
-            Self::NotSubnet(field, addr, length) => {
-                write!(f, "{} != {addr}/{length}", field.word())
+        let Self(version, part) = *self;
+        match part {
+            Match::Interface(field, name) => write!(f, "{} \"{name}\"", field.word(version)),
+            Match::NotInterface(field, name) => write!(f, "{} != \"{name}\"", field.word(version)),
+            Match::Subnet(field, addr, length) if *length == version.bits() => {
+                write!(f, "{} {addr}", field.word(version))
             }
-            Self::In(key, set) => write!(f, "{} @{set}", fields(key)),
-            Self::NotIn(key, set) => write!(f, "{} != @{set}", fields(key)),
-            Self::Protocol(number) => write!(f, "meta l4proto {}", protocol(*number)),
-            Self::Port(number, port) => write!(f, "{} dport {port}", protocol(*number)),
-            Self::LocalDestination => f.write_str("fib daddr type local"),
-            Self::Established => f.write_str("ct state established,related"),
-            Self::Translated => f.write_str("ct status dnat"),
-            Self::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
-            Self::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
+            Match::Subnet(field, addr, length) => {
+                write!(f, "{} {addr}/{length}", field.word(version))
+            }
+            Match::NotSubnet(field, addr, length) if *length == version.bits() => {
+                write!(f, "{} != {addr}", field.word(version))
+            }
+            Match::NotSubnet(field, addr, length) => {
+                write!(f, "{} != {addr}/{length}", field.word(version))
+            }
+            Match::In(key, set) => write!(f, "{} @{set}", fields(version, key)),
+            Match::NotIn(key, set) => write!(f, "{} != @{set}", fields(version, key)),
+            Match::Protocol(number) => write!(f, "meta l4proto {}", protocol(*number)),
+            Match::Port(number, port) => write!(f, "{} dport {port}", protocol(*number)),
+            Match::LocalDestination => f.write_str("fib daddr type local"),
+            Match::Established => f.write_str("ct state established,related"),
+            Match::Translated => f.write_str("ct status dnat"),
+            Match::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
+            Match::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
         }
     }
 }
 
-impl Display for Action {
+impl Display for In<'_, Action> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Verdict(verdict) => verdict.fmt(f),
-            Self::Lookup(key, map) => write!(f, "{} vmap @{map}", fields(key)),
-            Self::Redirect(addr, None) => write!(f, "dnat to {addr}"),
-            Self::Redirect(addr, Some(port)) => write!(f, "dnat to {addr}:{port}"),
-            Self::RedirectBy(key, map) => write!(f, "dnat ip to {} map @{map}", fields(key)),
-            Self::RedirectInto(addr, length) => {
-                let host = Ipv4Addr::from(!netmask(*length));
-                write!(f, "dnat to ip daddr & {host} | {addr}")
+        let Self(version, part) = *self;
+        match part {
+            Action::Verdict(verdict) => verdict.fmt(f),
+            Action::Lookup(key, map) => write!(f, "{} vmap @{map}", fields(version, key)),
+            Action::Redirect(addr, None) => write!(f, "dnat to {addr}"),
+            Action::Redirect(addr, Some(port)) => {
+                write!(f, "dnat to {}", SocketAddr::new(*addr, *port))
             }
-            Self::Balance(backends, port) => {
+            Action::RedirectBy(key, map) => write!(
+                f,
+                "dnat {} to {} map @{map}",
+                family(version),
+                fields(version, key)
+            ),
+            Action::RedirectInto(addr, length) => {
+                let host = version.hostmask(*length);
+                write!(f, "dnat to {} daddr & {host} | {addr}", family(version))
+            }
+            Action::Balance(backends, port) => {
                 write!(f, "dnat to numgen inc mod {} map {{ ", backends.len())?;
                 for (index, addr) in backends.iter().enumerate() {
                     write!(f, "{}{index} : {addr}", if index == 0 { "" } else { ", " })?;
@@ -217,19 +247,22 @@ impl Display for Action {
                 f.write_str(" }")?;
                 port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }
-            Self::Masquerade => f.write_str("masquerade"),
-            Self::Reject => f.write_str("reject"),
-            Self::Reset => f.write_str("reject with tcp reset"),
+            Action::Masquerade => f.write_str("masquerade"),
+            Action::Reject => f.write_str("reject"),
+            Action::Reset => f.write_str("reject with tcp reset"),
         }
     }
 }
 
-impl Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for condition in &self.matches {
-            write!(f, "{condition} ")?;
-        }
-
-        self.action.fmt(f)
+impl Rule {
+    /// Renders the rule for a table of this version.
+    pub fn to_text(&self, version: IpVersion) -> String {
+        let conditions = self
+            .matches
+            .iter()
+            .map(|one| format!("{} ", In(version, one)));
+        conditions
+            .chain([In(version, &self.action).to_string()])
+            .collect()
     }
 }

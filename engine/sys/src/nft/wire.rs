@@ -1,9 +1,10 @@
 //! Encodes sets, chains and rules as netlink messages.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::expression::{Expression, SetName};
 use super::{Chain, Datum, Hook, Kind, Purpose, Rule, Set, Value, Values, Verdict};
+use crate::ip::{IpVersion, octets};
 use crate::netlink::{NLM_F_APPEND, NLM_F_CREATE, Request};
 
 const SUBSYSTEM: u16 = 10 << 8;
@@ -26,13 +27,11 @@ pub(super) const GETGEN: u16 = SUBSYSTEM | 16;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-const FAMILY_IP: u8 = 2;
 const SET_ANONYMOUS: u32 = 1;
 const SET_CONSTANT: u32 = 2;
 const SET_MAP: u32 = 8;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 const TYPE_INTEGER: u32 = 4;
-const TYPE_ADDRESS: u32 = 7;
 const KEY_ORDER: u8 = 0;
 const DATA_ORDER: u8 = 1;
 const HOST_ORDER: u32 = 1;
@@ -40,8 +39,22 @@ const NETWORK_ORDER: u32 = 2;
 /// Maximum number of elements in one message, whose length must fit into 16 bits.
 const ELEMENTS_PER_MESSAGE: usize = 500;
 
-pub(super) fn message(kind: u16, flags: u16, what: String) -> Request {
-    Request::new(kind, flags, what).body(&[FAMILY_IP, 0, 0, 0])
+/// A table in the kernel.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TableId<'a> {
+    pub version: IpVersion,
+    pub name: &'a str,
+}
+
+impl TableId<'_> {
+    /// Starts a message about the table or about an object in it.
+    pub(super) fn message(self, kind: u16, flags: u16, what: String) -> Request {
+        message(self.version, kind, flags, what).attr_str(1, self.name)
+    }
+}
+
+pub(super) fn message(version: IpVersion, kind: u16, flags: u16, what: String) -> Request {
+    Request::new(kind, flags, what).body(&[version.family(), 0, 0, 0])
 }
 
 /// Returns the message that starts a transaction. The kernel rejects the transaction if its counter
@@ -56,19 +69,19 @@ pub(super) fn end() -> Request {
     Request::new(BATCH_END, 0, "commit a transaction").body(&[0, 0, 0, 10])
 }
 
-pub(super) fn table(kind: u16, table: &str) -> Request {
+pub(super) fn table(kind: u16, table: TableId<'_>) -> Request {
     let (flags, verb) = if kind == NEWTABLE {
         (NLM_F_CREATE, "create")
     } else {
         (0, "remove")
     };
 
-    message(kind, flags, format!("{verb} table {table}")).attr_str(1, table)
+    table.message(kind, flags, format!("{verb} table {}", table.name))
 }
 
-pub(super) fn new_chain(table: &str, name: &str, chain: &Chain) -> Request {
-    let mut request = message(NEWCHAIN, NLM_F_CREATE, format!("create chain {name}"))
-        .attr_str(1, table)
+pub(super) fn new_chain(table: TableId<'_>, name: &str, chain: &Chain) -> Request {
+    let mut request = table
+        .message(NEWCHAIN, NLM_F_CREATE, format!("create chain {name}"))
         .attr_str(3, name);
     if let Some(base) = chain.base {
         let hook = match base.hook {
@@ -98,43 +111,48 @@ pub(super) fn new_chain(table: &str, name: &str, chain: &Chain) -> Request {
     request
 }
 
-pub(super) fn delete_chain(table: &str, name: &str) -> Request {
-    message(DELCHAIN, 0, format!("remove chain {name}"))
-        .attr_str(1, table)
+pub(super) fn delete_chain(table: TableId<'_>, name: &str) -> Request {
+    table
+        .message(DELCHAIN, 0, format!("remove chain {name}"))
         .attr_str(3, name)
 }
 
-pub(super) fn flush_chain(table: &str, name: &str) -> Request {
-    message(DELRULE, 0, format!("flush chain {name}"))
-        .attr_str(1, table)
+pub(super) fn flush_chain(table: TableId<'_>, name: &str) -> Request {
+    table
+        .message(DELRULE, 0, format!("flush chain {name}"))
         .attr_str(2, name)
 }
 
 impl Kind {
-    fn number(self) -> u32 {
+    fn number(self, version: IpVersion) -> u32 {
         match self {
-            Self::Address => TYPE_ADDRESS,
+            Self::Address if version == IpVersion::V4 => 7,
+            Self::Address => 8,
             Self::Protocol => 12,
             Self::Port => 13,
             Self::Interface => 41,
         }
     }
 
-    fn length(self) -> u32 {
-        if self == Self::Interface { 16 } else { 4 }
+    fn length(self, version: IpVersion) -> u32 {
+        match self {
+            Self::Address => u32::from(version.bits() / 8),
+            Self::Interface => 16,
+            Self::Protocol | Self::Port => 4,
+        }
     }
 }
 
 /// Returns the type number and the length in bytes of a key or value. Each component takes six bits
 /// of the type number. Components are padded to four bytes if there are several.
-fn type_of(kinds: &[Kind]) -> (u32, u32) {
+fn type_of(version: IpVersion, kinds: &[Kind]) -> (u32, u32) {
     let number = kinds
         .iter()
-        .fold(0, |number, kind| number << 6 | kind.number());
+        .fold(0, |number, kind| number << 6 | kind.number(version));
     let length = match kinds {
         [Kind::Protocol] => 1,
         [Kind::Port] => 2,
-        kinds => kinds.iter().map(|kind| kind.length()).sum(),
+        kinds => kinds.iter().map(|kind| kind.length(version)).sum(),
     };
 
     (number, length)
@@ -148,9 +166,9 @@ fn data_bytes(parts: &[Datum]) -> Vec<u8> {
     }
 }
 
-pub(super) fn new_set(table: &str, name: &str, set: &Set, id: u32) -> Request {
-    let mut request = message(NEWSET, NLM_F_CREATE, format!("create set {name}"))
-        .attr_str(1, table)
+pub(super) fn new_set(table: TableId<'_>, name: &str, set: &Set, id: u32) -> Request {
+    let mut request = table
+        .message(NEWSET, NLM_F_CREATE, format!("create set {name}"))
         .attr_str(2, name);
     request.put_be32(
         3,
@@ -161,13 +179,13 @@ pub(super) fn new_set(table: &str, name: &str, set: &Set, id: u32) -> Request {
         },
     );
 
-    let (key_type, key_length) = type_of(&set.key);
+    let (key_type, key_length) = type_of(table.version, &set.key);
     request.put_be32(4, key_type);
     request.put_be32(5, key_length);
     match &set.values {
         Values::None => {}
         Values::Data(kinds) => {
-            let (data_type, data_length) = type_of(kinds);
+            let (data_type, data_length) = type_of(table.version, kinds);
             request.put_be32(6, data_type);
             request.put_be32(7, data_length);
         }
@@ -189,9 +207,9 @@ fn byte_order(kind: u8, order: u32) -> [u8; 6] {
     [kind, 4, order[0], order[1], order[2], order[3]]
 }
 
-pub(super) fn delete_set(table: &str, name: &str) -> Request {
-    message(DELSET, 0, format!("remove set {name}"))
-        .attr_str(1, table)
+pub(super) fn delete_set(table: TableId<'_>, name: &str) -> Request {
+    table
+        .message(DELSET, 0, format!("remove set {name}"))
         .attr_str(2, name)
 }
 
@@ -214,7 +232,7 @@ fn put_verdict(request: &mut Request, verdict: &Verdict) {
 /// Appends messages that add (`NEWSETELEM`) or remove (`DELSETELEM`) elements of a set.
 pub(super) fn elements<'a>(
     kind: u16,
-    table: &str,
+    table: TableId<'_>,
     name: &str,
     elements: impl IntoIterator<Item = (&'a Vec<Datum>, &'a Value)>,
     out: &mut Vec<Request>,
@@ -222,8 +240,8 @@ pub(super) fn elements<'a>(
     let all: Vec<_> = elements.into_iter().collect();
     for part in all.chunks(ELEMENTS_PER_MESSAGE) {
         let flags = if kind == NEWSETELEM { NLM_F_CREATE } else { 0 };
-        let mut request = message(kind, flags, format!("change elements of set {name}"))
-            .attr_str(1, table)
+        let mut request = table
+            .message(kind, flags, format!("change elements of set {name}"))
             .attr_str(2, name);
         request.put_nest(3, |list| {
             for (key, value) in part {
@@ -250,13 +268,13 @@ pub(super) fn elements<'a>(
 /// Appends the messages that create a rule. Messages that create the anonymous maps of the rule
 /// come first.
 pub(super) fn new_rule(
-    table: &str,
+    table: TableId<'_>,
     chain: &str,
     rule: &Rule,
     next_set: &mut u32,
     out: &mut Vec<Request>,
 ) {
-    let expressions = rule.compile();
+    let expressions = rule.compile(table.version);
     let mut own = Vec::new();
     for expression in &expressions {
         if let Expression::Lookup {
@@ -271,13 +289,13 @@ pub(super) fn new_rule(
     }
 
     let mut own = own.into_iter();
-    let mut request = message(
-        NEWRULE,
-        NLM_F_CREATE | NLM_F_APPEND,
-        format!("add rule {rule}"),
-    )
-    .attr_str(1, table)
-    .attr_str(2, chain);
+    let mut request = table
+        .message(
+            NEWRULE,
+            NLM_F_CREATE | NLM_F_APPEND,
+            format!("add rule {}", rule.to_text(table.version)),
+        )
+        .attr_str(2, chain);
     request.put_nest(4, |list| {
         for expression in &expressions {
             let id = match expression {
@@ -290,7 +308,7 @@ pub(super) fn new_rule(
 
             list.put_nest(1, |element| {
                 element.put_str(1, expression.name());
-                element.put_nest(2, |attrs| expression.encode(attrs, id));
+                element.put_nest(2, |attrs| expression.encode(table.version, attrs, id));
             });
         }
     });
@@ -298,15 +316,14 @@ pub(super) fn new_rule(
     out.push(request);
 }
 
-fn own_map(table: &str, addrs: &[Ipv4Addr], id: u32, out: &mut Vec<Request>) {
-    let mut request =
-        message(NEWSET, NLM_F_CREATE, "create an anonymous map".to_owned()).attr_str(1, table);
+fn own_map(table: TableId<'_>, addrs: &[IpAddr], id: u32, out: &mut Vec<Request>) {
+    let mut request = table.message(NEWSET, NLM_F_CREATE, "create an anonymous map".to_owned());
     request.put_str(2, "__map%d");
     request.put_be32(3, SET_ANONYMOUS | SET_CONSTANT | SET_MAP);
     request.put_be32(4, TYPE_INTEGER);
     request.put_be32(5, 4);
-    request.put_be32(6, TYPE_ADDRESS);
-    request.put_be32(7, 4);
+    request.put_be32(6, Kind::Address.number(table.version));
+    request.put_be32(7, Kind::Address.length(table.version));
     request.put_be32(10, id);
     request.put_nest(9, |description| {
         description.put_be32(1, u32::try_from(addrs.len()).unwrap_or(u32::MAX));
@@ -323,15 +340,15 @@ fn own_map(table: &str, addrs: &[Ipv4Addr], id: u32, out: &mut Vec<Request>) {
     out.push(request);
     let numbered: Vec<_> = (0u32..).zip(addrs).collect();
     for part in numbered.chunks(ELEMENTS_PER_MESSAGE) {
-        let mut request = message(NEWSETELEM, NLM_F_CREATE, "fill an anonymous map".to_owned())
-            .attr_str(1, table);
+        let mut request =
+            table.message(NEWSETELEM, NLM_F_CREATE, "fill an anonymous map".to_owned());
         request.put_str(2, "__map%d");
         request.put_be32(4, id);
         request.put_nest(3, |list| {
             for (number, addr) in part {
                 list.put_nest(1, |element| {
                     element.put_nest(1, |data| data.put(1, &number.to_ne_bytes()));
-                    element.put_nest(2, |data| data.put(1, &addr.octets()));
+                    element.put_nest(2, |data| data.put(1, &octets(**addr)));
                 });
             }
         });
@@ -359,7 +376,7 @@ impl Expression {
     }
 
     /// Encodes the attributes of an expression. `own` is the id of the rule's anonymous map.
-    fn encode(&self, attrs: &mut Request, own: Option<u32>) {
+    fn encode(&self, version: IpVersion, attrs: &mut Request, own: Option<u32>) {
         let mut numbers = |values: &[(u16, u32)]| {
             for (kind, value) in values {
                 attrs.put_be32(*kind, *value);
@@ -384,7 +401,8 @@ impl Expression {
                 mask,
                 flip,
             } => {
-                numbers(&[(1, *register), (2, *register), (3, 4)]);
+                let length = u32::try_from(mask.len()).unwrap_or(u32::MAX);
+                numbers(&[(1, *register), (2, *register), (3, length)]);
                 attrs.put_nest(4, |data| data.put(1, mask));
                 attrs.put_nest(5, |data| data.put(1, flip));
             }
@@ -406,7 +424,7 @@ impl Expression {
                 attrs.put_nest(2, |data| put_verdict(data, verdict));
             }
             Self::Translate { port_register } => {
-                numbers(&[(1, 1), (2, u32::from(FAMILY_IP)), (3, 1), (4, 1)]);
+                numbers(&[(1, 1), (2, u32::from(version.family())), (3, 1), (4, 1)]);
                 if let Some(register) = port_register {
                     attrs.put_be32(5, *register);
                     attrs.put_be32(6, *register);
@@ -416,7 +434,8 @@ impl Expression {
             Self::Number { modulus } => numbers(&[(1, 1), (2, *modulus), (3, 0), (4, 0)]),
             Self::Reject { reset } => {
                 numbers(&[(1, u32::from(*reset))]);
-                attrs.put(2, &[if *reset { 0 } else { 3 }]);
+                let unreachable_port = if version == IpVersion::V4 { 3 } else { 4 };
+                attrs.put(2, &[if *reset { 0 } else { unreachable_port }]);
             }
         }
     }

@@ -10,8 +10,8 @@ const VERDICT_DROP: u32 = 0;
 const VERDICT_GOTO: u32 = (-4_i32).cast_unsigned();
 const META_NFPROTO: u32 = 15;
 const META_L4PROTO: u32 = 16;
-/// Base, offset and length of the protocol in the IP header.
-const PAYLOAD_PROTOCOL: [u32; 3] = [1, 9, 1];
+/// Base, offset and length of the protocol in the headers of IPv4 and IPv6.
+const PAYLOAD_PROTOCOL: [[u32; 3]; 2] = [[1, 9, 1], [1, 6, 1]];
 
 /// Returns the comment among the expressions of a rule. `iptables-restore` writes comments so.
 pub(super) fn comment_of_iptables(expressions: &[u8]) -> Option<String> {
@@ -59,8 +59,10 @@ fn is_remark(expression: &[u8]) -> bool {
 
 fn loads_protocol(expression: &[u8]) -> bool {
     let number = |kind| member(expression, kind).map(be32);
-    let is_payload =
-        is_of_kind(expression, "payload") && [2, 3, 4].map(number) == PAYLOAD_PROTOCOL.map(Some);
+    let is_payload = is_of_kind(expression, "payload")
+        && PAYLOAD_PROTOCOL
+            .iter()
+            .any(|place| [2, 3, 4].map(number) == place.map(Some));
     is_payload || loads_meta(expression, META_L4PROTO) || loads_meta(expression, META_NFPROTO)
 }
 

@@ -12,9 +12,10 @@
 use super::ending::{Effect, leading_blocks};
 use super::rule::VERDICT_JUMP;
 use super::{
-    ChainRef, IPV4, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
+    ChainRef, Listed, attribute, be32, change, create_forward_chain, is_rule_of, message,
     put_comment, remove_rule, rules_of,
 };
+use crate::ip::IpVersion;
 use crate::netlink::{NLM_F_CREATE, NetlinkError, NetlinkSocket, Request, text_of};
 use crate::nft::{Table, wire};
 
@@ -34,44 +35,49 @@ const NLM_F_NONREC: u16 = 0x100;
 ///
 /// # Errors
 /// The kernel refuses the change.
-pub fn connect(table: &mut Table, creates: bool, is_first: bool) -> Result<usize, NetlinkError> {
+pub fn connect(
+    table: &mut Table,
+    version: IpVersion,
+    creates: bool,
+    is_first: bool,
+) -> Result<usize, NetlinkError> {
     let state = (table.other_transactions()?, creates);
-    if table.user_chain.take() == Some(state) {
-        table.user_chain = Some(state);
+    if table.user_chain.remove(&version) == Some(state) {
+        table.user_chain.insert(version, state);
         return Ok(0);
     }
 
-    let chains = chains(table.socket())?;
+    let chains = chains(table.socket(), version)?;
     let has = |name: &str| chains.iter().any(|chain| chain.name == name);
     let mut messages = Vec::new();
     if has(NAME) || creates {
         let mut rules = Vec::new();
         if has(FORWARD) {
-            rules = rules_of(table.socket(), &found(FORWARD))?;
+            rules = rules_of(table.socket(), &found(version, FORWARD))?;
         } else {
-            messages.extend(create_forward_chain(None));
+            messages.extend(create_forward_chain(version, None));
         }
         if !has(NAME) {
-            messages.push(chain_request(wire::NEWCHAIN, NLM_F_CREATE, NAME));
+            messages.push(chain_request(version, wire::NEWCHAIN, NLM_F_CREATE, NAME));
         }
-        messages.extend(corrections(&rules, table.name(), is_first));
+        messages.extend(corrections(version, &rules, table.name(), is_first));
     }
 
     let count = change(table, messages)?;
-    table.user_chain = Some(state);
+    table.user_chain.insert(version, state);
     Ok(count)
 }
 
 /// Returns the requests that leave one jump among the `rules` that all packets of `owner` reach.
-fn corrections(rules: &[Listed], owner: &str, is_first: bool) -> Vec<Request> {
+fn corrections(version: IpVersion, rules: &[Listed], owner: &str, is_first: bool) -> Vec<Request> {
     let effects = Vec::from_iter(rules.iter().map(|rule| rule.effect.clone()));
     let accepting = rules.iter().position(|rule| is_rule_of(rule, owner));
     let is_own = |index: usize| is_own_jump(&rules[index]);
     let (kept, needless) = select_jump(&effects, accepting, is_own, is_first);
     needless
         .into_iter()
-        .map(|index| remove_rule(&found(FORWARD), rules[index].handle))
-        .chain(kept.is_none().then(jump))
+        .map(|index| remove_rule(&found(version, FORWARD), rules[index].handle))
+        .chain(kept.is_none().then(|| jump(version)))
         .collect()
 }
 
@@ -101,31 +107,31 @@ pub fn select_jump(
 ///
 /// # Errors
 /// The kernel refuses the change.
-pub fn remove_if_unused(table: &mut Table) -> Result<(), NetlinkError> {
-    table.user_chain = None;
-    let chains = chains(table.socket())?;
+pub fn remove_if_unused(table: &mut Table, version: IpVersion) -> Result<(), NetlinkError> {
+    table.user_chain.remove(&version);
+    let chains = chains(table.socket(), version)?;
     let forward = chains.iter().find(|chain| chain.name == FORWARD);
     let Some(forward) = forward else {
         return Ok(());
     };
-    let rules = rules_of(table.socket(), &found(FORWARD))?;
+    let rules = rules_of(table.socket(), &found(version, FORWARD))?;
     let removals = rules
         .iter()
         .filter(|rule| is_own_jump(rule))
-        .map(|rule| remove_rule(&found(FORWARD), rule.handle));
+        .map(|rule| remove_rule(&found(version, FORWARD), rule.handle));
     let mut messages: Vec<Request> = removals.collect();
     if messages.is_empty() {
         return Ok(());
     }
 
     let is_all = messages.len() == rules.len() && chains.len() == 2 && !forward.drops;
-    messages.push(chain_request(wire::DELCHAIN, NLM_F_NONREC, NAME));
+    messages.push(chain_request(version, wire::DELCHAIN, NLM_F_NONREC, NAME));
     let mut result = table.change_others(messages);
     if is_all && result.is_ok() {
         let what = format!("remove table {TABLE}");
         result = table.change_others(vec![
-            chain_request(wire::DELCHAIN, NLM_F_NONREC, FORWARD),
-            message(IPV4, wire::DELTABLE, NLM_F_NONREC, what).attr_str(1, TABLE),
+            chain_request(version, wire::DELCHAIN, NLM_F_NONREC, FORWARD),
+            message(version.family(), wire::DELTABLE, NLM_F_NONREC, what).attr_str(1, TABLE),
         ]);
     }
     match result {
@@ -145,8 +151,13 @@ struct Chain {
     drops: bool,
 }
 
-fn chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, NetlinkError> {
-    let request = message(IPV4, wire::GETCHAIN, 0, "list chains".to_owned());
+fn chains(socket: &mut NetlinkSocket, version: IpVersion) -> Result<Vec<Chain>, NetlinkError> {
+    let request = message(
+        version.family(),
+        wire::GETCHAIN,
+        0,
+        "list chains".to_owned(),
+    );
     let mut chains = Vec::new();
     for answer in socket.dump(&request)? {
         let find = |wanted| attribute(answer.body.get(4..).unwrap_or(&[]), wanted);
@@ -160,24 +171,29 @@ fn chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, NetlinkError> {
     Ok(chains)
 }
 
-fn found(chain: &str) -> ChainRef {
+fn found(version: IpVersion, chain: &str) -> ChainRef {
     ChainRef {
-        family: IPV4,
+        family: version.family(),
         table: TABLE.to_owned(),
         chain: chain.to_owned(),
     }
 }
 
-fn chain_request(kind: u16, flags: u16, name: &str) -> Request {
-    message(IPV4, kind, flags, format!("change chain {name}"))
-        .attr_str(1, TABLE)
-        .attr_str(3, name)
+fn chain_request(version: IpVersion, kind: u16, flags: u16, name: &str) -> Request {
+    message(
+        version.family(),
+        kind,
+        flags,
+        format!("change chain {name}"),
+    )
+    .attr_str(1, TABLE)
+    .attr_str(3, name)
 }
 
 /// Returns the request that adds the jump as the first rule.
-fn jump() -> Request {
+fn jump(version: IpVersion) -> Request {
     let what = format!("jump from {FORWARD} to {NAME}");
-    let mut request = message(IPV4, wire::NEWRULE, NLM_F_CREATE, what)
+    let mut request = message(version.family(), wire::NEWRULE, NLM_F_CREATE, what)
         .attr_str(1, TABLE)
         .attr_str(2, FORWARD);
     request.put_nest(4, |list| {

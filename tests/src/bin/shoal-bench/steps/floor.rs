@@ -203,7 +203,7 @@ fn network() -> anyhow::Result<f64> {
             group: 0,
         }))?;
         let index = link::find(&mut socket, "eth0")?.context("no link")?.index;
-        let addr = Ipv4Addr::new(10, 9, 9, 2);
+        let addr = Ipv4Addr::new(10, 9, 9, 2).into();
         socket.transact(&[
             address::add(address::Address {
                 link: index,
