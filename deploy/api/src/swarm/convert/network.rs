@@ -50,7 +50,9 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
     let ipv6 = request.enable_ipv6.unwrap_or(false);
     let pools = ipam.config.unwrap_or_default().into_iter();
     let (ipv6_pools, pools): (Vec<_>, Vec<_>) = pools.partition(|pool| pool.subnet.contains(':'));
-    let pools: Vec<_> = pools.into_iter().map(pool).collect::<Result<_, _>>()?;
+    let mut pools: Vec<_> = pools.into_iter().map(pool).collect::<Result<_, _>>()?;
+    // The Docker CLI sends the subnets in random order, and the IPv6 addresses depend on the order.
+    pools.sort_by_key(|pool| pool.subnet);
     let ipv6_subnet = match ipv6_pools.as_slice() {
         [only] if ipv6 => Some(ipv6_pool(only, pools.first())?),
         [_, _, ..] if ipv6 => {
@@ -275,5 +277,49 @@ pub(super) fn network(network: &Network) -> model::Network {
             options: driver_options(network),
         },
         ipam_options: allocated,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn spec(pools: &Value) -> Result<NetworkSpec, ApiError> {
+        let request = json!({"Name": "app", "EnableIPv6": true, "IPAM": {"Config": pools}});
+        network_spec(serde_json::from_value(request).unwrap())
+    }
+
+    #[test]
+    fn subnets_are_sorted_by_family_and_address() {
+        let ipv6 = json!({"Subnet": "fd00::/64", "Gateway": "fd00::fe"});
+        let lower = json!({"Subnet": "10.1.0.0/24", "Gateway": "10.1.0.254"});
+        let spec = spec(&json!([ipv6, {"Subnet": "10.2.0.0/24"}, lower])).unwrap();
+        assert_eq!(spec.ipv6_subnet, "fd00::/64".parse().ok());
+        assert_eq!(spec.ipam[0].subnet, "10.1.0.0/24".parse().ok());
+        assert_eq!(spec.ipam.len(), 2);
+    }
+
+    #[test]
+    fn ipv6_settings_that_do_not_follow_from_ipv4_are_refused() {
+        for (pools, expected) in [
+            (
+                json!([{"Subnet": "fd00::/64", "Gateway": "fd00::9"}]),
+                "(it is fd00::1)",
+            ),
+            (
+                json!([{"Subnet": "fd00::/64", "IPRange": "fd00::/80"}]),
+                "ip-range",
+            ),
+            (
+                json!([{"Subnet": "fd00::/64"}, {"Subnet": "fd01::/64"}]),
+                "only one",
+            ),
+            (json!([{"Subnet": "fd00::"}]), "expected an IPv6 network"),
+        ] {
+            let error = format!("{:?}", spec(&pools).unwrap_err());
+            assert!(error.contains(expected), "{error}");
+        }
     }
 }
