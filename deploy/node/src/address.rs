@@ -3,7 +3,8 @@
 //! the one that took its place.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
@@ -12,29 +13,87 @@ use shoal_proto::error::Failure;
 /// Default port of the cluster, the same as in Docker Swarm.
 pub(crate) const DEFAULT_PORT: u16 = 2377;
 
-/// IPv4 addresses of this host by interface name. Interfaces without one have an empty list.
-pub type Interfaces = BTreeMap<String, Vec<Ipv4Addr>>;
+/// The kernel's list of IPv6 addresses. Unlike `getifaddrs`, it has their flags.
+const IPV6_LIST: &str = "/proc/thread-self/net/if_inet6";
+/// Flags of IPv6 addresses that change daily (temporary), or are not usable (duplicate, tentative).
+const UNSUITABLE: u32 = 0x01 | 0x08 | 0x40;
 
-/// Reads the IPv4 addresses of this host from the kernel.
+/// Addresses of this host by interface name, without temporary and link-local IPv6 addresses. Interfaces
+/// without an address have an empty list.
+pub type Interfaces = BTreeMap<String, Vec<IpAddr>>;
+
+/// Reads the addresses of this host from the kernel.
 pub fn interfaces() -> Result<Interfaces, Failure> {
     let mut interfaces = Interfaces::new();
     for entry in getifaddrs().map_err(|error| Failure::internal(&error))? {
         let addr = entry
             .address
-            .and_then(|address| address.as_sockaddr_in().map(|addr| addr.ip()));
+            .and_then(|address| address.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip())));
         interfaces
             .entry(entry.interface_name)
             .or_default()
             .extend(addr);
     }
+
+    let listed = match std::fs::read(IPV6_LIST) {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        other => other.map_err(|error| Failure::internal(&error))?,
+    };
+    for (name, addr) in String::from_utf8_lossy(&listed)
+        .lines()
+        .filter_map(lasting_ipv6)
+    {
+        interfaces
+            .entry(name.to_owned())
+            .or_default()
+            .push(addr.into());
+    }
     Ok(interfaces)
+}
+
+/// Returns the interface and the address in a line of [`IPV6_LIST`], if a node can use the address.
+fn lasting_ipv6(line: &str) -> Option<(&str, Ipv6Addr)> {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let [addr, _index, _prefix_len, _scope, flags, name] = words[..] else {
+        return None;
+    };
+    let addr = Ipv6Addr::from(u128::from_str_radix(addr, 16).ok()?);
+    let flags = u32::from_str_radix(flags, 16).ok()?;
+    (flags & UNSUITABLE == 0 && !addr.is_unicast_link_local()).then_some((name, addr))
+}
+
+/// Returns the host's lasting address in the subnet of a temporary IPv6 address. Other addresses stay.
+pub(crate) fn lasting(addr: IpAddr, interfaces: &Interfaces) -> IpAddr {
+    let prefix = |addr: &IpAddr| match addr {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(addr) => Some(addr.to_bits() >> 64),
+    };
+    if addr.is_ipv4() || holder(addr, interfaces).is_some() {
+        return addr;
+    }
+    let mut all = interfaces.values().flatten();
+    *all.find(|one| prefix(one) == prefix(&addr))
+        .unwrap_or(&addr)
+}
+
+/// Returns the host and the port of `host[:port]`. An IPv6 address needs brackets only before a port.
+fn parts(text: &str) -> (&str, Option<&str>) {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => (host, Some(port)),
+        _ => (text, None),
+    };
+    let inner = host
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    (inner.unwrap_or(host), port)
 }
 
 /// Splits `host[:port]`. Fails if the port is not a number from 1 to 65535.
 fn split(text: &str, default_port: u16) -> Result<(&str, u16), Failure> {
-    match text.rsplit_once(':') {
-        None => Ok((text, default_port)),
-        Some((host, port)) => match port.parse() {
+    match parts(text) {
+        (host, None) => Ok((host, default_port)),
+        (host, Some(port)) => match port.parse() {
             Ok(port) if port != 0 => Ok((host, port)),
             _ => Err(Failure::invalid(format!(
                 "invalid port {port:?} in address {text:?}"
@@ -44,22 +103,34 @@ fn split(text: &str, default_port: u16) -> Result<(&str, u16), Failure> {
 }
 
 /// Parses an IP address or the name of an interface. The interface must have exactly one IPv4
-/// address, which is then returned.
+/// address, or else exactly one IPv6 address, which is then returned.
 fn host(host: &str, interfaces: &Interfaces, option: &str) -> Result<IpAddr, Failure> {
-    if let Ok(addr) = host.parse() {
-        return Ok(addr);
+    match host.parse() {
+        Ok(IpAddr::V6(addr)) if addr.is_unicast_link_local() => {
+            return Err(Failure::invalid(format!(
+                "{option} {addr} is a link-local address: name a global or unique local one"
+            )));
+        }
+        Ok(addr) => return Ok(addr.to_canonical()),
+        Err(_) => {}
     }
-    match interfaces.get(host).map(Vec::as_slice) {
-        Some([addr]) => Ok((*addr).into()),
-        Some([]) => Err(Failure::invalid(format!(
-            "interface {host} has no IPv4 address: name another one, or an address, with {option}"
-        ))),
-        Some([first, second, ..]) => Err(Failure::invalid(format!(
-            "interface {host} has more than one IPv4 address ({first} and {second}): name one of \
-             them with {option}"
-        ))),
-        None => Err(Failure::invalid(format!(
+    let Some(addrs) = interfaces.get(host) else {
+        return Err(Failure::invalid(format!(
             "{option} {host:?} is neither an IP address nor a network interface of this host"
+        )));
+    };
+
+    let has_ipv4 = addrs.iter().any(IpAddr::is_ipv4);
+    let family = if has_ipv4 { "IPv4" } else { "IPv6" };
+    let mut addrs = addrs.iter().filter(|addr| addr.is_ipv4() == has_ipv4);
+    match (addrs.next(), addrs.next()) {
+        (Some(addr), None) => Ok(*addr),
+        (None, _) => Err(Failure::invalid(format!(
+            "interface {host} has no suitable IP address: name another one, or an address, with {option}"
+        ))),
+        (Some(first), Some(second)) => Err(Failure::invalid(format!(
+            "interface {host} has more than one {family} address ({first} and {second}): name one of \
+             them with {option}"
         ))),
     }
 }
@@ -94,7 +165,7 @@ fn leads_to_containers(interface: &str) -> bool {
 }
 
 /// Parses `--advertise-addr`. The default is this host's only address. Loopback addresses and the
-/// addresses of container bridges do not count.
+/// addresses of container bridges do not count, and IPv6 counts only on a host without IPv4.
 pub(crate) fn advertise(
     text: &str,
     port: u16,
@@ -113,12 +184,14 @@ pub(crate) fn advertise(
     let outward = interfaces
         .iter()
         .filter(|(name, _)| !leads_to_containers(name));
-    let all: Vec<(&String, &Ipv4Addr)> = outward
+    let mut all: Vec<(&String, &IpAddr)> = outward
         .flat_map(|(name, addrs)| addrs.iter().map(move |addr| (name, addr)))
         .filter(|(_, addr)| !addr.is_loopback())
         .collect();
+    let has_ipv4 = all.iter().any(|(_, addr)| addr.is_ipv4());
+    all.retain(|(_, addr)| addr.is_ipv4() == has_ipv4);
     match all.as_slice() {
-        [(_, addr)] => Ok(SocketAddr::new((**addr).into(), port)),
+        [(_, addr)] => Ok(SocketAddr::new(**addr, port)),
         [] => Err(Failure::invalid(
             "could not find the system's IP address - specify one with --advertise-addr",
         )),
@@ -150,7 +223,7 @@ pub(crate) struct Source {
 impl Source {
     /// Describes `addr`, which was chosen by `option`.
     pub(crate) fn new(option: &str, addr: IpAddr, interfaces: &Interfaces) -> Self {
-        let option = option.rsplit_once(':').map_or(option, |(host, _)| host);
+        let (option, _) = parts(option);
         Self {
             option: option.to_owned(),
             interface: holder(addr, interfaces).unwrap_or_default().to_owned(),
@@ -192,6 +265,14 @@ impl Source {
         if self.is_translated() {
             return Ok(None);
         }
+
+        // The other nodes could not follow into the other address family.
+        let mut interfaces = interfaces.clone();
+        for addrs in interfaces.values_mut() {
+            addrs.retain(|one| one.is_ipv4() == addr.is_ipv4());
+        }
+        let interfaces = &interfaces;
+
         if interfaces.contains_key(&self.option) {
             let present = host(&self.option, interfaces, "--advertise-addr")?;
             return Ok(Some(present).filter(|present| *present != addr));
@@ -202,9 +283,9 @@ impl Source {
             return Ok(Some(present).filter(|present| *present != addr));
         }
         match interfaces.get(&self.interface).map(Vec::as_slice) {
-            Some([only]) => Ok(Some((*only).into())),
+            Some([only]) => Ok(Some(*only)),
             Some([]) if !elsewhere => Err(Failure::unavailable(format!(
-                "interface {} has no IPv4 address at present",
+                "interface {} has no suitable IP address at present",
                 self.interface
             ))),
             // The interface of a VPN often appears after the daemon has started.
@@ -219,7 +300,7 @@ impl Source {
 
 /// Returns the interface that has the address.
 fn holder(addr: IpAddr, interfaces: &Interfaces) -> Option<&str> {
-    let has = |(_, addrs): &(&String, &Vec<Ipv4Addr>)| addrs.iter().any(|one| *one == addr);
+    let has = |(_, addrs): &(&String, &Vec<IpAddr>)| addrs.contains(&addr);
     interfaces.iter().find(has).map(|(name, _)| name.as_str())
 }
 
@@ -227,14 +308,14 @@ fn holder(addr: IpAddr, interfaces: &Interfaces) -> Option<&str> {
 /// interfaces, of which a host with many containers has thousands.
 pub fn is_here(addr: IpAddr) -> bool {
     let bound = UdpSocket::bind((addr, 0));
-    !bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+    !bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 /// Returns the address at which this host reaches its own port, without the network.
 pub(crate) fn local(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
-        IpAddr::V4(addr) if addr.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(addr) if addr.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        // A socket for all IPv6 addresses accepts IPv4, too.
+        addr if addr.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         addr => addr,
     };
     SocketAddr::new(ip, listen.port())
@@ -260,10 +341,24 @@ pub(crate) fn data_path(
     Ok(addr)
 }
 
+/// Fails for a foreign IPv6 address: overlay traffic passes NAT only with IPv4.
+pub(crate) fn check_data_path(addr: IpAddr, interfaces: &Interfaces) -> Result<(), Failure> {
+    if addr.is_ipv6() && holder(addr, interfaces).is_none() {
+        return Err(Failure::invalid(format!(
+            "{addr} is not a lasting address of this host, and overlay traffic does not pass NAT with \
+             IPv6: name an address of this host with --data-path-addr"
+        )));
+    }
+    Ok(())
+}
+
 /// Parses the address of a manager to join. The default port is 2377.
 pub(crate) fn remote(text: &str) -> Result<String, Failure> {
     let (name, port) = split(text, DEFAULT_PORT)?;
-    if name.is_empty() {
+    if let Ok(addr) = name.parse() {
+        return Ok(SocketAddr::new(addr, port).to_string());
+    }
+    if name.is_empty() || name.contains([':', '[', ']']) {
         return Err(Failure::invalid(format!(
             "invalid manager address {text:?}"
         )));
@@ -278,9 +373,14 @@ pub(crate) fn remote(text: &str) -> Result<String, Failure> {
 /// If there is no route to any remote address, returns the error for the first address.
 pub(crate) fn toward(remotes: &[String]) -> Result<Option<IpAddr>, Failure> {
     let way = |remote: &String| {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        socket.connect(remote)?;
-        Ok(socket.local_addr()?.ip())
+        let mut found = Err(ErrorKind::NotFound.into());
+        // A name with addresses of both families leads to IPv4, as long as that has a route.
+        let mut addrs: Vec<_> = remote.to_socket_addrs()?.collect();
+        addrs.sort_by_key(SocketAddr::is_ipv6);
+        for addr in addrs {
+            found = found.or_else(|_: std::io::Error| source_for(addr));
+        }
+        found
     };
     let mut first_refusal = None;
     for remote in remotes {
@@ -296,18 +396,28 @@ pub(crate) fn toward(remotes: &[String]) -> Result<Option<IpAddr>, Failure> {
     })
 }
 
+fn source_for(remote: SocketAddr) -> std::io::Result<IpAddr> {
+    let any: IpAddr = match remote {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(remote)?;
+    Ok(socket.local_addr()?.ip())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn two() -> Interfaces {
         Interfaces::from([
-            ("eth0".to_owned(), vec![Ipv4Addr::new(10, 0, 0, 1)]),
+            ("eth0".to_owned(), vec![IpAddr::from([10, 0, 0, 1])]),
             ("eth2".to_owned(), vec![]),
-            ("lo".to_owned(), vec![Ipv4Addr::LOCALHOST]),
+            ("lo".to_owned(), vec![Ipv4Addr::LOCALHOST.into()]),
             (
                 "eth1".to_owned(),
-                vec![Ipv4Addr::new(10, 0, 1, 1), Ipv4Addr::new(10, 0, 1, 2)],
+                vec![IpAddr::from([10, 0, 1, 1]), IpAddr::from([10, 0, 1, 2])],
             ),
         ])
     }
@@ -337,11 +447,63 @@ mod tests {
         assert_eq!(remote("m1"), Ok("m1:2377".to_owned()));
     }
 
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn eth0(addrs: &str) -> Interfaces {
+        [("eth0".to_owned(), addrs.split(' ').map(ip).collect())].into()
+    }
+
+    #[test]
+    fn ipv6_is_used_if_it_is_named_or_the_host_has_nothing_else() {
+        for (text, addrs, expected) in [
+            ("fd00::1", "10.0.0.1", "[fd00::1]:2377"),
+            ("[fd00::1]", "10.0.0.1", "[fd00::1]:2377"),
+            ("[fd00::1]:99", "10.0.0.1", "[fd00::1]:99"),
+            ("", "fd00::1 ::1 127.0.0.1", "[fd00::1]:2377"),
+            ("", "fd00::1 10.0.0.1", "10.0.0.1:2377"),
+            ("eth0", "fd00::1 10.0.0.1", "10.0.0.1:2377"),
+            ("eth0:99", "fd00::1", "[fd00::1]:99"),
+            ("eth0", "fd00::1 fd00::2", "more than one IPv6 address"),
+            ("fe80::1", "fd00::1", "link-local"),
+            ("[fd00::1]:0", "fd00::1", "invalid port"),
+        ] {
+            let found = advertise(text, 2377, &eth0(addrs));
+            let found = found.map_or_else(|failure| failure.message, |addr| addr.to_string());
+            assert!(found.contains(expected), "{text} on {addrs}: {found}");
+        }
+        assert_eq!(remote("fd00:0::1"), Ok("[fd00::1]:2377".to_owned()));
+        assert!(remote("[fd00::1:2377").is_err());
+    }
+
+    #[test]
+    fn temporary_and_link_local_addresses_are_not_used() {
+        let line = |addr: &str, flags: &str| format!("{addr:0<31}1 02 40 00 {flags}     eth0");
+        let expected = ("eth0", "fd00::1".parse().unwrap());
+        assert_eq!(lasting_ipv6(&line("fd00", "80")), Some(expected));
+        assert_eq!(lasting_ipv6(&line("fd00", "01")), None);
+        assert_eq!(lasting_ipv6(&line("fe80", "80")), None);
+        assert_eq!(
+            lasting(ip("fd00::abc"), &eth0("fd01::1 fd00::1")),
+            ip("fd00::1")
+        );
+    }
+
+    #[test]
+    fn a_lost_address_is_replaced_within_its_family() {
+        let source = Source::new("[fd00::1]:2377", ip("fd00::1"), &eth0("fd00::1"));
+        assert!(source.names(ip("fd00::1")));
+        let successor = |addrs| source.successor(ip("fd00::1"), &eth0(addrs), true);
+        assert_eq!(successor("10.0.0.1 fd00::2"), Ok(Some(ip("fd00::2"))));
+        assert!(successor("10.0.0.1").is_err());
+    }
+
     fn host_with(addrs: &[(&str, [u8; 4])]) -> Interfaces {
         let mut interfaces = Interfaces::new();
         for (name, addr) in addrs {
             let of_name = interfaces.entry((*name).to_owned()).or_default();
-            of_name.push(Ipv4Addr::from(*addr));
+            of_name.push(IpAddr::from(*addr));
         }
         interfaces
     }
@@ -407,7 +569,7 @@ mod tests {
         for (text, expected) in [
             ("", "multiple addresses"),
             ("eth1", "more than one IPv4 address (10.0.1.1 and 10.0.1.2)"),
-            ("eth2", "no IPv4 address"),
+            ("eth2", "no suitable IP address"),
             ("eth9", "neither"),
             ("eth0:x", "port"),
             ("0.0.0.0", "non-zero"),
@@ -439,8 +601,8 @@ mod tests {
     #[test]
     fn bridges_of_containers_are_not_advertised() {
         let mut interfaces =
-            Interfaces::from([("eth0".to_owned(), vec![Ipv4Addr::new(10, 0, 0, 1)])]);
-        interfaces.insert("lo".to_owned(), vec![Ipv4Addr::LOCALHOST]);
+            Interfaces::from([("eth0".to_owned(), vec![IpAddr::from([10, 0, 0, 1])])]);
+        interfaces.insert("lo".to_owned(), vec![Ipv4Addr::LOCALHOST.into()]);
         for (number, name) in [
             "docker0",
             "docker_gwbridge",
@@ -457,7 +619,7 @@ mod tests {
         {
             interfaces.insert(
                 name.to_owned(),
-                vec![Ipv4Addr::new(172, 17, u8::try_from(number).unwrap(), 1)],
+                vec![IpAddr::from([172, 17, u8::try_from(number).unwrap(), 1])],
             );
         }
         assert_eq!(
@@ -468,7 +630,7 @@ mod tests {
             advertise("docker0", 1, &interfaces).map(|a| a.to_string()),
             Ok("172.17.0.1:1".to_owned())
         );
-        interfaces.insert("br-lan".to_owned(), vec![Ipv4Addr::new(10, 0, 9, 1)]);
+        interfaces.insert("br-lan".to_owned(), vec![IpAddr::from([10, 0, 9, 1])]);
         assert!(advertise("", 2377, &interfaces).is_err());
     }
 

@@ -377,6 +377,13 @@ impl Node {
             )
         };
         let mut file = file_with(toward)?;
+        // Other nodes ask for images at the address from which this node reaches the managers.
+        for remote in remotes
+            .iter()
+            .flat_map(|addr| addr.parse::<std::net::SocketAddr>())
+        {
+            file.listen_for(remote.ip());
+        }
         let token = request.join_token.parse().map_err(
             |error: shoal_kit::join_token::InvalidJoinToken| Failure::invalid(error.to_string()),
         )?;

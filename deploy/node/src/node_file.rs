@@ -3,7 +3,7 @@
 mod format;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -69,11 +69,12 @@ impl NodeFile {
     ) -> Result<Self, Failure> {
         let listen_addr = address::listen(options.listen, interfaces)?;
         let advertise_addr = match toward {
-            Some(addr) => SocketAddr::new(addr, listen_addr.port()),
+            Some(addr) => SocketAddr::new(address::lasting(addr, interfaces), listen_addr.port()),
             None => address::advertise(options.advertise, listen_addr.port(), interfaces)?,
         };
         let data_path_addr =
             address::data_path(options.data_path, advertise_addr.ip(), interfaces)?;
+        address::check_data_path(data_path_addr, interfaces)?;
         let data_path_option = match options.data_path {
             "" => options.advertise,
             chosen => chosen,
@@ -83,14 +84,24 @@ impl NodeFile {
             advertise: Source::new(options.advertise, advertise_addr.ip(), interfaces),
             data_path: Source::new(data_path_option, data_path_addr, interfaces),
         };
-        Ok(Self {
+        let mut file = Self {
             listen_addr,
             advertise_addr,
             data_path_addr,
             data_path_port: DATA_PATH_PORT,
             managers: Vec::new(),
             sources: Some(sources),
-        })
+        };
+        file.listen_for(advertise_addr.ip());
+        Ok(file)
+    }
+
+    /// Lets the default listen address, which clients send as 0.0.0.0, include IPv6 if the cluster uses `addr`
+    /// of that family. Other clusters open no port to IPv6.
+    pub(crate) fn listen_for(&mut self, addr: IpAddr) {
+        if addr.is_ipv6() && self.listen_addr.ip().is_unspecified() {
+            self.listen_addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
     }
 
     pub(crate) fn path(data_dir: &Path) -> PathBuf {
@@ -245,15 +256,29 @@ impl NodeFile {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     fn host(addrs: &[(&str, [u8; 4])]) -> Interfaces {
         let addrs = addrs.iter();
         addrs
-            .map(|(name, addr)| ((*name).to_owned(), vec![Ipv4Addr::from(*addr)]))
+            .map(|(name, addr)| ((*name).to_owned(), vec![IpAddr::from(*addr)]))
             .collect()
+    }
+
+    #[test]
+    fn a_node_with_an_ipv6_address_listens_on_both_families() {
+        let interfaces = [("eth0".to_owned(), vec!["fd00::1".parse().unwrap()])].into();
+        let mut options = AddressOptions {
+            listen: "0.0.0.0:2377",
+            ..AddressOptions::default()
+        };
+        let file = NodeFile::choose(options, None, &interfaces).unwrap();
+        assert_eq!(file.listen_addr.to_string(), "[::]:2377");
+        assert_eq!(file.data_path_addr.to_string(), "fd00::1");
+
+        options.advertise = "2001:db8::1";
+        let failure = NodeFile::choose(options, None, &interfaces).unwrap_err();
+        assert!(failure.message.contains("does not pass NAT"));
     }
 
     #[test]

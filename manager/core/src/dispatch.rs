@@ -31,7 +31,7 @@ use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, TaskId};
 use shoal_proto::object::Task;
 
-pub(crate) use self::record::VXLAN_BYTES;
+pub(crate) use self::record::{VXLAN_BYTES, data_address};
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};

@@ -74,7 +74,7 @@ impl Ca for CaService {
             Some(self.0.caller(&request).map(|(_, node, _)| node)?)
         };
         let caller = request.extensions().get::<PeerInfo>();
-        let seen = caller.map(|caller| caller.addr.ip().to_canonical());
+        let seen = caller.map(|caller| caller.addr.ip());
         let call_back = asked.call_back.clone().zip(seen);
         let mut issued = self
             .0

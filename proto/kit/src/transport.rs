@@ -65,7 +65,9 @@ impl Transport {
                 let socket = if addr.is_ipv4() {
                     TcpSocket::new_v4()?
                 } else {
-                    TcpSocket::new_v6()?
+                    let socket = TcpSocket::new_v6()?;
+                    socket2::SockRef::from(&socket).set_only_v6(false)?;
+                    socket
                 };
                 socket.set_reuseaddr(true)?;
                 socket.bind(addr)?;
@@ -99,6 +101,8 @@ impl Acceptor {
         match self {
             Self::Tcp(listener) => {
                 let (stream, addr) = listener.accept().await?;
+                // An IPv6 socket shows a client with IPv4 as `::ffff:192.0.2.1`.
+                let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
                 if let Err(error) = tune(&stream) {
                     tracing::debug!(%addr, %error, "cannot set socket options");
                 }

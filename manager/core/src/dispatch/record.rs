@@ -53,7 +53,7 @@ pub(super) fn is_same_assignment(old: &Task, new: &Task) -> bool {
 }
 
 /// Returns the address to which other nodes send overlay frames for `node`.
-fn data_address(node: &Node) -> Option<std::net::IpAddr> {
+pub(crate) fn data_address(node: &Node) -> Option<std::net::IpAddr> {
     node.description
         .as_ref()
         .and_then(|description| description.data_path_addr)

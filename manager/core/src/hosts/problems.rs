@@ -7,12 +7,13 @@ use shoal_proto::id::ServiceId;
 use shoal_proto::object::Node;
 
 use super::{answers_probes, data_path_port, report};
+use crate::dispatch::data_address;
 use crate::store::Store;
 
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `suspect`, `blocked`, `mtu` or `port`.
+    /// Name for scripts: `suspect`, `blocked`, `family`, `mtu` or `port`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -31,16 +32,42 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
         });
     }
     if let Some(host) = report(node).filter(|_| answers_probes(node)) {
-        problems.extend(of_paths(store, host));
+        problems.extend(of_paths(store, node, host));
+        problems.extend(of_families(store, node, host));
         problems.extend(of_ports(store, host));
     }
     problems
 }
 
-fn of_paths(store: &Store, host: &HostNetwork) -> impl Iterator<Item = Problem> {
+/// Returns whether one of the nodes sends overlay traffic with IPv4, and the other with IPv6.
+fn mix_families(node: &Node, peer: &Node) -> bool {
+    let addresses = data_address(node).zip(data_address(peer));
+    addresses.is_some_and(|(own, other)| own.is_ipv4() != other.is_ipv4())
+}
+
+/// Explains the faulty paths that no firewall rule could mend.
+fn of_families(store: &Store, node: &Node, host: &HostNetwork) -> Option<Problem> {
+    let peers = host.faulty_paths.keys().filter_map(|id| store.node(*id));
+    let others = peers.filter(|peer| mix_families(node, peer));
+    let names: Vec<_> = others.map(|peer| store.node_name(peer.id)).collect();
+    (!names.is_empty()).then(|| Problem {
+        kind: "family",
+        message: format!(
+            "overlay traffic with {} is lost, because one side uses IPv4 and the other IPv6: join all \
+             nodes with a --data-path-addr of one family",
+            names.join(", ")
+        ),
+        service: None,
+    })
+}
+
+fn of_paths(store: &Store, node: &Node, host: &HostNetwork) -> impl Iterator<Item = Problem> {
     let mut peers: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
     for (peer, fault) in &host.faulty_paths {
-        if store.node(*peer).is_some_and(|peer| answers_probes(peer)) {
+        if store
+            .node(*peer)
+            .is_some_and(|peer| answers_probes(peer) && !mix_families(node, peer))
+        {
             peers
                 .entry(*fault)
                 .or_default()

@@ -127,3 +127,22 @@ fn problems_name_only_peers_that_should_answer_and_ports_that_are_published() {
     world.lose(1);
     assert_eq!(shown(&world), []);
 }
+
+#[test]
+fn a_blocked_path_between_the_address_families_has_its_own_cure() {
+    let mut world = World::new(3);
+    for (node, addr) in (1..).zip(["fd00::1", "fd00::2", "192.0.2.3"]) {
+        world.change_node(node, |node| {
+            node.description.as_mut().unwrap().data_path_addr = addr.parse().ok();
+        });
+    }
+    report(&mut world, 1, |host| {
+        let peers = [2, 3].map(|id| (NodeId::from_bits(id), PathFault::Blocked));
+        host.faulty_paths = peers.into();
+    });
+
+    let node = world.store.node(NodeId::from_bits(1)).unwrap();
+    let [blocked, family] = problems(&world.store, node).try_into().unwrap();
+    assert!(blocked.message.contains("with n2 is blocked"));
+    assert!(family.kind == "family" && family.message.contains("with n3 is lost"));
+}

@@ -41,7 +41,7 @@ impl SimulatedMachine {
 
 impl Machine for SimulatedMachine {
     fn interfaces(&self) -> Result<Interfaces, Failure> {
-        Ok([("eth0".to_owned(), vec![self.interface.address()])].into())
+        Ok([("eth0".to_owned(), vec![self.interface.address().into()])].into())
     }
 
     fn has_address(&self, addr: IpAddr) -> bool {
