@@ -28,6 +28,7 @@ use shoal_runtime::cgroup::Cgroup;
 pub mod api;
 pub(crate) mod archive;
 pub mod attach;
+mod bandwidth;
 pub(crate) mod cgroup;
 pub(crate) mod cgroup_parent;
 mod change;

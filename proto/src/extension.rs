@@ -9,6 +9,7 @@ pub mod host;
 
 use std::time::Duration;
 
+use crate::bandwidth::Bandwidth;
 use crate::duration;
 use crate::error::Failure;
 use crate::job::{Missed, Overlap};
@@ -158,6 +159,11 @@ impl Extended for ServiceSpec {
             label: host::DEVICE_WRITE_IOPS,
             values: "a list of /dev/NAME:NUMBER",
             set: host::set_write_iops,
+        },
+        Extension {
+            label: host::LIMIT_BANDWIDTH,
+            values: Bandwidth::VALUES,
+            set: host::set_bandwidth,
         },
     ];
 

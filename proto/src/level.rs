@@ -44,8 +44,8 @@ pub enum Feature {
     NodeRemoval,
     /// Nodes offer generic resources by name, and tasks store the names that they got.
     NamedResources,
-    /// Services can have devices, privileges, limits of disks, volume plugins, all options of mounts, and the
-    /// log drivers `gelf` and `fluentd`.
+    /// Services can have devices, privileges, limits of disks and bandwidth, volume plugins, all options of
+    /// mounts, and the log drivers `gelf` and `fluentd`.
     HostOptions,
     /// Drains move tasks in order, and services have canaries, pauses, rebalancing and a history.
     Rollouts,

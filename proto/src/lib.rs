@@ -5,6 +5,7 @@
 //! I/O.
 
 pub mod assignment;
+pub mod bandwidth;
 pub mod boolean;
 pub mod cause;
 pub mod codec;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::bandwidth::Bandwidth;
+
 use super::container::{
     DeviceMapping, DeviceRequest, LogConfig, Mount, PortMap, RestartPolicy, ThrottleDevice, Ulimit,
     WeightDevice,
@@ -162,6 +164,9 @@ model! {
         /// Limit of I/O bytes per second on Windows. Has no effect on Linux.
         #[serde(rename = "IOMaximumBandwidth")]
         pub io_maximum_bandwidth: u64,
+        /// Limit for the traffic on all networks together, which Docker lacks. `None` sets no limit.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub limit_bandwidth: Option<Bandwidth>,
         /// Mounts in the form of `docker run --mount`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub mounts: Option<Vec<Mount>>,
@@ -222,6 +227,9 @@ model! {
         /// Write limit in operations per second for each block device.
         #[serde(rename = "BlkioDeviceWriteIOps")]
         pub blkio_device_write_iops: Option<Vec<ThrottleDevice>>,
+        /// Replaces the limits of both directions.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub limit_bandwidth: Option<Bandwidth>,
         /// Cannot be changed: the engine refuses a request that sets this field.
         pub devices: Option<Vec<serde_json::Value>>,
         /// Cannot be changed: the engine refuses a request that sets this field.

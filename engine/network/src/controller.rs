@@ -9,6 +9,7 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use shoal_engine_sys::netns;
 use shoal_proto::assignment::NetworkRecord;
+use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
 use shoal_proto::spec::Protocol;
@@ -273,6 +274,13 @@ impl NetworkController {
     pub async fn expect_links(&self, id: &str) -> Result<(), Failure> {
         let id = id.to_owned();
         self.run(move |core| core.expect_links(&id)).await
+    }
+
+    /// Changes the bandwidth limit of a container that has a sandbox. After an error, the former limit holds.
+    pub async fn set_bandwidth(&self, id: &str, bandwidth: Bandwidth) -> Result<(), Failure> {
+        let id = id.to_owned();
+        self.run(move |core| core.set_bandwidth(&id, bandwidth))
+            .await
     }
 
     /// Connects a container to a local network and publishes its ports.

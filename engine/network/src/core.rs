@@ -22,6 +22,7 @@ use super::host_table::HostTable;
 use super::mesh::Mesh;
 use super::overlay::device::Overlay;
 use super::repair::Repairs;
+use super::shaper::Shapers;
 use super::spares::Spares;
 use super::state::State;
 use super::types::NetworkOptions;
@@ -33,7 +34,7 @@ pub(super) const SETTING_FORWARD: &str = "ipv4/ip_forward";
 
 /// State shared by all clones of the controller and by the periodic comparison.
 ///
-/// Locks are taken in this order: `applying`, `defining`, `overlays`, `firewalls`, `rules`, a sandbox's
+/// Locks are taken in this order: `applying`, `defining`, `shapers`, `overlays`, `firewalls`, `rules`, a sandbox's
 /// `kernel`, `companion`, `route`, `state`. Code that holds a lock outside this
 /// list takes no further lock.
 #[derive(Debug)]
@@ -80,6 +81,7 @@ pub(super) struct Core {
     /// Underlay address of this node, and the MTU of its link in bytes, as last read.
     pub underlay: Mutex<Option<(IpAddr, u32)>>,
     pub spares: Spares,
+    pub shapers: Shapers,
 }
 
 impl Core {
@@ -152,6 +154,7 @@ impl Core {
             cluster_dirty: AtomicBool::new(false),
             underlay: Mutex::default(),
             spares: Spares::default(),
+            shapers: Shapers::default(),
             owner,
             tag,
             options,

@@ -55,6 +55,7 @@ mod repair;
 mod restore;
 pub mod rules;
 mod sandbox;
+mod shaper;
 mod spares;
 mod state;
 mod teardown;

@@ -97,6 +97,7 @@ impl Core {
             self.check_docker_leftovers(findings.is_first),
         );
         findings.note("DOCKER-USER", self.check_mesh_guard().map(|()| 0));
+        findings.note("bandwidth limits", self.repair_shapers());
         findings.note("sandboxes", self.verify_sandboxes());
         if self.cluster_dirty.swap(false, Ordering::AcqRel) {
             let cluster = self.state.lock().cluster.clone();

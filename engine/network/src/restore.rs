@@ -13,6 +13,7 @@ use super::core::Core;
 use super::error::{Collected, NetworkError, Result};
 use super::mesh::ROUTER_FILE;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
+use super::shaper::SHAPER_PREFIX;
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord};
 
 impl Core {
@@ -160,7 +161,10 @@ impl Core {
             .flatten()
         {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let id = name.strip_prefix(USER_PREFIX).unwrap_or(&name);
+            let id = name
+                .strip_prefix(USER_PREFIX)
+                .or(name.strip_prefix(SHAPER_PREFIX));
+            let id = id.unwrap_or(&name);
             let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
             if !is_network && !self.state.lock().records.contains_key(id) {
                 let path = entry.path();

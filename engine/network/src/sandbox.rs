@@ -27,6 +27,7 @@ use super::core::Core;
 use super::definition::{Bridge, GATEWAY_NETWORK};
 use super::error::{Collected, NetworkError, Result};
 use super::overlay::device::vanished;
+use super::shaper::SHAPER_PREFIX;
 use super::spares::NewNamespace;
 use super::state::{Endpoint, LiveSandbox, SandboxKernel, SandboxRecord, State, Target};
 use super::types::{EndpointInfo, EndpointOptions, Sandbox, SandboxOptions, SandboxUser};
@@ -44,8 +45,8 @@ fn check_id(id: &str) -> Result<()> {
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b));
 
-    if !good || id.starts_with('.') || id.starts_with(OVERLAY_PREFIX) || id.starts_with(USER_PREFIX)
-    {
+    let reserved = [".", OVERLAY_PREFIX, USER_PREFIX, SHAPER_PREFIX];
+    if !good || reserved.iter().any(|prefix| id.starts_with(prefix)) {
         return Err(Failure::invalid(format!(
             "invalid container id {id:?} for a network namespace"
         ))
@@ -56,7 +57,7 @@ fn check_id(id: &str) -> Result<()> {
 }
 
 /// Binds a namespace to a path, and replaces a namespace that an earlier daemon left there.
-fn rebind(path: &Path, bind: impl Fn(&Path) -> std::io::Result<()>) -> Result<()> {
+pub(super) fn rebind(path: &Path, bind: impl Fn(&Path) -> std::io::Result<()>) -> Result<()> {
     let again = |_| netns::unbind(path).and_then(|()| bind(path));
     bind(path)
         .or_else(again)
@@ -277,28 +278,39 @@ impl Core {
         let namespace = live
             .namespace()
             .map_err(NetworkError::io(format!("open {}", live.path.display())))?;
-        {
-            let mut route = self.route.lock();
-            let master = link::find(&mut route, &bridge.link)?
-                .ok_or_else(|| vanished(&bridge.link))?
-                .index;
-            let mac = parse_mac(&endpoint.info.mac)?;
-            let veth = veth(endpoint, master, mac, &namespace, bridge.mtu, self.group);
-            route.request(link::create_veth(&veth))?;
-            if !bridge.icc {
-                route.request(link::set_isolated(&endpoint.link, true))?;
-            }
-            if !endpoint.info.ports.is_empty() {
-                route.request(link::set_hairpin(&endpoint.link))?;
-            }
-        }
-
+        self.plug_into_bridge(endpoint, bridge, &namespace)?;
         self.configure(id, &live, endpoint)
+    }
+
+    /// Creates a veth pair from a bridge of the host to the namespace `peer`.
+    pub(super) fn plug_into_bridge(
+        &self,
+        endpoint: &Endpoint,
+        bridge: &Bridge,
+        peer: &Namespace,
+    ) -> Result<()> {
+        let mut route = self.route.lock();
+        let master = link::find(&mut route, &bridge.link)?
+            .ok_or_else(|| vanished(&bridge.link))?
+            .index;
+        let mac = parse_mac(&endpoint.info.mac)?;
+        let veth = veth(endpoint, master, mac, peer, bridge.mtu, self.group);
+        route.request(link::create_veth(&veth))?;
+        if !bridge.icc {
+            route.request(link::set_isolated(&endpoint.link, true))?;
+        }
+        if !endpoint.info.ports.is_empty() {
+            route.request(link::set_hairpin(&endpoint.link))?;
+        }
+        Ok(())
     }
 
     /// Configures the link in the sandbox. Sets the address, and also the default route if the
     /// route uses this endpoint.
     fn configure(&self, id: &str, live: &LiveSandbox, endpoint: &Endpoint) -> Result<()> {
+        // The link is still down, so no packet escapes the limit.
+        self.sync_shaper(id)?;
+
         let gateway = {
             let state = self.state.lock();
             let chosen = state
@@ -502,6 +514,7 @@ impl Core {
             was_gateway
         };
 
+        errors.note(self.sync_shaper(id));
         // Otherwise the route stays, which the container may have set itself, for example into a VPN.
         if was_gateway {
             errors.note(self.restore_default_route(id));
@@ -573,6 +586,7 @@ impl Core {
 
         let Some(record) = record else { return Ok(()) };
         let mut errors = Collected::default();
+        errors.note(self.remove_shaper(&record));
         // Links on local networks are not removed here, because the kernel removes them together
         // with the namespace, many at once. Removing one link by request would take 30 ms, and
         // would block all other changes of links for that time. If a process still uses the

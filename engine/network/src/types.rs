@@ -13,6 +13,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_proto::assignment::{
     EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
+use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::spec::Protocol;
 
@@ -118,6 +119,9 @@ pub struct SandboxOptions {
     pub links: BTreeMap<String, String>,
     /// Whether the container may create links, such as the tunnel of a VPN. These links have IPv6.
     pub creates_links: bool,
+    /// Limit for the traffic on all networks together. `None` means that the sandbox has never had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<Bandwidth>,
 }
 
 /// Settings for the connection of a container to a local network.

@@ -6,7 +6,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::instance::Container;
 use super::lifecycle::Phase;
-use super::{links, network, validate};
+use super::{bandwidth, links, network, validate};
 use crate::engine::Inner;
 use shoal_model::{UpdateRequest, UpdateResponse};
 
@@ -91,10 +91,13 @@ pub(crate) async fn update(
     let mut host = before.clone();
     let warnings = validate::update(&mut host, request)?;
     container.check_saving().await?;
+    bandwidth::change(inner, container, &before, &host).await?;
     container.record().host_config = host.clone();
     if container.phase().has_process() {
         let applied = super::cgroup::apply_limits(inner, container, &host).await;
         if let Err(message) = applied {
+            // The error of the cgroup is the one to report. The periodic comparison reports this one.
+            drop(bandwidth::change(inner, container, &host, &before).await);
             container.record().host_config = before;
             return Err(Failure::new(
                 ErrorKind::Internal,

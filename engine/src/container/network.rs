@@ -172,6 +172,7 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
         dns_options: or(&host.dns_options, &defaults.dns_options),
         links: links::names(record),
         creates_links: creates_links(host),
+        bandwidth: super::bandwidth::limit(host),
     }
 }
 

@@ -139,6 +139,7 @@ pub fn host_config(
     super::security::check(&options.containers, host)?;
     logging::LogOptions::read(&host.log_config)?;
     namespaces::check(config, host)?;
+    super::bandwidth::check(host)?;
     remapped(options, host)?;
     tmpfs(host)?;
     super::ports::refuse_ranges(host)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::bandwidth::Bandwidth;
 use crate::spec::{
     ClusterSpec, Device, Gpus, HostOptions, SeccompMode, SecurityOption, ServicePrivileges,
     ServiceSpec,
@@ -22,9 +23,11 @@ pub const DEVICE_READ_BPS: &str = "shoal.device-read-bps";
 pub const DEVICE_WRITE_BPS: &str = "shoal.device-write-bps";
 pub const DEVICE_READ_IOPS: &str = "shoal.device-read-iops";
 pub const DEVICE_WRITE_IOPS: &str = "shoal.device-write-iops";
+/// Single containers have this label, too.
+pub const LIMIT_BANDWIDTH: &str = "shoal.limit-bandwidth";
 
 /// The labels of a service that change its containers.
-pub const LABELS: [&str; 11] = [
+pub const LABELS: [&str; 12] = [
     PRIVILEGED,
     SECURITY_OPT,
     DEVICE,
@@ -36,6 +39,7 @@ pub const LABELS: [&str; 11] = [
     DEVICE_WRITE_BPS,
     DEVICE_READ_IOPS,
     DEVICE_WRITE_IOPS,
+    LIMIT_BANDWIDTH,
 ];
 
 impl HostOptions {
@@ -124,6 +128,13 @@ pub(super) fn set_read_iops(spec: &mut ServiceSpec, text: &str) -> Option<()> {
 pub(super) fn set_write_iops(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     let value = per_disk(text, operations)?;
     edit(spec, |host| host.write_iops = value)
+}
+
+pub(super) fn set_bandwidth(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let value: Bandwidth = text.parse().ok()?;
+    edit(spec, |host| {
+        host.bandwidth = value.is_limited().then_some(value)
+    })
 }
 
 fn list<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {

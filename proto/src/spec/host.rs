@@ -1,10 +1,11 @@
-//! The options of `docker run` that Swarm's services lack: privileges, devices, and limits of disks.
+//! The options of `docker run` that Swarm's services lack: privileges, devices, and limits of disks and networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{ContainerSpec, LogDriver, ReadOnlyDepth, SeccompMode};
+use crate::bandwidth::Bandwidth;
 
 /// Names of generic resources by kind, such as those of a node's graphics cards.
 pub type NamedResources = BTreeMap<String, BTreeSet<String>>;
@@ -49,6 +50,9 @@ pub struct HostOptions {
     pub write_bps: BTreeMap<String, u64>,
     pub read_iops: BTreeMap<String, u64>,
     pub write_iops: BTreeMap<String, u64>,
+    /// Limit for the network traffic of each task; `None` sets no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<Bandwidth>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,9 +7,12 @@ use http::StatusCode;
 use serde_json::Value;
 use shoal_engine::container::{ListOptions, RemoveOptions, StopOptions};
 use shoal_engine::model::go_json::Tree;
-use shoal_engine::model::{CreateRequest, HostConfig, NetworkingConfig, UpdateRequest};
+use shoal_engine::model::{
+    ContainerConfig, CreateRequest, HostConfig, NetworkingConfig, UpdateRequest,
+};
 use shoal_engine::stats::Cgroups;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 
 use super::checkpoints;
 use crate::context::Context;
@@ -44,7 +47,7 @@ pub(super) async fn list(context: Arc<Context>, request: Request) -> Answer {
 }
 
 /// Decodes the body of a create request. The body has the members of a
-/// [`shoal_engine::model::ContainerConfig`] and a few more, which are decoded separately.
+/// [`ContainerConfig`] and a few more, which are decoded separately.
 fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
     let mut body = body.into();
     let host_config = body.take("HostConfig");
@@ -64,8 +67,15 @@ fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
             ));
         }
     }
+    let config: ContainerConfig = decode_value(body)?;
+    // A tool that creates a container anew sends both, and only the field knows of updates.
+    let label = config.labels.get(LIMIT_BANDWIDTH);
+    if let Some(text) = label.filter(|_| host_config.limit_bandwidth.is_none()) {
+        let invalid = |error| ApiError::invalid(format!("label {LIMIT_BANDWIDTH}: {error}"));
+        host_config.limit_bandwidth = Some(text.parse().map_err(invalid)?);
+    }
     Ok(CreateRequest {
-        config: decode_value(body)?,
+        config,
         host_config,
         networking_config: decode_value::<Option<NetworkingConfig>>(networking_config)?
             .unwrap_or_default(),

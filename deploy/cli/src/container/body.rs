@@ -3,6 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value, json};
+use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 use shoal_proto::spec::Device;
 
 use super::devices;
@@ -107,6 +108,9 @@ impl ContainerOptions {
             labels.extend(pair::map(&pair::lines_of(file)?));
         }
         labels.extend(pair::map(&self.label));
+        if let Some(limit) = self.limits.limit_bandwidth {
+            labels.insert(LIMIT_BANDWIDTH.to_owned(), limit.to_string().into());
+        }
         Ok(labels)
     }
 

@@ -4,6 +4,7 @@
 use clap::Args;
 use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::{Value, json};
+use shoal_proto::bandwidth::Bandwidth;
 
 use crate::client::{Filters, escape, is_not_found};
 use crate::context::Context;
@@ -262,6 +263,9 @@ pub(crate) struct UpdateArgs {
     /// Tune container pids limit (set -1 for unlimited)
     #[arg(long, value_name = "N")]
     pids_limit: Option<i64>,
+    /// Limit network traffic (e.g., 10mbit or in=10mbit,out=1mbit; none removes the limit)
+    #[arg(long, value_name = "RATE")]
+    limit_bandwidth: Option<Bandwidth>,
     /// Restart policy to apply when a container exits
     #[arg(long, value_name = "POLICY")]
     restart: Option<String>,
@@ -306,6 +310,11 @@ impl UpdateArgs {
         set_some(&mut body, "CpusetMems", self.cpuset_mems.clone());
         set_some(&mut body, "BlkioWeight", self.blkio_weight);
         set_some(&mut body, "PidsLimit", self.pids_limit);
+        set_some(
+            &mut body,
+            "LimitBandwidth",
+            self.limit_bandwidth.map(String::from),
+        );
         if let Some(policy) = &self.restart {
             set(
                 &mut body,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use shoal_api_types::{Mount, Ulimit};
+use shoal_proto::bandwidth::Bandwidth;
 
 use crate::image::pull::PullFlags;
 use crate::parse::optional::OrEmpty;
@@ -222,6 +223,9 @@ pub(crate) struct LimitOptions {
     /// Tune container pids limit (set -1 for unlimited)
     #[arg(long, value_name = "N")]
     pub(crate) pids_limit: Option<i64>,
+    /// Limit network traffic (e.g., 10mbit or in=10mbit,out=1mbit)
+    #[arg(long, value_name = "RATE")]
+    pub(crate) limit_bandwidth: Option<Bandwidth>,
     /// Block IO (relative weight), between 10 and 1000, or 0 to disable
     #[arg(long, value_name = "N")]
     pub(crate) blkio_weight: Option<u16>,

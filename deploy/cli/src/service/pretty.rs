@@ -4,6 +4,7 @@ use shoal_api_types::{
     ContainerSpec, Driver, FileTarget, HealthConfig, JobStatus, Placement, ResourceRequirements,
     Service, UpdateConfig, UpdateStatus,
 };
+use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 
 use super::list::mode;
 use crate::human::binary_size;
@@ -54,6 +55,9 @@ pub(super) fn show(service: &Service, networks: &[String]) -> String {
     container(&mut text, &container_spec);
     log_driver(&mut text, &task.log_driver.unwrap_or_default());
     resources(&mut text, &task.resources.unwrap_or_default());
+    if let Some(limit) = spec.labels.get(LIMIT_BANDWIDTH) {
+        text.push_str(&format!(" Bandwidth:\t{limit}\n"));
+    }
     if !networks.is_empty() {
         text.push_str(&format!("Networks: {} \n", networks.join(" ")));
     }

@@ -35,6 +35,7 @@ pub(super) fn add_options(config: &mut HostConfig, task: &Task) -> Result<(), Sp
     };
     config.privileged = host.privileged;
     config.shm_size = host.shm_size_bytes;
+    config.limit_bandwidth = host.bandwidth;
     for option in &host.security {
         config
             .security_opt

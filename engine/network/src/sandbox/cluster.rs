@@ -1,12 +1,13 @@
 //! Connects sandboxes to overlay networks.
 
 use shoal_engine_sys::netlink::{link, neighbour};
+use shoal_engine_sys::netns::Namespace;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
 
 use super::endpoint::{already_connected, dns_names, interface_name, store_endpoint};
 use super::veth;
-use crate::addresses::{format_mac, is_host, mac_of};
+use crate::addresses::{format_mac, is_host, mac_of, parse_mac};
 use crate::core::Core;
 use crate::definition::GATEWAY_NETWORK;
 use crate::error::{NetworkError, Result};
@@ -111,28 +112,36 @@ impl Core {
         let namespace = live
             .namespace()
             .map_err(NetworkError::io(format!("open {}", live.path.display())))?;
-        {
-            let mut overlays = self.overlays.lock();
-            let overlay = overlays
-                .get_mut(&attachment.network)
-                .ok_or_else(|| not_ready(attachment))?;
-            let mtu = link::find(&mut overlay.route, "br0")?
-                .ok_or_else(|| vanished("br0"))?
-                .mtu;
-            let mac = mac_of(attachment.addr);
-            let veth = veth(endpoint, overlay.bridge, mac, &namespace, mtu, self.group);
-            overlay.route.request(link::create_veth(&veth))?;
-            // The address may have belonged to a container on another node. That container may even
-            // still send, for example after a restore. Without a fixed entry for the new link, the
-            // bridge would send frames for the address to that node.
-            let port = link::find(&mut overlay.route, &endpoint.link)?
-                .ok_or_else(|| vanished(&endpoint.link))?;
-            overlay
-                .route
-                .request(neighbour::put_port(port.index, mac))?;
-        }
-
+        self.plug_into_overlay(endpoint, attachment.network, &namespace)?;
         self.configure(id, &live, endpoint)
+    }
+
+    /// Creates a veth pair from the bridge of an overlay network to the namespace `peer`.
+    pub(crate) fn plug_into_overlay(
+        &self,
+        endpoint: &Endpoint,
+        network: NetworkId,
+        peer: &Namespace,
+    ) -> Result<()> {
+        let mut overlays = self.overlays.lock();
+        let overlay = overlays
+            .get_mut(&network)
+            .ok_or_else(|| not_ready(network))?;
+        let mtu = link::find(&mut overlay.route, "br0")?
+            .ok_or_else(|| vanished("br0"))?
+            .mtu;
+        let mac = parse_mac(&endpoint.info.mac)?;
+        let veth = veth(endpoint, overlay.bridge, mac, peer, mtu, self.group);
+        overlay.route.request(link::create_veth(&veth))?;
+        // The address may have belonged to a container on another node. That container may even
+        // still send, for example after a restore. Without a fixed entry for the new link, the
+        // bridge would send frames for the address to that node.
+        let port = link::find(&mut overlay.route, &endpoint.link)?
+            .ok_or_else(|| vanished(&endpoint.link))?;
+        overlay
+            .route
+            .request(neighbour::put_port(port.index, mac))?;
+        Ok(())
     }
 
     pub(super) fn detach_from_overlay_bridge(&self, network: NetworkId, name: &str) -> Result<()> {
@@ -148,10 +157,9 @@ impl Core {
     }
 }
 
-fn not_ready(attachment: &OverlayAttachment) -> Failure {
+fn not_ready(network: NetworkId) -> Failure {
     Failure::unavailable(format!(
-        "overlay network {} is not ready on this node yet",
-        attachment.network
+        "overlay network {network} is not ready on this node yet"
     ))
 }
 
@@ -165,7 +173,7 @@ fn add_overlay_endpoint(
     let network_id = attachment.network.to_string();
     let network = state
         .cluster_network(attachment.network)
-        .ok_or_else(|| not_ready(attachment))?;
+        .ok_or_else(|| not_ready(attachment.network))?;
     let name = network.record.name.clone();
     let ingress = network.record.ingress;
     let subnet = network

@@ -24,6 +24,7 @@ pub fn update(host: &mut HostConfig, update: &UpdateRequest) -> Result<Vec<Strin
 
     let warnings = supported(&mut next)?;
     limits::check(&next)?;
+    crate::container::bandwidth::check(&next)?;
     *host = next;
     Ok(warnings)
 }
@@ -82,6 +83,7 @@ fn replace_limits(host: &mut HostConfig, update: &UpdateRequest) {
 
     replace(&mut host.pids_limit, &update.pids_limit);
     replace(&mut host.blkio_weight, &update.blkio_weight);
+    replace(&mut host.limit_bandwidth, &update.limit_bandwidth);
 }
 
 /// Replaces a limit if the request sets it. A request leaves out a limit, or sends 0 or an empty

@@ -102,6 +102,12 @@ pub fn create_bridge(name: &str, mac: Option<Mac>, mtu: u32, group: u32) -> Requ
     request.nest(IFLA_LINKINFO, |info| info.put_str(IFLA_INFO_KIND, "bridge"))
 }
 
+/// Returns a request that creates an active IFB link. Packets that a filter redirects to this link
+/// pass its queue, and then continue behind the filter.
+pub fn create_ifb(name: &str, group: u32) -> Request {
+    create(name, group).nest(IFLA_LINKINFO, |info| info.put_str(IFLA_INFO_KIND, "ifb"))
+}
+
 /// Settings of a veth pair. The near end is in the network namespace of the netlink socket, the far
 /// end in another namespace.
 #[derive(Debug, Clone, Copy)]

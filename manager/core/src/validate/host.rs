@@ -1,7 +1,7 @@
 //! Validates the options that services share with `docker run`.
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::host::GPUS;
+use shoal_proto::extension::host::{GPUS, LIMIT_BANDWIDTH};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{Gpus, Mount, ServiceSpec, is_plugin_name};
@@ -37,7 +37,26 @@ pub(super) fn check(
             "{GPUS}=reserved needs a reservation: add --generic-resource gpu=1"
         )));
     }
+    bandwidth(spec, store)?;
     privileges::check_task(&spec.task, store)
+}
+
+/// Fails if a limit cannot be enforced. A node would notice that only after the old task has stopped.
+fn bandwidth(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    let host = spec.task.container.host.as_ref();
+    if host.is_none_or(|host| host.bandwidth.is_none()) {
+        return Ok(());
+    }
+
+    let attachments = spec.task.networks.iter();
+    let mut networks = attachments.filter_map(|one| store.network(one.target));
+    match networks.find(|network| matches!(network.spec.driver.as_str(), "host" | "macvlan")) {
+        Some(network) => Err(Failure::invalid(format!(
+            "{LIMIT_BANDWIDTH} is not possible on network {}: only bridge and overlay networks support a limit",
+            network.spec.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn mount(mount: &Mount) -> Result<(), Failure> {

@@ -41,6 +41,9 @@ pub(super) struct HostOptionFlags {
     /// Limit write rate (IO per second) to a device
     #[arg(long, value_name = "DEVICE:RATE")]
     device_write_iops: Vec<String>,
+    /// Limit the network traffic of each task (e.g., 10mbit or in=10mbit,out=1mbit)
+    #[arg(long, value_name = "RATE")]
+    limit_bandwidth: Option<String>,
 }
 
 fn with_profile(option: &str) -> Result<String, String> {
@@ -66,6 +69,7 @@ impl HostOptionFlags {
             (host::DEVICE_WRITE_BPS, list(&self.device_write_bps)),
             (host::DEVICE_READ_IOPS, list(&self.device_read_iops)),
             (host::DEVICE_WRITE_IOPS, list(&self.device_write_iops)),
+            (host::LIMIT_BANDWIDTH, self.limit_bandwidth.clone()),
         ]
     }
 }

@@ -1,0 +1,217 @@
+//! Limits the bandwidth of containers.
+//!
+//! ```text
+//!   container   |             shaper              |  host or overlay
+//!        eth0 --+-- inner link <=> outer link ----+-- port of a bridge
+//!        eth1 --+-- inner link <=> outer link ----+-- port of another bridge
+//!               |  queue "incoming", "outgoing"   |
+//! ```
+//!
+//! ## Design notes
+//! - A queue serves only links of its own namespace, and the bridges of one container are in several
+//!   namespaces. Queues in the container's namespace would belong to its root user. So a limited
+//!   container gets a further namespace, its *shaper*, which all its links cross.
+//! - Filters pass each packet from one link of a pair to the other, and through the queue of its
+//!   direction. Without the filters, nothing passes.
+//! - An endpoint is created as usual. Its bridge port then moves into the shaper, and a new port of the
+//!   same name takes its place. The container's link stays, so this also works while it has connections.
+//! - A shaper lasts as long as its sandbox. After the limit is removed, it only forwards.
+
+mod device;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+use shoal_engine_sys::netlink::{NetlinkSocket, link};
+use shoal_engine_sys::netns;
+use shoal_proto::bandwidth::Bandwidth;
+use shoal_proto::error::Failure;
+
+use self::device::Shaper;
+use self::plan::{Step, Wanted, outer_name, plan};
+use crate::core::Core;
+use crate::error::{Collected, NetworkError, Result};
+use crate::overlay::device::vanished;
+use crate::state::{Endpoint, SandboxRecord, Target, no_sandbox};
+
+/// Name prefix of the files to which the namespaces of shapers are bound.
+pub(crate) const SHAPER_PREFIX: &str = "shaper-";
+
+/// The shapers that this daemon has opened, by the id of their sandbox.
+#[derive(Debug, Default)]
+pub(crate) struct Shapers(Mutex<BTreeMap<String, Shaper>>);
+
+/// Fails if the container has a link that no shaper can adopt.
+fn check_links(record: &SandboxRecord) -> Result<(), Failure> {
+    let lacks_port = |one: &&Endpoint| one.link.is_empty() && !one.info.interface.is_empty();
+    match record.endpoints.iter().find(lacks_port) {
+        Some(endpoint) => Err(Failure::invalid(format!(
+            "cannot limit the bandwidth on network {}: only bridge and overlay networks support a limit",
+            endpoint.info.network_name
+        ))),
+        None => Ok(()),
+    }
+}
+
+impl Core {
+    fn shaper_path(&self, id: &str) -> PathBuf {
+        self.netns_folder().join(format!("{SHAPER_PREFIX}{id}"))
+    }
+
+    /// Changes the limit of a sandbox. After an error, the former limit holds.
+    pub(crate) fn set_bandwidth(&self, id: &str, bandwidth: Bandwidth) -> Result<()> {
+        let replace = |bandwidth| {
+            let mut state = self.state.lock();
+            let record = state.records.get_mut(id).ok_or_else(|| no_sandbox(id))?;
+            Ok::<_, Failure>(record.options.bandwidth.replace(bandwidth))
+        };
+        // The record comes first, so that the next daemon finishes an interrupted change.
+        let apply = || self.save_sandbox(id).and_then(|()| self.sync_shaper(id));
+
+        let former = replace(bandwidth)?;
+        let applied = apply();
+        if applied.is_err() {
+            replace(former.unwrap_or_default())?;
+            // The periodic comparison tries again, and reports its errors.
+            drop(apply());
+        }
+        applied.map(drop)
+    }
+
+    /// Leads all links of a sandbox through its shaper if it has a limit. Returns the number of changes.
+    pub(crate) fn sync_shaper(&self, id: &str) -> Result<usize> {
+        // Other containers must not wait for the lock.
+        if self.shaped_record(id).is_none() {
+            return Ok(0);
+        }
+
+        // If two calls run at the same time, the newer record has to be applied last.
+        let mut shapers = self.shapers.0.lock();
+        let Some((record, bandwidth)) = self.shaped_record(id) else {
+            return Ok(0);
+        };
+        let path = self.shaper_path(id);
+        if bandwidth.is_limited() {
+            check_links(&record)?;
+        } else if !netns::is_bound(&path) {
+            return Ok(0);
+        }
+
+        let shaper = match shapers.remove(id) {
+            Some(shaper) => shaper,
+            None => Shaper::open(&path)?,
+        };
+        let shaper = shapers.entry(id.to_owned()).or_insert(shaper);
+
+        let mut ports = BTreeMap::new();
+        for endpoint in record.endpoints.iter().filter(|one| !one.link.is_empty()) {
+            let port = self.at_bridge(endpoint, |route| Ok(link::find(route, &endpoint.link)?))?;
+            ports.insert(endpoint.link.clone(), port.flatten().map(|port| port.mtu));
+        }
+
+        let steps = plan(&Wanted { bandwidth, ports }, &shaper.observe()?);
+        for (name, step) in &steps {
+            self.change_shaper(shaper, &record, name, step)?;
+        }
+        Ok(steps.len())
+    }
+
+    /// Returns the record and the limit of a sandbox that has or has had a limit.
+    fn shaped_record(&self, id: &str) -> Option<(SandboxRecord, Bandwidth)> {
+        let state = self.state.lock();
+        let record = state
+            .records
+            .get(id)
+            .filter(|_| state.live.contains_key(id))?;
+        let bandwidth = record.options.bandwidth?;
+        Some((record.clone(), bandwidth))
+    }
+
+    fn change_shaper(
+        &self,
+        shaper: &mut Shaper,
+        record: &SandboxRecord,
+        name: &str,
+        step: &Step,
+    ) -> Result<()> {
+        let endpoint = record.endpoints.iter().find(|one| one.link == name);
+        let endpoint = || endpoint.ok_or_else(|| vanished(name));
+        match step {
+            Step::Remove => shaper.remove(name),
+            Step::CreateQueue => shaper.create_queue(name),
+            Step::SetBucket {
+                bucket,
+                burst_bytes,
+            } => shaper.set_bucket(name, *bucket, *burst_bytes),
+            Step::Adopt => self.adopt_port(shaper, endpoint()?),
+            Step::Plug => self.plug_shaper(shaper, endpoint()?),
+            Step::Redirect(hook, target) => shaper.redirect(name, *hook, target.as_deref()),
+            Step::Activate => shaper.activate(name),
+        }
+    }
+
+    /// Runs `work` in the namespace of an endpoint's bridge. Returns `None` if that namespace is missing.
+    fn at_bridge<T>(
+        &self,
+        endpoint: &Endpoint,
+        work: impl FnOnce(&mut NetlinkSocket) -> Result<T>,
+    ) -> Result<Option<T>> {
+        match &endpoint.target {
+            Target::Local(_) => work(&mut self.route.lock()).map(Some),
+            Target::Cluster { network, .. } => {
+                let mut overlays = self.overlays.lock();
+                let overlay = overlays.get_mut(network);
+                overlay.map(|overlay| work(&mut overlay.route)).transpose()
+            }
+        }
+    }
+
+    fn adopt_port(&self, shaper: &Shaper, endpoint: &Endpoint) -> Result<()> {
+        let missing = || vanished(&endpoint.link);
+        let adopt = |route: &mut NetlinkSocket| {
+            let port = link::find(route, &endpoint.link)?.ok_or_else(missing)?;
+            Ok(route.request(link::set_netns(port.index, shaper.namespace.as_fd()))?)
+        };
+        self.at_bridge(endpoint, adopt)?.ok_or_else(missing)
+    }
+
+    fn plug_shaper(&self, shaper: &Shaper, endpoint: &Endpoint) -> Result<()> {
+        let mut outer = endpoint.clone();
+        outer.info.interface = outer_name(&endpoint.link);
+        match &endpoint.target {
+            Target::Local(network) => {
+                let bridge = self.state.lock().network(network)?.bridge.clone();
+                let bridge = bridge.ok_or_else(|| vanished(network))?;
+                self.plug_into_bridge(&outer, &bridge, &shaper.namespace)
+            }
+            Target::Cluster { network, .. } => {
+                self.plug_into_overlay(&outer, *network, &shaper.namespace)
+            }
+        }
+    }
+
+    /// Compares all shapers with the kernel. Returns the number of repairs.
+    pub(crate) fn repair_shapers(&self) -> Result<usize> {
+        let ids = Vec::from_iter(self.state.lock().live.keys().cloned());
+        let mut count = 0;
+        let mut errors = Collected::default();
+        for id in ids {
+            errors.note(self.sync_shaper(&id).map(|changes| count += changes));
+        }
+        errors.finish().map(|()| count)
+    }
+
+    /// Removes the shaper of a sandbox that is no longer live. The kernel then removes its links.
+    pub(crate) fn remove_shaper(&self, record: &SandboxRecord) -> Result<()> {
+        if record.options.bandwidth.is_none() {
+            return Ok(());
+        }
+
+        self.shapers.0.lock().remove(&record.id);
+        let path = self.shaper_path(&record.id);
+        netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
+    }
+}
