@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use shoal_engine_sys::netns::Namespace;
 
 use crate::command::{CommandOutput, command, run, run_with_input};
 use crate::wait::until;
@@ -245,6 +246,13 @@ impl Lab {
             &format!("exec {container} nslookup -type=a tasks.{service}."),
         )?;
         Ok(answer.matches("Name:").count())
+    }
+
+    /// Returns the network namespace of a running container.
+    pub fn container_network(&self, host: &str, container: &str) -> anyhow::Result<Namespace> {
+        let found = self.get(host, &format!("/containers/{container}/json"))?;
+        let path = format!("/proc/{}/ns/net", found["State"]["Pid"]);
+        Namespace::open(path.as_ref()).with_context(|| format!("{container} does not run"))
     }
 
     /// Runs a program in the network namespace of a host.

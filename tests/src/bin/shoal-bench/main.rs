@@ -2,7 +2,8 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [compose]`. The default is to run all benchmarks.
+//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose]`. The default is to run all
+//! benchmarks.
 
 mod agents;
 mod builds;
@@ -15,6 +16,7 @@ mod figures;
 mod idle;
 mod images;
 mod memory;
+mod overlay;
 mod ports;
 mod spread;
 mod start;
@@ -26,7 +28,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 13] = [
+const GROUPS: [Group; 14] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -39,6 +41,7 @@ const GROUPS: [Group; 13] = [
     ("builds", builds::measure),
     ("crowded", crowded::measure),
     ("ports", ports::measure),
+    ("overlay", overlay::measure),
     ("compose", compose::measure),
 ];
 

@@ -49,11 +49,10 @@ pub(crate) fn measure() -> anyhow::Result<()> {
 
 /// Serves the published port of a new container from a thread of this process. Returns the host's namespace.
 fn publish(lab: &Lab) -> anyhow::Result<Namespace> {
-    let namespace = |pid: String| Namespace::open(format!("/proc/{pid}/ns/net").as_ref());
     lab.load_image(&["m1"])?;
     let run = format!("run -d --name web --stop-timeout 0 -p 8080:80 {NAME} sleep 1000");
     lab.ok("m1", &run)?;
-    let container = namespace(lab.ok("m1", "inspect -f {{.State.Pid}} web")?)?;
+    let container = lab.container_network("m1", "web")?;
     let listener = container.enter(|| TcpListener::bind("0.0.0.0:80"))??;
     std::thread::spawn(move || {
         let block = vec![1; BLOCK_BYTES];
@@ -61,7 +60,8 @@ fn publish(lab: &Lab) -> anyhow::Result<Namespace> {
             let _closed = answer(stream, &block);
         }
     });
-    Ok(namespace(lab.daemon("m1")?.to_string())?)
+    let host = format!("/proc/{}/ns/net", lab.daemon("m1")?);
+    Ok(Namespace::open(host.as_ref())?)
 }
 
 /// Answers each request with the number of bytes that it names.
