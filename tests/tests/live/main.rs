@@ -10,6 +10,7 @@ mod api;
 mod attach;
 mod attest;
 mod autolock;
+mod bandwidth;
 mod build;
 mod build_sources;
 mod cache;
