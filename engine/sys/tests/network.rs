@@ -14,7 +14,7 @@ use std::time::Duration;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address::{self, Address};
 use shoal_engine_sys::netlink::link::{self, Veth, Vxlan};
-use shoal_engine_sys::netlink::{Family, NetlinkSocket, neighbour};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket, neighbour, traffic};
 use shoal_engine_sys::netns::Namespace;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Table, Verdict,
@@ -307,6 +307,48 @@ fn networks(ruleset: &mut Ruleset) {
             Rule::new([Match::NotIn(leaving, "subnets".to_owned())], accept()),
         ]),
     );
+}
+
+#[test]
+fn buckets_and_the_redirects_of_both_hooks_are_read_as_they_were_written() {
+    let test = || {
+        let mut route = NetlinkSocket::open(Family::Route).unwrap();
+        let [source, first, second] = ["a", "b", "c"].map(|name| {
+            route.request(link::create_ifb(name, 0)).unwrap();
+            link::find(&mut route, name).unwrap().unwrap().index
+        });
+        for bytes_per_second in [1250, 125_000_000_000] {
+            let bucket = traffic::TokenBucket {
+                bytes_per_second,
+                queue_bytes: 1 << 24,
+            };
+            route
+                .request(traffic::put_bucket(first, bucket, 1 << 17))
+                .unwrap();
+            assert_eq!(
+                traffic::list_buckets(&mut route).unwrap(),
+                [(first, bucket)]
+            );
+        }
+
+        let hooks = [traffic::Hook::Receive, traffic::Hook::Send];
+        let targets = |route: &mut NetlinkSocket| {
+            hooks.map(|hook| traffic::find_redirect(route, source, hook).unwrap())
+        };
+        for (hook, target) in hooks.into_iter().zip([first, second]) {
+            route.request(traffic::put_hooks(source)).unwrap();
+            route
+                .request(traffic::add_redirect(source, hook, target))
+                .unwrap();
+        }
+        assert_eq!(targets(&mut route), [Some(first), Some(second)]);
+        route
+            .request(traffic::clear_hook(source, hooks[0]))
+            .unwrap();
+        route.request(link::delete(second)).unwrap();
+        assert_eq!(targets(&mut route), [None, Some(0)]);
+    };
+    Namespace::create(test).unwrap();
 }
 
 #[test]

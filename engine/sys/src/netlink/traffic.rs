@@ -46,6 +46,15 @@ impl Hook {
             Self::Send => 0xffff_fff3,
         }
     }
+
+    /// Both hooks of a link share the tables of `u32`. With equal priorities, the kernel would list
+    /// each filter for both hooks.
+    const fn priority(self) -> u32 {
+        match self {
+            Self::Receive => 1,
+            Self::Send => 2,
+        }
+    }
 }
 
 /// A queue that sends at a limited rate (`tbf`).
@@ -133,7 +142,7 @@ pub fn add_redirect(link: u32, hook: Hook, target: u32) -> Request {
         });
     };
 
-    let priority_and_protocol = 1 << 16 | u32::from(ETH_P_ALL.to_be());
+    let priority_and_protocol = hook.priority() << 16 | u32::from(ETH_P_ALL.to_be());
     let what = "redirect packets (modules cls_u32 and act_mirred)";
     Request::new(RTM_NEWTFILTER, NLM_F_CREATE | NLM_F_EXCL, what)
         .body(&header(link, 0, hook.parent(), priority_and_protocol))
