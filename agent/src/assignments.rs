@@ -6,8 +6,9 @@ use std::sync::Arc;
 use shoal_proto::assignment::{
     AssignmentItem, AssignmentKey, AssignmentSet, NetworkRecord, PublishedRecord, ServiceRecord,
 };
+use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
-use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, SecretId, ServiceId, TaskId};
+use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use shoal_proto::object::{Attachment, Config, Secret, Task};
 
 use crate::endpoints::{Endpoints, EndpointsByNetwork};
@@ -30,6 +31,8 @@ pub struct NetworkEntry {
     pub record: NetworkRecord,
     pub endpoints: Endpoints,
     pub services: BTreeMap<ServiceId, ServiceRecord>,
+    /// The nodes of an encrypted network, this one included.
+    pub peers: BTreeMap<NodeId, PeerRecord>,
 }
 
 /// Changes that one message made to the assignment set.
@@ -231,8 +234,8 @@ impl Assignments {
     pub fn network_view(&self) -> NetworkView {
         let mut view = NetworkView::default();
 
-        // The items are ordered by key, and networks come before services. So the view already
-        // contains the network to which a service belongs.
+        // The items are ordered by key, and networks come first. So the view already contains the
+        // network to which a service or a peer belongs.
         for item in self.items.values() {
             match item {
                 AssignmentItem::Network(record) => {
@@ -240,12 +243,18 @@ impl Assignments {
                         record: record.clone(),
                         endpoints: self.endpoints.of(record.id),
                         services: BTreeMap::new(),
+                        peers: BTreeMap::new(),
                     };
                     view.networks.insert(record.id, entry);
                 }
                 AssignmentItem::Service(service) => {
                     if let Some(entry) = view.networks.get_mut(&service.network) {
                         entry.services.insert(service.service, service.clone());
+                    }
+                }
+                AssignmentItem::Peer(peer) => {
+                    if let Some(entry) = view.networks.get_mut(&peer.network) {
+                        entry.peers.insert(peer.node, *peer);
                     }
                 }
                 AssignmentItem::Published(published) => {

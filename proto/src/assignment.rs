@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::{PeerRecord, TunnelSpec};
 use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 use crate::object::{Attachment, Config, Secret, Task};
 use crate::spec::{EndpointMode, PortConfig};
@@ -27,6 +28,8 @@ pub enum AssignmentKey {
     Endpoint(NetworkId, EndpointOwner),
     /// The name and virtual IP address of a service on a network of this node.
     Service(NetworkId, ServiceId),
+    /// A node on an encrypted network of this node. Older nodes get no such network.
+    Peer(NetworkId, NodeId),
     /// The ports that a service publishes on every node.
     Published(ServiceId),
     Task(TaskId),
@@ -53,6 +56,7 @@ pub enum AssignmentItem {
     Network(NetworkRecord),
     Endpoint(EndpointRecord),
     Service(ServiceRecord),
+    Peer(PeerRecord),
     Published(PublishedRecord),
     /// A task to run or to stop, depending on its desired state.
     Task(Arc<Task>),
@@ -68,6 +72,7 @@ impl AssignmentItem {
             Self::Network(network) => AssignmentKey::Network(network.id),
             Self::Endpoint(endpoint) => AssignmentKey::Endpoint(endpoint.network, endpoint.owner),
             Self::Service(service) => AssignmentKey::Service(service.network, service.service),
+            Self::Peer(peer) => AssignmentKey::Peer(peer.network, peer.node),
             Self::Published(published) => AssignmentKey::Published(published.service),
             Self::Task(task) => AssignmentKey::Task(task.id),
             Self::Attachment(attachment) => AssignmentKey::Attachment(attachment.id),
@@ -94,11 +99,14 @@ pub struct NetworkRecord {
     pub ipv6_subnet: Option<Ipv6Net>,
     /// VXLAN network identifier; 0 for predefined networks.
     pub vni: u32,
-    /// MTU of the containers' interfaces; 0 selects the MTU of the underlay minus 50.
+    /// MTU of the containers' interfaces; 0 selects the MTU of the underlay minus the overhead.
     pub mtu: u32,
     /// Upper limit for the MTU of the underlay, in bytes; `None` if only the node's link limits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_mtu: Option<u32>,
+    /// The tunnel that carries the network; `None` if the network is not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<TunnelSpec>,
     /// Whether the network is internal: containers cannot reach addresses outside the cluster
     /// through it.
     pub internal: bool,

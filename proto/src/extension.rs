@@ -17,6 +17,9 @@ use crate::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
 
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
+pub const ENCRYPT_NETWORKS: &str = "shoal.encrypt-networks";
+pub const ENCRYPTION_KEY_GENERATION: &str = "shoal.encryption-key-generation";
+pub const ENCRYPTION_PORT: &str = "shoal.encryption-port";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const SCHEDULE: &str = "shoal.schedule";
@@ -194,6 +197,21 @@ impl Extended for ClusterSpec {
             values: "none, devices or all",
             set: host::set_service_privileges,
         },
+        Extension {
+            label: ENCRYPT_NETWORKS,
+            values: "true or false",
+            set: set_encrypt_networks,
+        },
+        Extension {
+            label: ENCRYPTION_PORT,
+            values: "a UDP port from 1024 to 65535",
+            set: set_encryption_port,
+        },
+        Extension {
+            label: ENCRYPTION_KEY_GENERATION,
+            values: "a whole number",
+            set: set_encryption_key_generation,
+        },
     ];
 
     fn labels(&self) -> &Labels {
@@ -251,6 +269,21 @@ fn set_rebalances(spec: &mut ServiceSpec, text: &str) -> Option<()> {
         "manual" => false,
         _ => return None,
     };
+    Some(())
+}
+
+fn set_encrypt_networks(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.encryption.covers_all = text.to_ascii_lowercase().parse().ok()?;
+    Some(())
+}
+
+fn set_encryption_port(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.encryption.tunnel.port = text.parse().ok().filter(|port| *port >= 1024)?;
+    Some(())
+}
+
+fn set_encryption_key_generation(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.encryption.tunnel.key_generation = text.parse().ok()?;
     Some(())
 }
 

@@ -1,10 +1,12 @@
 //! Facts about the network of a node's host, which the node reports in its description.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::PublicKey;
 use crate::id::NodeId;
 use crate::spec::Protocol;
 
@@ -14,6 +16,19 @@ pub const IMAGE_PORT: u16 = 7946;
 pub const ETHERNET_MTU: u32 = 1500;
 /// Size in bytes of the packets that every IPv4 host accepts (RFC 791).
 pub const SMALLEST_PATH_MTU: u32 = 576;
+/// Bytes that VXLAN over IPv4 adds to a packet: 20 for IP, 8 for UDP, 8 for VXLAN and 14 for Ethernet.
+pub const VXLAN_BYTES: u32 = 50;
+/// Bytes that WireGuard over IPv4 adds to a packet: 20 for IP, 8 for UDP, 16 for its header and 16 for its tag.
+const WIREGUARD_BYTES: u32 = 60;
+/// Bytes by which the header of IPv6 is longer than that of IPv4.
+const IPV6_BYTES: u32 = 20;
+
+/// Returns the number of bytes that an overlay network adds to each packet of a node with this address.
+pub const fn overlay_overhead(underlay: IpAddr, is_encrypted: bool) -> u32 {
+    let tunnel = if is_encrypted { WIREGUARD_BYTES } else { 0 };
+    let family = if underlay.is_ipv6() { IPV6_BYTES } else { 0 };
+    VXLAN_BYTES + tunnel + family
+}
 
 /// The node limits the length of each list, because every manager stores the lists of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,6 +42,12 @@ pub struct HostNetwork {
     pub subnets: Vec<Ipv4Net>,
     /// Nodes that overlay traffic of this node does not reach, or not in full size.
     pub faulty_paths: BTreeMap<NodeId, PathFault>,
+    /// Nodes that the traffic of encrypted networks does not reach, or not in full size.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub faulty_tunnels: BTreeMap<NodeId, PathFault>,
+    /// The key for encrypted networks; `None` if the daemon has had no such network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel_key: Option<PublicKey>,
     /// Ports of the routing mesh that the node leaves to their earlier user.
     pub taken_ports: BTreeSet<(Protocol, u16)>,
 }
@@ -41,11 +62,11 @@ pub enum PathFault {
 }
 
 impl PathFault {
-    /// Describes the fault and its cure. `peers` names the nodes at the other end.
-    pub fn explain(self, peers: &str, data_path_port: u16) -> String {
+    /// Describes the fault and its cure. `peers` names the nodes at the other end, and `port` carries the traffic.
+    pub fn explain(self, peers: &str, port: u16) -> String {
         match self {
             Self::Blocked => format!(
-                "overlay traffic with {peers} is blocked: allow UDP port {data_path_port} in both \
+                "overlay traffic with {peers} is blocked: allow UDP port {port} in both \
                  directions, or join with a reachable --advertise-addr"
             ),
             Self::Narrow { mtu } => format!(

@@ -55,6 +55,8 @@ pub enum Feature {
     Autolock,
     /// The store has stacks, and the leader deploys them. Agents need not know this.
     Stacks,
+    /// Overlay networks can be encrypted, and the store has each node's end of the tunnel.
+    Encryption,
 }
 
 impl Feature {
@@ -80,6 +82,7 @@ impl Feature {
             | Self::HostOptions
             | Self::Jobs
             | Self::Autolock
+            | Self::Encryption
             | Self::Stacks
             | Self::HostNetworks
             | Self::Rollouts => 3,

@@ -12,6 +12,7 @@ pub mod codec;
 pub mod control;
 pub mod csv;
 pub mod duration;
+pub mod encryption;
 pub mod error;
 pub mod extension;
 pub mod flaw;

@@ -10,7 +10,10 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use shoal_proto::extension::host::SERVICE_PRIVILEGES;
-use shoal_proto::extension::{DRAIN_DEADLINE, NODE_DOWN_AFTER, NODE_REMOVE_AFTER};
+use shoal_proto::extension::{
+    DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, NODE_DOWN_AFTER,
+    NODE_REMOVE_AFTER,
+};
 
 use super::context::Context;
 use super::exit::fail;
@@ -67,6 +70,18 @@ struct SpecFlags {
     /// Time after which a drain stops the tasks that have not moved (default 10m)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     drain_deadline: Option<i64>,
+    /// Encrypt the traffic of all overlay networks, including the routing mesh
+    #[arg(
+        long,
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        value_name = "BOOL"
+    )]
+    encrypt_networks: Option<bool>,
+    /// UDP port for the traffic of encrypted networks (default 7946)
+    #[arg(long, value_name = "PORT")]
+    encryption_port: Option<u16>,
     /// Specifications of one or more certificate signing endpoints (e.g.,
     /// protocol=cfssl,url=https://…)
     #[arg(long, value_name = "SPEC")]
@@ -111,6 +126,16 @@ impl SpecFlags {
             self.drain_deadline.map(duration::show),
         );
         crate::look::set_label(spec, SERVICE_PRIVILEGES, self.service_privileges.clone());
+        crate::look::set_label(
+            spec,
+            ENCRYPT_NETWORKS,
+            self.encrypt_networks.map(|is_on| is_on.to_string()),
+        );
+        crate::look::set_label(
+            spec,
+            ENCRYPTION_PORT,
+            self.encryption_port.map(|port| port.to_string()),
+        );
         set_some(spec, "Raft.KeepOldSnapshots", self.max_snapshots);
         set_some(spec, "Raft.SnapshotInterval", self.snapshot_interval);
         set_some(
@@ -305,6 +330,9 @@ struct LeaveArgs {
 struct UpdateArgs {
     #[command(flatten)]
     spec: SpecFlags,
+    /// Let every node replace its key for encrypted networks
+    #[arg(long)]
+    rotate_encryption_keys: bool,
 }
 
 impl UpdateArgs {
@@ -313,6 +341,11 @@ impl UpdateArgs {
         let mut spec = swarm.at("Spec").clone();
         let locked = spec.truth("EncryptionConfig.AutoLockManagers");
         self.spec.apply(&mut spec)?;
+        if self.rotate_encryption_keys {
+            // Each update raises the version, so no generation is used twice.
+            let generation = swarm.number("Version.Index").to_string();
+            crate::look::set_label(&mut spec, ENCRYPTION_KEY_GENERATION, Some(generation));
+        }
         context
             .client
             .post("/swarm/update")

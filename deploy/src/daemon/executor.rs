@@ -134,6 +134,7 @@ impl EngineExecutor {
                     record: entry.record.clone(),
                     endpoints: Arc::clone(&entry.endpoints),
                     services: entry.services.clone(),
+                    peers: entry.peers.clone(),
                 };
                 (*id, network)
             })

@@ -14,6 +14,7 @@ use shoal_proto::assignment::{
     EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
 use shoal_proto::bandwidth::Bandwidth;
+use shoal_proto::encryption::PeerRecord;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 use shoal_proto::spec::Protocol;
 
@@ -281,6 +282,9 @@ pub struct ClusterNetwork {
     pub endpoints: Arc<BTreeMap<EndpointOwner, EndpointRecord>>,
     /// Services that are attached to the network.
     pub services: BTreeMap<ServiceId, ServiceRecord>,
+    /// The nodes of an encrypted network that have a key, this one included.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub peers: BTreeMap<NodeId, PeerRecord>,
 }
 
 /// Result of comparing the kernel's state with the wanted state.

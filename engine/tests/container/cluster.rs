@@ -78,6 +78,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         vni: 7700,
         mtu: 0,
         path_mtu: None,
+        tunnel: None,
         internal: true,
         ingress: false,
         attachable: true,
@@ -93,6 +94,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
                 record,
                 endpoints: Arc::new(endpoints.iter().map(endpoint).collect()),
                 services: [(ServiceId::from_bits(5), service)].into(),
+                peers: BTreeMap::new(),
             },
         )]
         .into(),

@@ -29,12 +29,14 @@ use std::sync::Arc;
 
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, TaskId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::Task;
 
-pub(crate) use self::record::{VXLAN_BYTES, data_address};
+pub(crate) use self::record::data_address;
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
+use crate::encryption;
 use crate::store::{Event, Store};
 
 pub use crate::dispatch::message::Message;
@@ -135,6 +137,11 @@ impl Needs {
                 .networks
                 .extend(store.ingress_network().map(|network| network.id));
         }
+        if !can_encrypt(store, node) {
+            needs
+                .networks
+                .retain(|id| encryption::tunnel_of(store, *id).is_none());
+        }
 
         needs
     }
@@ -196,8 +203,11 @@ impl Hub {
     /// Moves to a newer version of the store and returns the messages for all affected nodes.
     pub fn advance(&mut self, store: &Store) -> Vec<(NodeId, Message)> {
         let old = std::mem::replace(&mut self.store, store.clone());
-        let Some(events) = store.changes_since(old.version()) else {
-            // The change log does not reach back far enough, so every node gets its complete data.
+        let is_switched =
+            encryption::settings(&old).covers_all != encryption::settings(store).covers_all;
+        let Some(events) = store.changes_since(old.version()).filter(|_| !is_switched) else {
+            // The change log does not reach back far enough, or all networks have changed. So every node gets its
+            // complete data.
             self.contents.clear();
             let nodes: Vec<NodeId> = self.sequences.keys().copied().collect();
             return nodes
@@ -251,6 +261,7 @@ impl Hub {
         }
 
         touched.spread_nodes(old, &new);
+        touched.spread_tunnel(old, &new);
         touched.spread_services(old, &new);
         touched.spread_backends(old, &new);
         let mut changes = BTreeMap::new();
@@ -450,8 +461,17 @@ fn members(store: &Store, network: NetworkId) -> Vec<NodeId> {
         nodes.sort_unstable();
         nodes.dedup();
     }
+    if encryption::tunnel_of(store, network).is_some() {
+        nodes.retain(|node| can_encrypt(store, *node));
+    }
 
     nodes
+}
+
+fn can_encrypt(store: &Store, node: NodeId) -> bool {
+    store
+        .node(node)
+        .is_some_and(|node| node.supports(Feature::Encryption))
 }
 
 /// Adds the differences between the needs of a node before and after, except the contents of networks.
@@ -489,9 +509,14 @@ fn population(
         items.extend(record.map(|item| (item.key(), Some(item))));
     }
 
-    // The record of the routing mesh contains the node's own address on the mesh.
-    let own_address = |store: &Store| store.node(node).and_then(|node| node.ingress_address);
-    if own_address(old) != own_address(new) {
+    // The record of the routing mesh contains the node's own address on the mesh. The MTU of a network depends on
+    // the family of the underlay.
+    let own_facts = |store: &Store| {
+        let node = store.node(node)?;
+        let has_ipv6 = record::data_address(node).is_some_and(|addr| addr.is_ipv6());
+        Some((node.ingress_address, has_ipv6))
+    };
+    if own_facts(old) != own_facts(new) {
         for id in before.networks.intersection(&after.networks) {
             let record = record::network(new, *id, node);
             items.extend(record.map(|item| (item.key(), Some(item))));

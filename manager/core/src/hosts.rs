@@ -12,6 +12,7 @@ use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
 use shoal_proto::spec::{AddressPools, Protocol};
 
+use crate::encryption;
 use crate::store::Store;
 
 pub use problems::{Problem, problems};
@@ -20,7 +21,7 @@ fn report(node: &Node) -> Option<&HostNetwork> {
     node.description.as_ref()?.host_network.as_deref()
 }
 
-fn data_path_port(store: &Store) -> u16 {
+pub(crate) fn data_path_port(store: &Store) -> u16 {
     match store.cluster() {
         Some(cluster) => cluster.pools.data_path_port,
         None => AddressPools::default().data_path_port,
@@ -70,7 +71,11 @@ pub(crate) fn path_mtu(store: &Store) -> Option<u32> {
 
     let mut smallest = ETHERNET_MTU;
     for host in ready().filter_map(|node| report(node)) {
-        let measured = host.faulty_paths.values().filter_map(|fault| match fault {
+        let faults = host
+            .faulty_paths
+            .values()
+            .chain(host.faulty_tunnels.values());
+        let measured = faults.filter_map(|fault| match fault {
             PathFault::Narrow { mtu } => Some(*mtu),
             PathFault::Blocked => None,
         });
@@ -92,6 +97,13 @@ pub(crate) fn cluster_ports(store: &Store) -> BTreeMap<(Protocol, u16), &'static
             "the port on which the cluster's nodes exchange images",
         ),
     ]);
+    if encryption::is_in_use(store) {
+        let port = encryption::settings(store).tunnel.port;
+        ports.insert(
+            (Protocol::Udp, port),
+            "the port of the cluster's encrypted networks",
+        );
+    }
     for node in store.nodes() {
         let advertised = node.manager.as_ref().map(|member| member.addr.port());
         let listening = report(node).map(|host| host.cluster_port);

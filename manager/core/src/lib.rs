@@ -26,6 +26,7 @@ mod direction;
 pub mod dispatch;
 mod draft;
 pub mod drain;
+pub mod encryption;
 mod enforcer;
 pub mod hosts;
 pub mod images;

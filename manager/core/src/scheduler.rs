@@ -88,8 +88,12 @@ pub(crate) fn schedule(draft: &mut Draft<'_>, services: &[ServiceId]) {
 fn needs_of(store: &Store, task: &Task) -> Needs {
     let has_templates = store.has_newer_templates(&task.spec.container);
     let networks = task.networks.iter().map(|one| one.network);
+    let is_encrypted = networks
+        .clone()
+        .any(|id| crate::encryption::tunnel_of(store, id).is_some());
     let features = networks
         .filter_map(|id| store.network(id)?.needed_feature())
+        .chain(is_encrypted.then_some(Feature::Encryption))
         .chain(has_templates.then_some(Feature::TemplateLanguage));
     Needs {
         feature: features.max_by_key(|feature| feature.level()),

@@ -25,6 +25,7 @@ mod snapshot;
 mod stacks;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 
 use std::net::Ipv4Addr;
 use std::ops::{Bound, RangeInclusive};

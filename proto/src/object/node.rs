@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, is_zero};
+use crate::encryption::{PublicKey, TunnelEnd};
 use crate::host_network::HostNetwork;
 use crate::id::NodeId;
 use crate::level::Feature;
@@ -157,9 +158,17 @@ pub struct Node {
     /// while it takes no tasks. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_in: Option<u64>,
+    /// `None` until the node has reported a key for an encrypted network. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<TunnelEnd>,
 }
 
 impl Node {
+    /// Returns the key that the node wants to use for its tunnel.
+    pub fn reported_key(&self) -> Option<PublicKey> {
+        self.description.as_ref()?.host_network.as_ref()?.tunnel_key
+    }
+
     /// Returns whether the release on the node is known to have a feature.
     pub fn supports(&self, feature: Feature) -> bool {
         let description = self.description.as_ref();

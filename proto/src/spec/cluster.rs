@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Labels;
 use super::service::LogDriver;
+use crate::encryption::EncryptionSpec;
 
 /// Settings of the whole cluster (`docker swarm init` and `docker swarm update`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +42,8 @@ pub struct ClusterSpec {
     /// `None` if the operator has not chosen, which allows no devices and no privileges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_privileges: Option<super::ServicePrivileges>,
+    #[serde(skip_serializing_if = "EncryptionSpec::is_default")]
+    pub encryption: EncryptionSpec,
 }
 
 impl Default for ClusterSpec {
@@ -59,6 +62,7 @@ impl Default for ClusterSpec {
             node_remove_after: None,
             service_privileges: None,
             drain_deadline: None,
+            encryption: EncryptionSpec::default(),
         }
     }
 }

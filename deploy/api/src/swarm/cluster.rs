@@ -88,6 +88,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
 
     let root = cluster.manager().prepare_root(&ca).await?;
     check_cluster_level(&spec, &cluster)?;
+    shoal_manager_core::encryption::check_level(spec.encryption, &cluster)?;
     let change = ControlRequest::UpdateCluster {
         version,
         spec: Box::new(spec),

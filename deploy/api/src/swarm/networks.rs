@@ -8,6 +8,7 @@ use shoal_engine::model::Filters;
 use shoal_engine::model::network::{
     Ipam, NetworkCreate, NetworkCreateResponse, NetworkInspect, NetworkPeer,
 };
+use shoal_manager_core::encryption::is_encrypted;
 use shoal_manager_core::hosts::overlap_warning;
 use shoal_manager_core::store::Store;
 use shoal_manager_core::validate::awaits_removal;
@@ -67,9 +68,21 @@ pub(crate) fn list(store: &Store, filters: &Filters) -> Result<Vec<NetworkInspec
     let shown = store
         .networks()
         .filter(|network| is_overlay(network) && passes(network));
-    Ok(shown
-        .map(|network| convert::network_inspect(network))
-        .collect())
+    Ok(shown.map(|network| describe(store, network)).collect())
+}
+
+fn describe(store: &Store, network: &Network) -> NetworkInspect {
+    let mut described = convert::network_inspect(network);
+    show_encryption(&mut described.options, is_encrypted(store, network));
+    described
+}
+
+/// Adds the option `encrypted` if a network has not asked for its encryption, which the cluster has then chosen.
+fn show_encryption(options: &mut BTreeMap<String, String>, is_encrypted: bool) {
+    let name = shoal_proto::encryption::OPTION;
+    if is_encrypted && options.get(name).is_none_or(|value| value == "false") {
+        options.insert(name.to_owned(), "true".to_owned());
+    }
 }
 
 /// Returns whether users see this network. The cluster's predefined `host` and `bridge` exist only
@@ -107,12 +120,14 @@ pub(crate) fn inspect(store: &Store, network: &Network) -> NetworkInspect {
     let peers: Vec<_> = peers.collect();
     NetworkInspect {
         peers: (!peers.is_empty()).then_some(peers),
-        ..convert::network_inspect(network)
+        ..describe(store, network)
     }
 }
 
 /// Describes a network as a worker knows it. Only managers know its labels and creation time.
 pub(crate) fn inspect_known(record: &NetworkRecord) -> NetworkInspect {
+    let mut options = convert::vni_option(record.vni);
+    show_encryption(&mut options, record.tunnel.is_some());
     NetworkInspect {
         name: record.name.clone(),
         id: record.id.to_string(),
@@ -131,7 +146,7 @@ pub(crate) fn inspect_known(record: &NetworkRecord) -> NetworkInspect {
         internal: record.internal,
         attachable: record.attachable,
         ingress: record.ingress,
-        options: convert::vni_option(record.vni),
+        options,
         ..NetworkInspect::default()
     }
 }
@@ -341,6 +356,7 @@ mod tests {
             vni: 4097,
             mtu: 0,
             path_mtu: None,
+            tunnel: None,
             internal: false,
             ingress: false,
             attachable: true,

@@ -243,6 +243,7 @@ mod tests {
             vni: 1,
             mtu: 0,
             path_mtu: None,
+            tunnel: None,
             internal: false,
             ingress: false,
             attachable: false,
@@ -254,6 +255,7 @@ mod tests {
             record,
             endpoints: Arc::new(endpoints.collect()),
             services: services.map(|one| (one.service, one)).collect(),
+            peers: Default::default(),
         });
         Arc::new(ArcSwap::from_pointee(zone))
     }

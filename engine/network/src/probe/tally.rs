@@ -149,6 +149,7 @@ mod tests {
             vni: 1,
             mtu: 0,
             path_mtu: None,
+            tunnel: None,
             internal: false,
             ingress: false,
             attachable: false,
@@ -162,6 +163,7 @@ mod tests {
                     .collect(),
             ),
             services: BTreeMap::new(),
+            peers: BTreeMap::new(),
         };
         ClusterNetworkState {
             node_id: NodeId::default(),

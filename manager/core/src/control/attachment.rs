@@ -40,6 +40,7 @@ pub(super) fn attach(
     if network
         .needed_feature()
         .is_some_and(|feature| !host.supports(feature))
+        || !crate::encryption::admits(store, network.id, host)
     {
         return Err(Failure::conflict(format!(
             "network {} needs a newer release of Shoal on node {}: upgrade the node",

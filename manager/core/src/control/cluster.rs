@@ -35,6 +35,7 @@ pub(super) fn update(
     check_version(store, cluster, *version)?;
     validate::cluster(spec)?;
     crate::privileges::check_cluster(spec, store)?;
+    crate::encryption::check_cluster(spec.encryption, store)?;
     let mut updated = Cluster::clone(cluster);
     updated.spec = (**spec).clone();
     updated.longest_cert_expiry = cluster

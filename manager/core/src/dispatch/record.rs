@@ -1,12 +1,16 @@
 //! Converts objects of the store into the records that nodes receive.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use shoal_proto::assignment::{
     AssignmentItem, EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
 };
+use shoal_proto::encryption::PeerRecord;
 use shoal_proto::flaw::Flaw;
+use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::{NetworkId, NodeId, ServiceId};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Node, NodeState, Service, Task};
 use shoal_proto::spec::{PortConfig, PublishMode};
 use shoal_proto::task_state::TaskState;
@@ -14,11 +18,9 @@ use shoal_proto::template::Values;
 
 use super::backends::Backends;
 use crate::allocator::former_networks;
+use crate::encryption::tunnel_of;
 use crate::hosts::answers_probes;
 use crate::store::Store;
-
-/// Size of the headers that an overlay network adds to a packet.
-pub(crate) const VXLAN_BYTES: u32 = 50;
 
 /// Number of digits in the short id of a container.
 const SHORT_ID: usize = 12;
@@ -77,6 +79,8 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || is_reachable(old) != is_reachable(new)
         || old.status.is_responsive() != new.status.is_responsive()
         || old.ingress_address != new.ingress_address
+        || old.tunnel != new.tunnel
+        || old.supports(Feature::Encryption) != new.supports(Feature::Encryption)
 }
 
 /// Returns the record of a network for one node.
@@ -87,7 +91,13 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
         .driver_options
         .get("com.docker.network.driver.mtu")
         .and_then(|mtu| mtu.parse::<u32>().ok());
-    let overhead = if spec.mtu_is_of_path { VXLAN_BYTES } else { 0 };
+    let tunnel = tunnel_of(store, id);
+    let underlay = store.node(node).and_then(|node| data_address(node));
+    let underlay = underlay.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let overhead = match spec.mtu_is_of_path {
+        true => overlay_overhead(underlay, tunnel.is_some()),
+        false => 0,
+    };
     let subnets = network.subnets();
     let own_address = store.node(node).and_then(|node| node.ingress_address);
     Some(AssignmentItem::Network(NetworkRecord {
@@ -104,6 +114,7 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
             .map_or(0, |allocation| allocation.vni),
         mtu: mtu.unwrap_or(0).saturating_sub(overhead),
         path_mtu: network.allocation.as_ref().and_then(|known| known.path_mtu),
+        tunnel,
         internal: spec.internal,
         ingress: spec.ingress,
         attachable: spec.attachable,
@@ -139,8 +150,31 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
         );
         items.extend(store.services().filter_map(|known| published(known)));
     }
+    if tunnel_of(store, id).is_some() {
+        let nodes = super::members(store, id).into_iter();
+        items.extend(nodes.filter_map(|node| peer(store, id, node)));
+    }
 
     items
+}
+
+/// Returns a node's end of the tunnel, if the node is on this encrypted network.
+pub(super) fn peer(store: &Store, network: NetworkId, id: NodeId) -> Option<AssignmentItem> {
+    tunnel_of(store, network)?;
+    let node = store
+        .node(id)
+        .filter(|node| node.supports(Feature::Encryption))?;
+    let is_on_mesh = node.ingress_address.is_some() && store.network(network)?.spec.ingress;
+    if !is_on_mesh && !store.is_node_on_network(id, network) {
+        return None;
+    }
+
+    Some(AssignmentItem::Peer(PeerRecord {
+        network,
+        node: id,
+        node_addr: data_address(node)?,
+        end: node.tunnel?,
+    }))
 }
 
 pub(super) fn task_endpoint(

@@ -12,6 +12,7 @@ use super::backends::{Backends, is_responsive};
 use super::{Items, record};
 use crate::allocator::has_former_networks;
 use crate::change::Object;
+use crate::encryption::{self, tunnel_of};
 use crate::store::{Event, Store};
 
 /// Objects that changed between two versions of the store.
@@ -153,6 +154,15 @@ impl Touched {
         }
     }
 
+    /// Adds the encrypted networks if the port or the generation of the keys has changed.
+    pub(super) fn spread_tunnel(&mut self, old: &Store, new: &Store) {
+        if encryption::settings(old).tunnel != encryption::settings(new).tunnel {
+            let all = new.networks().map(|network| network.id);
+            self.networks
+                .extend(all.filter(|id| tunnel_of(new, *id).is_some()));
+        }
+    }
+
     /// Adds the tasks and attachments of changed nodes, because their endpoints change with the
     /// node.
     pub(super) fn spread_nodes(&mut self, old: &Store, new: &Store) {
@@ -192,25 +202,25 @@ pub(super) fn network_items(
                 changed.entry(network).or_default().insert(key, after);
             }
         };
+    // Nodes that may have entered or left an encrypted network, or have another end of the tunnel.
+    let mut peers: BTreeSet<(NetworkId, NodeId)> = BTreeSet::new();
     let mut old_backends = Backends::of(old);
     let mut new_backends = Backends::of(new);
     for id in &touched.tasks {
-        let networks = |store: &Store| -> Vec<NetworkId> {
-            store
-                .task(*id)
-                .map(|task| task.networks.iter().map(|a| a.network).collect())
-                .unwrap_or_default()
-        };
-        for network in networks(old)
-            .into_iter()
-            .chain(networks(new))
-            .collect::<BTreeSet<_>>()
-        {
+        let versions = [old, new].into_iter().filter_map(|store| store.task(*id));
+        let networks = versions
+            .flat_map(|task| &task.networks)
+            .map(|one| one.network);
+        for network in BTreeSet::from_iter(networks) {
             let item = |backends: &mut Backends<'_>| {
                 let task = backends.store.task(*id)?;
                 record::task_endpoint(backends, task, network)
             };
             compare(network, item(&mut old_backends), item(&mut new_backends));
+            if tunnel_of(new, network).is_some() {
+                let nodes = [old, new].map(|store| store.task(*id)?.node_id);
+                peers.extend(nodes.into_iter().flatten().map(|node| (network, node)));
+            }
         }
     }
 
@@ -224,6 +234,7 @@ pub(super) fn network_items(
                 .map(|found| record::attachment_endpoint(store, found))
         };
         compare(attachment.network, item(old), item(new));
+        peers.insert((attachment.network, attachment.node_id));
     }
 
     let ingress: BTreeSet<NetworkId> = [old, new]
@@ -238,7 +249,13 @@ pub(super) fn network_items(
                     .and_then(|node| record::node_endpoint(store, node, *network))
             };
             compare(*network, item(old), item(new));
+            peers.insert((*network, *id));
         }
+    }
+
+    for (network, node) in peers {
+        let item = |store| record::peer(store, network, node);
+        compare(network, item(old), item(new));
     }
 
     for id in &touched.services {

@@ -1,19 +1,20 @@
 //! Describes the problems of a node for users.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::host_network::{HostNetwork, PathFault};
-use shoal_proto::id::ServiceId;
+use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::Node;
 
 use super::{answers_probes, data_path_port, report};
 use crate::dispatch::data_address;
+use crate::encryption;
 use crate::store::Store;
 
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `suspect`, `blocked`, `family`, `mtu` or `port`.
+    /// Name for scripts: `suspect`, `blocked`, `family`, `mtu`, `port` or `encryption`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -32,11 +33,40 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
         });
     }
     if let Some(host) = report(node).filter(|_| answers_probes(node)) {
-        problems.extend(of_paths(store, node, host));
+        let tunnel_port = encryption::settings(store).tunnel.port;
+        problems.extend(of_paths(
+            store,
+            node,
+            &host.faulty_paths,
+            data_path_port(store),
+        ));
+        problems.extend(of_paths(store, node, &host.faulty_tunnels, tunnel_port));
         problems.extend(of_families(store, node, host));
         problems.extend(of_ports(store, host));
     }
+    problems.extend(of_encryption(store, node));
     problems
+}
+
+fn of_encryption(store: &Store, node: &Node) -> Option<Problem> {
+    if node.description.is_none() || !node.status.is_responsive() {
+        return None;
+    }
+
+    let mesh = store.ingress_network();
+    let reported = node.reported_key();
+    let message = if mesh.is_some_and(|mesh| !encryption::admits(store, mesh.id, node)) {
+        "the release on this node is too old for the encrypted routing mesh: upgrade the node"
+    } else if reported.is_some() && reported != node.tunnel.map(|end| end.key) {
+        "this node reports the encryption key of another node: run `swarm update --rotate-encryption-keys`"
+    } else {
+        return None;
+    };
+    Some(Problem {
+        kind: "encryption",
+        message: message.to_owned(),
+        service: None,
+    })
 }
 
 /// Returns whether one of the nodes sends overlay traffic with IPv4, and the other with IPv6.
@@ -47,7 +77,8 @@ fn mix_families(node: &Node, peer: &Node) -> bool {
 
 /// Explains the faulty paths that no firewall rule could mend.
 fn of_families(store: &Store, node: &Node, host: &HostNetwork) -> Option<Problem> {
-    let peers = host.faulty_paths.keys().filter_map(|id| store.node(*id));
+    let faulty = BTreeSet::from_iter(host.faulty_paths.keys().chain(host.faulty_tunnels.keys()));
+    let peers = faulty.into_iter().filter_map(|id| store.node(*id));
     let others = peers.filter(|peer| mix_families(node, peer));
     let names: Vec<_> = others.map(|peer| store.node_name(peer.id)).collect();
     (!names.is_empty()).then(|| Problem {
@@ -61,9 +92,14 @@ fn of_families(store: &Store, node: &Node, host: &HostNetwork) -> Option<Problem
     })
 }
 
-fn of_paths(store: &Store, node: &Node, host: &HostNetwork) -> impl Iterator<Item = Problem> {
+fn of_paths(
+    store: &Store,
+    node: &Node,
+    faults: &BTreeMap<NodeId, PathFault>,
+    port: u16,
+) -> impl Iterator<Item = Problem> {
     let mut peers: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
-    for (peer, fault) in &host.faulty_paths {
+    for (peer, fault) in faults {
         if store
             .node(*peer)
             .is_some_and(|peer| answers_probes(peer) && !mix_families(node, peer))
@@ -75,7 +111,6 @@ fn of_paths(store: &Store, node: &Node, host: &HostNetwork) -> impl Iterator<Ite
         }
     }
 
-    let port = data_path_port(store);
     peers.into_iter().map(move |(fault, names)| Problem {
         kind: match fault {
             PathFault::Blocked => "blocked",

@@ -394,11 +394,6 @@ fn networks() {
         ..overlay("net")
     };
     refuses(
-        option("encrypted", ""),
-        "overlay networks do not support encryption: connect the nodes by a private network or a VPN, \
-         or use TLS between the services",
-    );
-    refuses(
         option("colour", "blue"),
         "overlay networks do not support the driver option colour: leave it out",
     );

@@ -282,6 +282,7 @@ impl Store {
         let before = self.nodes.get(&after.id).cloned();
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         self.track_availability(now, before.as_deref(), &mut after);
+        after.tunnel = self.index.tunnel_ends.end_of(before.as_deref(), &after);
         self.index.node_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
         self.nodes.insert(after.id, Arc::clone(&after));

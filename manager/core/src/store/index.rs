@@ -14,6 +14,7 @@ use shoal_proto::spec::{EndpointMode, Protocol, PublishMode};
 use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
+use super::tunnels::TunnelEnds;
 use crate::change::ApplyError;
 pub use usage::{NodeUsage, PlacementCount};
 pub(crate) use usage::{host_ports, ingress_ports};
@@ -47,6 +48,7 @@ pub(crate) struct Index {
     /// Services that may lack a virtual IP address or a port.
     pub(super) incomplete: OrdSet<ServiceId>,
     pub(super) ingress: Option<NetworkId>,
+    pub(super) tunnel_ends: TunnelEnds,
     pub(super) secret_users: OrdSet<(SecretId, ServiceId)>,
     pub(super) config_users: OrdSet<(ConfigId, ServiceId)>,
     pub(super) port_cursor: u16,
@@ -469,6 +471,8 @@ impl Index {
         before: Option<&Node>,
         after: Option<&Node>,
     ) -> Result<(), ApplyError> {
+        self.tunnel_ends.node_changed(before, after);
+
         let old = before.and_then(|node| node.ingress_address);
         let new = after.and_then(|node| node.ingress_address);
         let Some(ingress) = self.ingress.filter(|_| old != new) else {

@@ -4,13 +4,13 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::host_network::VXLAN_BYTES;
 use shoal_proto::object::Network;
 use shoal_proto::spec::{IpamConfig, NetworkSpec};
 use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
 use super::{dns_name, size, subnets};
 use crate::allocator;
-use crate::dispatch::VXLAN_BYTES;
 use crate::slot::is_runnable;
 use crate::store::Store;
 
@@ -29,6 +29,7 @@ pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
 
     ingress(spec, store)?;
     options(spec)?;
+    crate::encryption::check_network(spec, store)?;
     subnets::several(spec, store)?;
     spec.ipam.iter().try_for_each(|one| ipam(one, store))?;
 
@@ -85,16 +86,7 @@ fn options(spec: &NetworkSpec) -> Result<(), Failure> {
                     )));
                 }
             }
-
-            // A user who asks for encryption must not get an unencrypted network.
-            "encrypted" if value != "false" => {
-                return Err(Failure::new(
-                    ErrorKind::NotImplemented,
-                    "overlay networks do not support encryption: connect the nodes by a private network or a VPN, \
-                     or use TLS between the services",
-                ));
-            }
-            "encrypted" => {}
+            shoal_proto::encryption::OPTION => {}
             _ => {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,

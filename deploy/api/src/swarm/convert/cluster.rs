@@ -80,6 +80,7 @@ pub(crate) fn cluster_spec(
         service_privileges: None,
         node_remove_after: None,
         drain_deadline: None,
+        encryption: shoal_proto::encryption::EncryptionSpec::default(),
     };
     // The API's answer has no place for warnings.
     for warning in converted.unknown_extensions() {
@@ -165,17 +166,24 @@ pub(crate) fn init_request(body: model::InitBody) -> Result<InitRequest, ApiErro
     let ca = ca_config(&body.spec.ca_config, &ClusterSpec::default())?;
     let mut spec = cluster_spec(body.spec, &ClusterSpec::default())?;
     spec.auto_lock_managers |= body.auto_lock_managers;
+    let pools = pools(
+        &body.default_addr_pool,
+        body.subnet_size,
+        body.data_path_port,
+    )?;
+    if !spec.encryption.is_default() {
+        shoal_manager_core::encryption::check_ports_differ(
+            spec.encryption.tunnel.port,
+            pools.data_path_port,
+        )?;
+    }
     Ok(InitRequest {
         listen_addr: body.listen_addr,
         advertise_addr: body.advertise_addr,
         data_path_addr: body.data_path_addr,
         force_new_cluster: body.force_new_cluster,
         availability: node::availability(&body.availability)?,
-        pools: pools(
-            &body.default_addr_pool,
-            body.subnet_size,
-            body.data_path_port,
-        )?,
+        pools,
         spec,
         ca,
     })

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use shoal_proto::cause::Cause;
 use shoal_proto::codec;
+use shoal_proto::encryption::TunnelEnd;
+use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::image::{DigestSource, KeptImage, Tag};
 use shoal_proto::job::Run;
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
@@ -29,6 +31,7 @@ fn cluster() -> Object {
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
     cluster.recovery = Some(Recovery::default());
+    cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
     cluster.root_ca.external_cas = vec![ExternalCa::default()];
@@ -46,11 +49,19 @@ fn node() -> Object {
         exchanges_images: true,
         level: 2,
         named_resources: [("gpu".into(), ["a".into()].into())].into(),
-        host_network: Some(Arc::default()),
+        host_network: Some(Arc::new(HostNetwork {
+            faulty_tunnels: [(node.id, PathFault::Blocked)].into(),
+            tunnel_key: Some([1; 32]),
+            ..HostNetwork::default()
+        })),
         ..NodeDescription::default()
     });
     node.drain = Some(Drain::default());
     node.offered_in = Some(1);
+    node.tunnel = Some(TunnelEnd {
+        key: [1; 32],
+        address: [100, 64, 0, 1].into(),
+    });
     node.into()
 }
 

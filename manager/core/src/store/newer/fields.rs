@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::encryption::EncryptionSpec;
 use shoal_proto::image::DigestSource;
 use shoal_proto::job::{JobStatus, Schedule};
 use shoal_proto::level::Feature;
@@ -69,6 +70,9 @@ impl Restrict for Cluster {
         if !Feature::HostOptions.is_in(level) {
             self.spec.service_privileges = None;
         }
+        if !Feature::Encryption.is_in(level) {
+            self.spec.encryption = EncryptionSpec::default();
+        }
         if !Feature::SuspectNodes.is_in(level) {
             self.spec.node_down_after = None;
         }
@@ -95,6 +99,9 @@ impl Restrict for Node {
     fn restrict(&mut self, level: u32) {
         self.description.restrict(level);
         self.status.restrict(level);
+        if !Feature::Encryption.is_in(level) {
+            self.tunnel = None;
+        }
         if !Feature::Rollouts.is_in(level) {
             self.drain = None;
             self.offered_in = None;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use shoal_proto::extension::host::{LABELS, SERVICE_PRIVILEGES};
+use shoal_proto::extension::{ENCRYPT_NETWORKS, ENCRYPTION_PORT};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, Labels};
@@ -16,6 +17,9 @@ pub(super) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
     let mut spec = spec.clone();
     if !Feature::HostOptions.is_in(level) {
         rename(&mut spec.labels, &[SERVICE_PRIVILEGES]);
+    }
+    if !Feature::Encryption.is_in(level) {
+        rename(&mut spec.labels, &[ENCRYPT_NETWORKS, ENCRYPTION_PORT]);
     }
     spec
 }

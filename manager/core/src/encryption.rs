@@ -1,0 +1,125 @@
+//! Decides which networks are encrypted, and checks requests for encryption.
+//!
+//! ## Design notes
+//! An older node would send the packets of an encrypted network in clear. Requests that would bring it there are
+//! refused, and the scheduler avoids it. The dispatcher withholds such a network in any case.
+
+#[cfg(test)]
+mod tests;
+
+use shoal_proto::encryption::{EncryptionSpec, OPTION, TunnelSpec};
+use shoal_proto::error::Failure;
+use shoal_proto::extension::ENCRYPTION_PORT;
+use shoal_proto::id::NetworkId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Network, Node};
+use shoal_proto::spec::{NetworkSpec, Protocol};
+
+use crate::hosts::data_path_port;
+use crate::store::{Store, host_ports, ingress_ports};
+
+pub(crate) fn settings(store: &Store) -> EncryptionSpec {
+    let cluster = store.cluster();
+    cluster.map_or_else(EncryptionSpec::default, |one| one.spec.encryption)
+}
+
+fn has_option(spec: &NetworkSpec) -> bool {
+    let value = spec.driver_options.get(OPTION);
+    value.is_some_and(|value| value != "false")
+}
+
+/// Returns whether a network is encrypted, by its own option or by the cluster's setting.
+pub fn is_encrypted(store: &Store, network: &Network) -> bool {
+    network.spec.driver == "overlay" && (settings(store).covers_all || has_option(&network.spec))
+}
+
+/// Returns the settings of the tunnel that carries a network; `None` if the network is not encrypted.
+pub(crate) fn tunnel_of(store: &Store, network: NetworkId) -> Option<TunnelSpec> {
+    is_encrypted(store, store.network(network)?).then(|| settings(store).tunnel)
+}
+
+/// Returns whether the release of a node allows it to have a network.
+pub(crate) fn admits(store: &Store, network: NetworkId, node: &Node) -> bool {
+    node.supports(Feature::Encryption) || tunnel_of(store, network).is_none()
+}
+
+/// Returns whether the cluster needs the port of the tunnel.
+pub(crate) fn is_in_use(store: &Store) -> bool {
+    settings(store).covers_all || store.networks().any(|one| has_option(&one.spec))
+}
+
+/// Fails if a new network asks for encryption that the cluster cannot give.
+pub(crate) fn check_network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
+    if !has_option(spec) {
+        return Ok(());
+    }
+
+    store.require(Feature::Encryption, "an encrypted network")?;
+    if spec.ingress {
+        check_nodes(store, "the routing mesh")?;
+    }
+    check_port(store, settings(store).tunnel.port)
+}
+
+/// Fails if the managers would drop the settings.
+pub fn check_level(wanted: EncryptionSpec, store: &Store) -> Result<(), Failure> {
+    if wanted.is_default() {
+        return Ok(());
+    }
+    store.require(Feature::Encryption, "the encryption of networks")
+}
+
+/// Fails if the cluster cannot change to the `wanted` settings.
+pub(crate) fn check_cluster(wanted: EncryptionSpec, store: &Store) -> Result<(), Failure> {
+    check_level(wanted, store)?;
+    let present = settings(store);
+    let begins = wanted.covers_all && !present.covers_all;
+    if begins {
+        check_nodes(store, "all networks")?;
+    }
+    if begins || wanted.tunnel.port != present.tunnel.port {
+        check_port(store, wanted.tunnel.port)?;
+    }
+    Ok(())
+}
+
+/// Fails if a node is too old. A node without a description has no networks yet.
+fn check_nodes(store: &Store, networks: &str) -> Result<(), Failure> {
+    let mut described = store.nodes().filter(|node| node.description.is_some());
+    match described.find(|node| !node.supports(Feature::Encryption)) {
+        Some(node) => Err(Failure::conflict(format!(
+            "cannot encrypt {networks}: the release on node {} is too old; upgrade or remove the node",
+            store.node_name(node.id)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the tunnel would share its port with the plain overlay networks.
+pub fn check_ports_differ(port: u16, data_path_port: u16) -> Result<(), Failure> {
+    if port == data_path_port {
+        return Err(port_taken(port, "is the data path port"));
+    }
+    Ok(())
+}
+
+fn check_port(store: &Store, port: u16) -> Result<(), Failure> {
+    check_ports_differ(port, data_path_port(store))?;
+    for service in store.services().filter(|one| !one.pending_delete) {
+        for ports in [&service.spec.endpoint.ports, &service.endpoint.ports] {
+            let mut published = ingress_ports(ports).chain(host_ports(ports));
+            if published.any(|taken| taken == (Protocol::Udp, port)) {
+                let user = format!("is published by service {}", service.spec.name);
+                return Err(port_taken(port, &user));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn port_taken(port: u16, reason: &str) -> Failure {
+    Failure::conflict(format!(
+        "encrypted networks need UDP port {port}, which {reason}: choose another one with \
+         --encryption-port ({ENCRYPTION_PORT})"
+    ))
+}
