@@ -165,8 +165,8 @@ pub struct EndpointRecord {
     /// Whether the managers have given up the task because its node is down. Its connections are reset.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// Ports of the routing mesh for which this task has another target than its service has now. This
-    /// happens only during an update.
+    /// Ports of the routing mesh for which this task has another target or another `keeps_client_address` than
+    /// its service has now. This happens only during an update.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_ports: Vec<PortConfig>,
 }
@@ -191,8 +191,11 @@ pub struct ServiceRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedRecord {
     pub service: ServiceId,
-    /// Ports published in ingress mode.
+    /// Ports published in ingress mode on all addresses.
     pub ports: Vec<PortConfig>,
+    /// Ports published in ingress mode on some addresses. Older nodes skip this field, and so keep them closed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scoped_ports: Vec<PortConfig>,
 }
 
 /// A complete set of items, or a difference from the previous message.

@@ -6,6 +6,7 @@
 //! only these.
 
 pub mod host;
+pub mod ports;
 
 use std::time::Duration;
 
@@ -87,6 +88,16 @@ impl Extended for ServiceSpec {
             label: REBALANCE,
             values: "auto or manual",
             set: set_rebalances,
+        },
+        Extension {
+            label: ports::CLIENT_ADDRESS,
+            values: "keep or hide",
+            set: ports::set_client_address,
+        },
+        Extension {
+            label: ports::PUBLISH_ON,
+            values: "a list of [PORT=]SUBNET or [PORT=]INTERFACE, where PORT is a published port of the service",
+            set: ports::set_publish_on,
         },
         Extension {
             label: SCHEDULE,

@@ -36,6 +36,8 @@ pub enum Feature {
     HostNetworks,
     /// Overlay networks can have several IPv4 subnets, and an IPv6 subnet.
     Subnets,
+    /// Published ports can keep the client's address, and be open on some addresses only.
+    PortOptions,
     /// The root certificate can be replaced, and external CAs can sign for it.
     RootRotation,
     /// The cluster stores join tokens with limits and labels.
@@ -75,6 +77,7 @@ impl Feature {
             | Self::VolumeAffinity
             | Self::ClusterImages
             | Self::Subnets
+            | Self::PortOptions
             | Self::RootRotation
             | Self::LimitedTokens
             | Self::NodeRemoval

@@ -10,6 +10,7 @@ mod container;
 mod host;
 mod network;
 mod node;
+mod port_scope;
 mod service;
 mod volume;
 
@@ -18,6 +19,7 @@ pub use container::*;
 pub use host::*;
 pub use network::*;
 pub use node::*;
+pub use port_scope::PortScope;
 pub use service::*;
 pub use volume::*;
 

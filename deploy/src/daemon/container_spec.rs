@@ -374,6 +374,7 @@ fn attachments(
                 driver_options: asked
                     .map(|asked| asked.driver_options.clone())
                     .unwrap_or_default(),
+                sees_clients: task.ports.iter().any(|port| port.keeps_client_address),
             }),
             None => mode.clone_from(driver),
         }

@@ -59,4 +59,7 @@ pub struct ClusterAttachment {
     /// Driver options of the endpoint. Earlier versions stored none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub driver_options: BTreeMap<String, String>,
+    /// Whether the routing mesh shows the task the addresses of its clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sees_clients: bool,
 }

@@ -10,6 +10,7 @@ mod named;
 mod network;
 mod node;
 mod placement;
+mod port_options;
 mod privileges;
 mod property;
 mod removal;

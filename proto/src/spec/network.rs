@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::Labels;
+use super::{Labels, PortScope};
 use crate::id::NetworkId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -113,6 +113,19 @@ pub struct PortConfig {
     /// or the node selects one (host mode).
     pub published: u16,
     pub mode: PublishMode,
+    /// Whether the routing mesh shows the task the address of a client outside the node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_client_address: bool,
+    /// The addresses of a node on which the port is open. An empty list means all addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<PortScope>,
+}
+
+impl PortConfig {
+    /// Returns whether the port needs `Feature::PortOptions`.
+    pub fn has_options(&self) -> bool {
+        self.keeps_client_address || !self.scopes.is_empty()
+    }
 }
 
 /// The way in which clients reach the tasks of a service.

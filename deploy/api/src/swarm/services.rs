@@ -11,7 +11,7 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::job::{self, Progress};
 use shoal_manager_core::privileges::check_service_level;
 use shoal_manager_core::store::Store;
-use shoal_manager_core::validate::check_rollout_level;
+use shoal_manager_core::validate::{check_port_level, check_rollout_level};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
@@ -150,6 +150,7 @@ pub(super) fn converted(
     job::check_level(&spec, store)?;
     check_service_level(&spec, own, store)?;
     check_rollout_level(&spec, own, store)?;
+    check_port_level(&spec, store)?;
     Ok(spec)
 }
 

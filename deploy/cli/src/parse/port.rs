@@ -148,7 +148,8 @@ pub(crate) fn service_ports(text: &str) -> Result<Vec<PortConfig>, String> {
     for mapping in mappings(text)? {
         if !mapping.host_ip.is_empty() {
             return Err(format!(
-                "invalid port '{text}': hostip is not supported; a service publishes on every node"
+                "invalid port '{text}': hostip is not supported; a service publishes on every node, so name a \
+                 subnet, an address or an interface of the nodes with --publish-on"
             ));
         }
         let (first, last) = range(&mapping.host_port).unwrap_or((0, 0));

@@ -9,6 +9,12 @@ use shoal_proto::extension;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SettingFlags {
+    /// Show tasks the addresses of their clients through the routing mesh (default hide)
+    #[arg(long, value_parser = ["keep", "hide"], value_name = "MODE")]
+    client_address: Option<String>,
+    /// Open published ports only on a subnet or interface of the nodes (e.g., eth1 or 8080=10.1.0.0/16; '' for all)
+    #[arg(long, value_name = "[PORT=]SCOPE")]
+    publish_on: Vec<String>,
     /// Move tasks to nodes that join or return (default manual)
     #[arg(long, value_parser = ["auto", "manual"], value_name = "MODE")]
     rebalance: Option<String>,
@@ -46,6 +52,12 @@ impl SettingFlags {
         for (label, value) in self.host.labels() {
             set(label, value.as_deref());
         }
+        let scopes = (!self.publish_on.is_empty()).then(|| self.publish_on.join(","));
+        set(extension::ports::PUBLISH_ON, scopes.as_deref());
+        set(
+            extension::ports::CLIENT_ADDRESS,
+            self.client_address.as_deref(),
+        );
         set(extension::REBALANCE, self.rebalance.as_deref());
         set(extension::UPDATE_CANARY, self.update_canary.as_deref());
         set(extension::VOLUME_AFFINITY, self.volume_affinity.as_deref());

@@ -4,6 +4,7 @@ use serde_json::Value;
 use shoal_api_types::Labels;
 use shoal_proto::csv;
 use shoal_proto::extension::host;
+use shoal_proto::extension::ports::PUBLISH_ON;
 
 use super::Converter;
 use crate::diagnostic::Result;
@@ -39,6 +40,13 @@ impl Converter<'_> {
             if let Some(value) = value {
                 labels.entry(label.to_owned()).or_insert(value);
             }
+        }
+
+        // The label must not take the address from a port, which would open the port elsewhere.
+        let scopes = self.port_scopes()?;
+        if !scopes.is_empty() {
+            let entries = Vec::from_iter(labels.remove(PUBLISH_ON).into_iter().chain(scopes));
+            labels.insert(PUBLISH_ON.to_owned(), entries.join(","));
         }
         Ok(labels)
     }

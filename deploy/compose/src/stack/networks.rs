@@ -1,5 +1,6 @@
 //! The networks of a stack, and the attachments and published ports of its services.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use shoal_api_types::{
@@ -116,6 +117,33 @@ impl Converter<'_> {
         }
     }
 
+    /// Returns the entries of `shoal.publish-on` for the ports that have an address. Docker drops the address, and
+    /// thereby opens a port for `127.0.0.1` to the whole network.
+    pub(super) fn port_scopes(&self) -> Result<Vec<String>> {
+        let mut scopes = BTreeSet::new();
+        let mut public = BTreeSet::new();
+        for (index, port) in self.service.ports.iter().enumerate() {
+            let refusal = |message| self.diagnostic(&["ports", &index.to_string()], message);
+            for one in published(port).map_err(refusal)? {
+                let name = format!("{}/{}", one.published_port, one.protocol);
+                match address(port) {
+                    Some(address) if one.published_port == 0 => {
+                        return Err(refusal(format!(
+                            "in a stack, a port on {address} needs a published number"
+                        )));
+                    }
+                    Some(address) => scopes.insert((name, address)),
+                    None => public.insert(name),
+                };
+            }
+        }
+
+        let scopes = scopes.iter().filter(|(name, _)| !public.contains(name));
+        Ok(scopes
+            .map(|(name, address)| format!("{name}={address}"))
+            .collect())
+    }
+
     pub(super) fn endpoint(&self) -> Result<EndpointSpec> {
         let mut ports = Vec::new();
         for (index, port) in self.service.ports.iter().enumerate() {
@@ -123,8 +151,18 @@ impl Converter<'_> {
             ports.extend(published(port).map_err(refusal)?);
         }
         ports.sort_by_key(|port| port.published_port);
-        // A file may name a port once for IPv4 and once for IPv6.
-        ports.dedup();
+        // A file may name a port once for each address.
+        let mut seen = BTreeSet::new();
+        ports.retain(|port| {
+            let PortConfig {
+                name,
+                protocol,
+                target_port,
+                published_port,
+                publish_mode,
+            } = port.clone();
+            seen.insert((name, protocol, target_port, published_port, publish_mode))
+        });
 
         Ok(EndpointSpec {
             mode: text(&self.service.deploy.endpoint_mode).to_lowercase(),
@@ -133,17 +171,14 @@ impl Converter<'_> {
     }
 }
 
+/// Returns the address of a port; `None` means all addresses.
+fn address(port: &Port) -> Option<&str> {
+    let is_any = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    port.host_ip.as_deref().filter(|text| !is_any(text))
+}
+
 /// As in `docker stack deploy`, every port of a published range leads to the target.
 fn published(port: &Port) -> Result<Vec<PortConfig>, String> {
-    // Docker drops the address, and thereby opens a port for `127.0.0.1` to the whole network.
-    let is_any = |text: &str| text.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    if let Some(address) = port.host_ip.as_deref().filter(|text| !is_any(text)) {
-        return Err(format!(
-            "a stack publishes a port on all addresses, not only on {address}: \
-             remove the port, or its address"
-        ));
-    }
-
     let range = port.published.as_deref().unwrap_or("0");
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     let number = |text: &str| {

@@ -124,6 +124,25 @@ fn options_of_the_host_become_labels() {
 }
 
 #[test]
+fn addresses_of_ports_become_a_label() {
+    let spec = spec(
+        "ports: ['127.0.0.1:80:80', '[::1]:80:80', '10.0.0.1:53-54:53/udp', '10.0.0.1:81:81', '81:81'], \
+         deploy: {labels: {shoal.publish-on: eth1}}",
+    );
+    assert_eq!(
+        spec.labels["shoal.publish-on"],
+        "eth1,53/udp=10.0.0.1,54/udp=10.0.0.1,80/tcp=127.0.0.1,80/tcp=::1"
+    );
+    assert_eq!(
+        json!(spec)["EndpointSpec"]["Ports"]
+            .as_array()
+            .unwrap()
+            .len(),
+        4
+    );
+}
+
+#[test]
 fn limits_for_one_machine_apply() {
     let resources = spec("cpus: 0.29, mem_limit: 8m, pids_limit: 9")
         .task_template
@@ -198,7 +217,7 @@ networks: {default: {driver: bridge}}";
 #[test]
 fn impossible_values_are_refused_with_their_position() {
     for (keys, words) in [
-        ("ports: ['127.0.0.1:80:80']", "not only on 127.0.0.1"),
+        ("ports: ['127.0.0.1::80']", "needs a published number"),
         ("network_mode: none", "network_mode"),
         ("restart: sometimes", "sometimes"),
         ("runtime: runsc", "runtime"),

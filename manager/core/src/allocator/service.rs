@@ -190,13 +190,13 @@ fn wanted_ports(
 ) -> Vec<PortConfig> {
     let have = &service.endpoint.ports;
     let wanted = &service.spec.endpoint.ports;
-    if have.len() == wanted.len()
-        && have
-            .iter()
-            .zip(wanted)
-            .all(|(have, wanted)| serves(have, wanted))
-    {
-        return have.clone();
+    let pairs = || have.iter().zip(wanted);
+    if have.len() == wanted.len() && pairs().all(|(have, wanted)| serves(have, wanted)) {
+        let numbered = |(have, wanted): (&PortConfig, &PortConfig)| PortConfig {
+            published: have.published,
+            ..wanted.clone()
+        };
+        return pairs().map(numbered).collect();
     }
 
     let mut own: BTreeSet<(Protocol, u16)> = ingress_ports(wanted).collect();

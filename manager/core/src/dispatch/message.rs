@@ -182,6 +182,7 @@ mod tests {
             let items: Vec<AssignmentItem> = (0..count)
                 .map(|number| {
                     AssignmentItem::Published(PublishedRecord {
+                        scoped_ports: Vec::new(),
                         service: ServiceId::from_bits(number),
                         ports: Vec::new(),
                     })

@@ -231,7 +231,7 @@ pub(super) fn task_endpoint(
     }))
 }
 
-/// Returns the task's ports on the routing mesh that the service now leads to another target.
+/// Returns the task's ports on the routing mesh that the service now leads to another target, or in another way.
 fn former_ports(store: &Store, task: &Task, network: NetworkId) -> Vec<PortConfig> {
     if task.ports.is_empty() || !store.network(network).is_some_and(|one| one.spec.ingress) {
         return Vec::new();
@@ -241,7 +241,8 @@ fn former_ports(store: &Store, task: &Task, network: NetworkId) -> Vec<PortConfi
     let present = service.map_or(&[][..], |service| &service.endpoint.ports);
     let is_former = |own: &&PortConfig| {
         let key = |port: &PortConfig| (port.mode, port.protocol, port.published);
-        let differs = |port: &PortConfig| key(port) == key(own) && port.target != own.target;
+        let way = |port: &PortConfig| (port.target, port.keeps_client_address);
+        let differs = |port: &PortConfig| key(port) == key(own) && way(port) != way(own);
         own.mode == PublishMode::Ingress && present.iter().any(differs)
     };
     task.ports.iter().filter(is_former).cloned().collect()
@@ -367,8 +368,10 @@ pub(super) fn published(service: &Service) -> Option<AssignmentItem> {
         return None;
     }
 
+    let (ports, scoped_ports) = ports.into_iter().partition(|port| port.scopes.is_empty());
     Some(AssignmentItem::Published(PublishedRecord {
         service: service.id,
         ports,
+        scoped_ports,
     }))
 }

@@ -182,7 +182,7 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
         }
         Obstacle::Plugin(plugin) => format!("{nodes} {have} no volume plugin {plugin}"),
         Obstacle::Release => {
-            let part = if needs.has_host_options {
+            let part = if needs.has_host_options || needs.has_port_options {
                 "options"
             } else {
                 "templates"

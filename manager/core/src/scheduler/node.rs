@@ -39,6 +39,8 @@ pub(super) struct Needs {
     pub(super) feature: Option<Feature>,
     /// Whether the task has options that a node without `Feature::HostOptions` would ignore or refuse.
     pub(super) has_host_options: bool,
+    /// Whether the task has ports that a node without `Feature::PortOptions` would publish in another way.
+    pub(super) has_port_options: bool,
     pub(super) volume_plugins: Vec<String>,
 }
 
@@ -65,6 +67,7 @@ impl Needs {
             has_host_options: container.host.is_some()
                 || container.newer_mount_option().is_some()
                 || log_driver.is_some_and(|driver| driver.is_newer()),
+            has_port_options: task.ports.iter().any(|port| port.has_options()),
             volume_plugins: container.volume_plugins().map(str::to_owned).collect(),
         }
     }
@@ -133,6 +136,7 @@ impl Candidate {
         needs
             .feature
             .is_some_and(|feature| !self.node.supports(feature))
+            || needs.has_port_options && !self.node.supports(Feature::PortOptions)
             || needs.has_host_options && !self.node.supports(Feature::HostOptions)
     }
 

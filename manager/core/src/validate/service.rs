@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
+use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
 use shoal_proto::extension::{REBALANCE, UPDATE_CANARY};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
@@ -60,6 +61,7 @@ fn check(spec: &ServiceSpec, own: Option<&Service>, store: &Store) -> Result<(),
         level(&spec.task, store)?;
     }
     rollouts(spec, own, store)?;
+    check_port_level(spec, store)?;
     update_config("update", spec.update.as_ref())?;
     update_config("rollback", spec.rollback.as_ref())?;
 
@@ -112,6 +114,19 @@ pub fn check_rollout_level(
                 "{label} needs level 3 of the cluster: upgrade all managers"
             )));
         }
+    }
+    Ok(())
+}
+
+/// Refuses the settings of ports below their level. The API asks too, because an older leader would ignore them,
+/// and open the ports on all addresses.
+pub fn check_port_level(spec: &ServiceSpec, store: &Store) -> Result<(), Failure> {
+    let ports = &spec.endpoint.ports;
+    if ports.iter().any(|port| !port.scopes.is_empty()) {
+        store.require(Feature::PortOptions, PUBLISH_ON)?;
+    }
+    if ports.iter().any(|port| port.keeps_client_address) {
+        store.require(Feature::PortOptions, CLIENT_ADDRESS)?;
     }
     Ok(())
 }

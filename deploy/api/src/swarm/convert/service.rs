@@ -158,6 +158,7 @@ fn port(port: &model::PortConfig) -> Result<PortConfig, ApiError> {
                 )));
             }
         },
+        ..PortConfig::default()
     })
 }
 

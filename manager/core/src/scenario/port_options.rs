@@ -1,0 +1,103 @@
+//! Published ports that keep the client's address, or are open on some addresses only.
+
+use shoal_proto::assignment::AssignmentItem;
+use shoal_proto::id::NodeId;
+use shoal_proto::level::LEVEL;
+use shoal_proto::spec::{PortConfig, PortScope, ServiceSpec};
+
+use crate::dispatch::full;
+use crate::testing::{World, port, replicated};
+use crate::validate;
+
+fn publishing(port: PortConfig) -> ServiceSpec {
+    let mut spec = replicated("web", 2);
+    spec.endpoint.ports = vec![port];
+    spec
+}
+
+fn keeping() -> PortConfig {
+    PortConfig {
+        keeps_client_address: true,
+        ..port(8080, 80)
+    }
+}
+
+fn scoped() -> PortConfig {
+    PortConfig {
+        scopes: vec![PortScope::Interface("eth1".to_owned())],
+        ..port(0, 80)
+    }
+}
+
+/// Returns a cluster whose second node has the release before.
+fn mixed() -> World {
+    let mut world = World::new(2);
+    for (number, level) in [(1, LEVEL), (2, 2)] {
+        world.change_node(number, |node| {
+            node.description.as_mut().unwrap().level = level
+        });
+    }
+    world
+}
+
+fn items(world: &World) -> Vec<AssignmentItem> {
+    full(&world.store, NodeId::from_bits(2)).put
+}
+
+#[test]
+fn the_options_need_new_managers_and_new_nodes() {
+    for port in [keeping(), scoped()] {
+        let spec = publishing(port);
+        let refusal = validate::service(&spec, &World::with_level(1, 2).store).unwrap_err();
+        assert!(refusal.message.contains("needs level 3"), "{refusal}");
+
+        let mut world = mixed();
+        let web = world.create(spec);
+        world.run();
+        assert_eq!(world.on_nodes(web), [(1, 2)].into());
+    }
+}
+
+#[test]
+fn an_old_node_does_not_see_a_port_with_scopes() {
+    let mut world = mixed();
+    let web = world.create(publishing(port(0, 80)));
+    world.run();
+    let number = world.service(web).endpoint.ports[0].published;
+
+    world.update(web, |spec| spec.endpoint.ports = vec![scoped()]);
+    world.settle();
+    let published = items(&world).into_iter().find_map(|item| match item {
+        AssignmentItem::Published(record) => Some(record),
+        _ => None,
+    });
+    let published = published.unwrap();
+    assert_eq!(published.ports, []);
+    assert_eq!(published.scoped_ports[0].published, number);
+}
+
+#[test]
+fn tasks_without_a_way_back_keep_their_former_ports() {
+    let mut world = mixed();
+    let web = world.create(publishing(port(8080, 80)));
+    world.run();
+
+    world.update(web, |spec| spec.endpoint.ports = vec![keeping()]);
+    world.settle();
+    let serving = |world: &World| {
+        let ports = items(world).into_iter().filter_map(|item| match item {
+            AssignmentItem::Endpoint(record) if record.serving => Some(record.former_ports),
+            _ => None,
+        });
+        Vec::from_iter(ports)
+    };
+    let during = serving(&world);
+    assert!(!during.is_empty());
+    assert!(
+        during.iter().all(|ports| *ports == [port(8080, 80)]),
+        "{during:?}"
+    );
+
+    world.run();
+    assert_eq!(serving(&world), [[], []]);
+}
