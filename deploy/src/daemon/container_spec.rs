@@ -20,6 +20,7 @@ use shoal_proto::spec::{
 };
 use shoal_proto::template::{Source, TemplateError, Values};
 
+use super::host_ports;
 pub(crate) use host::resource_labels;
 
 /// Driver and name of each cluster network that this node knows.
@@ -61,7 +62,8 @@ impl From<SpecError> for Failure {
     }
 }
 
-/// Translates a task into the request that creates its container.
+/// Translates a task into the request that creates its container. Ports with scopes are left to
+/// [`host_ports::publish_scoped`].
 pub(crate) fn create_request(
     task: &Task,
     dependencies: &Dependencies,
@@ -69,49 +71,28 @@ pub(crate) fn create_request(
     values: &Values<'_>,
 ) -> Result<CreateRequest, SpecError> {
     let container = &task.spec.container;
-    let mut config = config(task, values)?;
+    let config = config(task, values)?;
     let (network_mode, attachments) = attachments(task, networks)?;
     let mut host_config = host_config(task, values)?;
     host_config.network_mode = network_mode;
     host::add_options(&mut host_config, task)?;
-    for port in task
-        .ports
-        .iter()
-        .filter(|port| port.mode == PublishMode::Host)
-    {
-        let key = format!("{}/{}", port.target, protocol(port.protocol));
-        let binding = PortBinding {
-            host_port: if port.published == 0 {
-                String::new()
-            } else {
-                port.published.to_string()
-            },
-            ..PortBinding::default()
-        };
-        config
-            .exposed_ports
-            .get_or_insert_default()
-            .insert(key.clone(), Empty {});
-        let bindings = host_config
-            .port_bindings
-            .get_or_insert_default()
-            .entry(key)
-            .or_default();
-        bindings.get_or_insert_default().push(binding);
-    }
     let internal = InternalOptions {
         files: files(container, dependencies, values)?,
         attachments,
         task: Some(task.id),
         task_labels: resource_labels(task),
     };
-    Ok(CreateRequest {
+    let mut request = CreateRequest {
         config,
         networking_config: local_endpoints(&host_config.network_mode),
         host_config,
         internal,
         ..CreateRequest::default()
-    })
+    };
+    for port in host_ports::of(task).filter(|port| port.scopes.is_empty()) {
+        host_ports::publish(&mut request, port, None);
+    }
+    Ok(request)
 }
 
 fn config(task: &Task, values: &Values<'_>) -> Result<ContainerConfig, SpecError> {

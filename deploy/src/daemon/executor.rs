@@ -381,7 +381,8 @@ impl TaskController {
         let networks = self.shared.networks.lock().clone();
         let hostname = shoal_engine::options::host_name();
         let values = self.values(&hostname);
-        let request = create_request(&self.task, &self.dependencies, &networks, &values)?;
+        let mut request = create_request(&self.task, &self.dependencies, &networks, &values)?;
+        host_ports::publish_scoped(&mut request, &self.task, self.shared.engine.networks()).await?;
         let containers = self.shared.engine.containers();
         let name = Some(self.task.name());
         let created = to_the_end(async move { containers.create(name, request).await });

@@ -79,15 +79,13 @@ impl HostWatch {
     /// older than this rule or than this node.
     pub(super) fn without_cluster_ports(&self, mut published: Published) -> Published {
         let mut withheld = BTreeSet::new();
-        for record in published.values_mut() {
-            let ports = record
-                .ports
-                .iter()
-                .map(|port| (port.protocol, port.published));
+        let lists = published
+            .values_mut()
+            .flat_map(|record| [&mut record.ports, &mut record.scoped_ports]);
+        for list in lists {
+            let ports = list.iter().map(|port| (port.protocol, port.published));
             withheld.extend(ports.filter(|port| self.cluster_ports.contains(port)));
-            record
-                .ports
-                .retain(|port| !withheld.contains(&(port.protocol, port.published)));
+            list.retain(|port| !withheld.contains(&(port.protocol, port.published)));
         }
 
         let mut state = self.state.lock();

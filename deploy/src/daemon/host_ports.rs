@@ -1,7 +1,67 @@
-//! Finds the numbers under which a task's container publishes its ports of host mode.
+//! Publishes a task's ports of host mode, and finds the numbers that they have got.
 
-use shoal_engine::model::NetworkSettings;
-use shoal_proto::spec::{PortConfig, PublishMode};
+use std::net::IpAddr;
+
+use shoal_engine::model::{CreateRequest, Empty, NetworkSettings, PortBinding};
+use shoal_engine::network::NetworkController;
+use shoal_proto::error::Failure;
+use shoal_proto::extension::ports::PUBLISH_ON;
+use shoal_proto::object::Task;
+use shoal_proto::spec::{PortConfig, PortScope, PublishMode};
+
+/// Returns the task's ports of host mode.
+pub(super) fn of(task: &Task) -> impl Iterator<Item = &PortConfig> {
+    task.ports
+        .iter()
+        .filter(|port| port.mode == PublishMode::Host)
+}
+
+/// Adds a port to the request for a container. Without `host_ip`, it opens on all addresses.
+pub(super) fn publish(request: &mut CreateRequest, port: &PortConfig, host_ip: Option<IpAddr>) {
+    let key = format!("{}/{}", port.target, port.protocol.as_str());
+    let number = Some(port.published).filter(|number| *number != 0);
+    let binding = PortBinding {
+        host_ip: host_ip.map(|addr| addr.to_string()).unwrap_or_default(),
+        host_port: number.map(|number| number.to_string()).unwrap_or_default(),
+    };
+
+    let exposed = request.config.exposed_ports.get_or_insert_default();
+    exposed.insert(key.clone(), Empty {});
+    let bindings = request.host_config.port_bindings.get_or_insert_default();
+    bindings
+        .entry(key)
+        .or_default()
+        .get_or_insert_default()
+        .push(binding);
+}
+
+/// Adds the ports with scopes, on the addresses that the host has now. Fails if a port would be open nowhere, or
+/// everywhere.
+pub(super) async fn publish_scoped(
+    request: &mut CreateRequest,
+    task: &Task,
+    networks: &NetworkController,
+) -> Result<(), Failure> {
+    for port in of(task).filter(|port| !port.scopes.is_empty()) {
+        if request.host_config.network_mode == "host" {
+            return Err(Failure::invalid(format!(
+                "{PUBLISH_ON} cannot limit a task on the network host: its program chooses the addresses"
+            )));
+        }
+
+        let addresses = networks.host_addresses(port.scopes.clone()).await?;
+        if addresses.is_empty() {
+            let scopes = Vec::from_iter(port.scopes.iter().map(PortScope::to_string)).join(" or ");
+            return Err(Failure::invalid(format!(
+                "this node has no address in {scopes} ({PUBLISH_ON}): add a constraint for the nodes that have one"
+            )));
+        }
+        for addr in addresses {
+            publish(request, port, Some(addr));
+        }
+    }
+    Ok(())
+}
 
 /// Returns the ports of host mode that are open, each with its number on the host.
 pub(super) fn published(wanted: &[PortConfig], actual: &NetworkSettings) -> Vec<PortConfig> {
@@ -35,8 +95,6 @@ pub(super) fn published(wanted: &[PortConfig], actual: &NetworkSettings) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use shoal_engine::model::PortBinding;
-
     use super::*;
 
     #[test]

@@ -12,12 +12,13 @@ use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NetworkId;
-use shoal_proto::spec::Protocol;
+use shoal_proto::spec::{PortScope, Protocol};
 use tokio::task::AbortHandle;
 
 use super::core::Core;
 use super::definition::{Driver, GATEWAY_NETWORK};
 use super::error::Result as NetworkResult;
+use super::mesh::HostAddresses;
 use super::state::Target;
 use super::types::{
     ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions, NetworkStatus,
@@ -464,10 +465,18 @@ impl NetworkController {
 
     /// Returns the ports of the routing mesh that a program or a container of this host keeps.
     pub fn taken_mesh_ports(&self) -> BTreeSet<(Protocol, u16)> {
-        let state = self.core.state.lock();
-        let refused = state.refused_mesh.iter();
-        let taken = refused.filter(|(_, refusal)| !refusal.spared.is_empty());
-        taken.map(|(port, _)| *port).collect()
+        self.core.state.lock().mesh.taken()
+    }
+
+    /// Returns the addresses of the host that lie in any of the scopes.
+    pub async fn host_addresses(
+        &self,
+        scopes: Vec<PortScope>,
+    ) -> Result<BTreeSet<IpAddr>, Failure> {
+        self.run(move |core| {
+            Ok(HostAddresses::read(&mut core.route.lock(), &scopes)?.select(&scopes))
+        })
+        .await
     }
 
     /// Asks tasks on the overlay networks whether they still answer, and keeps traffic away from those that have

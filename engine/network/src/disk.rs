@@ -336,6 +336,7 @@ mod tests {
             name_ports: None,
             waiting_ports: Vec::new(),
             keeps_off_mesh: false,
+            sees_clients: false,
         })
         .unwrap();
         for half in [

@@ -6,9 +6,8 @@
 //! ended. One that has only left the service keeps its connections: it may still answer.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::{NetlinkSocket, conntrack};
 use shoal_proto::assignment::EndpointOwner;
 use shoal_proto::id::NetworkId;
@@ -32,6 +31,13 @@ impl Core {
             let Some(ended) = ended.filter(|ended| !ended.is_empty()) else {
                 continue;
             };
+            let ipv6 = ended
+                .iter()
+                .filter_map(|addr| network.record.ipv6_of(*addr))
+                .map(IpAddr::from);
+            let ended: BTreeSet<_> = ipv6
+                .chain(ended.iter().copied().map(IpAddr::from))
+                .collect();
             if network.record.ingress {
                 let ended = ended.iter().map(|addr| self.mesh_address(*addr)).collect();
                 forget(self.rules.lock().table.socket(), &ended);
@@ -75,11 +81,11 @@ fn ended(before: &ClusterNetwork, now: &ClusterNetwork) -> BTreeSet<Ipv4Addr> {
     addresses
 }
 
-fn forget(socket: &mut NetlinkSocket, ended: &BTreeSet<Ipv4Addr>) {
+fn forget(socket: &mut NetlinkSocket, ended: &BTreeSet<IpAddr>) {
     let forgotten = conntrack::forget(socket, |connection| {
         connection.protocol == TCP
             && connection.destination != connection.answers_from
-            && ip::v4(connection.answers_from).is_some_and(|addr| ended.contains(&addr))
+            && ended.contains(&connection.answers_from)
     });
     if let Err(error) = forgotten {
         tracing::warn!(%error, "could not reset TCP connections to tasks that have ended");

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use shoal_engine_sys::ip;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::conntrack;
 use shoal_engine_sys::nft::{Ruleset, Table};
 use shoal_proto::spec::Protocol;
@@ -59,7 +59,7 @@ impl Core {
             bridges: bridges.collect(),
             published: published.collect(),
             proxy: self.options.local.proxy,
-            mesh: self.mesh_ports(state),
+            mesh: self.mesh_ports(state, IpVersion::V4),
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             has_docker_rules: self.firewalls.had_docker_rules,
@@ -67,9 +67,12 @@ impl Core {
             ..HostRules::default()
         };
 
-        if let Some((cluster, _)) = state.joined_ingress() {
+        if let Some((cluster, ingress)) = state.joined_ingress() {
             let node = rotation(&cluster.node_id.to_string());
-            rules.ingress = Some(self.ingress_link());
+            rules.ingress = ingress
+                .record
+                .subnet
+                .map(|subnet| (self.ingress_link(), subnet.into()));
             rules.rotation = rules.rotation.wrapping_add(node);
         }
         rules
@@ -100,9 +103,7 @@ impl Core {
         let forgotten = conntrack::forget(table.socket(), |connection| {
             let gone = lost.get(&connection.destination_port);
             connection.protocol == 17
-                && gone
-                    .zip(ip::v4(connection.answers_from))
-                    .is_some_and(|(gone, addr)| gone.contains(&addr))
+                && gone.is_some_and(|gone| gone.contains(&connection.answers_from))
         });
 
         if let Err(error) = forgotten {

@@ -11,16 +11,19 @@
 //! Marks and routing rules on the host would make the router unnecessary. But they clash with those
 //! of other programs, and fail for a task that has the host's own address.
 
+mod backends;
 mod ports;
 mod router;
+mod scopes;
+pub(super) mod way_back;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use parking_lot::Mutex;
-use shoal_engine_sys::ip::{self, IpVersion};
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address::{self, Address, Route};
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::netns;
@@ -31,9 +34,10 @@ use super::addresses::{mac_of, overlap, routed_networks};
 use super::core::Core;
 use super::error::{NetworkError, Result};
 use super::overlay::device::{BRIDGE, vanished};
-use super::rules::router::{ALIASES, alias};
-pub(super) use ports::Refusal;
-use router::Router;
+use super::rules::router::{alias, aliases};
+pub(super) use ports::MeshPorts;
+use router::{Links, Router};
+pub(super) use scopes::HostAddresses;
 
 /// Name of the port that connects the router to the bridge of the routing mesh.
 pub(super) const INGRESS_PORT: &str = "host0";
@@ -46,6 +50,15 @@ struct Ingress {
     network: NetworkId,
     /// The node's address, with the prefix length of the mesh's subnet.
     addr: Ipv4Net,
+    /// `None` if the mesh has only IPv4.
+    ipv6: Option<Ipv6Net>,
+}
+
+impl Ingress {
+    fn addresses(self) -> Vec<IpNet> {
+        let ipv6 = self.ipv6.map(IpNet::from);
+        std::iter::once(self.addr.into()).chain(ipv6).collect()
+    }
 }
 
 /// The host's connection to the routing mesh in the kernel.
@@ -55,6 +68,8 @@ pub(super) struct Mesh {
     applied: Mutex<Option<Ingress>>,
     /// Whether the host is connected without a router.
     is_direct: AtomicBool,
+    /// `None` until this daemon has created or opened the router.
+    router: Mutex<Option<Router>>,
 }
 
 impl Mesh {
@@ -78,9 +93,11 @@ impl Core {
     fn ingress(&self) -> Option<Ingress> {
         let state = self.state.lock();
         let record = &state.joined_ingress()?.1.record;
+        let addr = record.node_address?;
         Some(Ingress {
             network: record.id,
-            addr: Ipv4Net::new(record.node_address?, record.subnet?.prefix_len()).ok()?,
+            addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
+            ipv6: record.subnets()?.ipv6_of(addr),
         })
     }
 
@@ -94,21 +111,37 @@ impl Core {
     }
 
     /// Returns the address by which the host knows an address of the routing mesh.
-    pub(super) fn mesh_address(&self, addr: Ipv4Addr) -> Ipv4Addr {
+    pub(super) fn mesh_address(&self, addr: impl Into<IpAddr>) -> IpAddr {
         if self.mesh.is_direct.load(Ordering::Acquire) {
-            addr
+            addr.into()
         } else {
-            alias(addr)
+            alias(addr.into())
         }
     }
 
-    /// Returns the address of the host's link to the routing mesh.
-    fn host_address(&self, link: u32, wanted: Ingress) -> Address {
-        Address {
+    /// Returns the addresses of the host's link to the routing mesh.
+    fn host_addresses(&self, link: u32, wanted: Ingress) -> Vec<Address> {
+        let on_host = |own: IpNet| Address {
             link,
-            addr: self.mesh_address(wanted.addr.addr()).into(),
-            prefix_len: wanted.addr.prefix_len().max(ALIASES.prefix_len()),
+            addr: self.mesh_address(own.addr()),
+            prefix_len: own
+                .prefix_len()
+                .max(aliases(IpVersion::of(own.addr())).prefix_len()),
+        };
+        wanted.addresses().into_iter().map(on_host).collect()
+    }
+
+    /// Runs `work` on the router. Returns `None` if the host is connected without one.
+    fn with_router<T>(&self, work: impl FnOnce(&mut Router) -> Result<T>) -> Result<Option<T>> {
+        if self.mesh.is_direct.load(Ordering::Acquire) {
+            return Ok(None);
         }
+        let mut known = self.mesh.router.lock();
+        let router = match known.take() {
+            Some(router) => router,
+            None => Router::open(&self.router_path())?,
+        };
+        work(known.insert(router)).map(Some)
     }
 
     /// Notices whether an earlier daemon has connected the host without a router.
@@ -138,8 +171,11 @@ impl Core {
         let found = link::find(&mut self.route.lock(), &self.ingress_link())?;
         match (&found, wanted) {
             (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
-                self.write_route(self.host_address(found.index, wanted))?;
-                return self.follow_mtu(found, wanted.network);
+                let repaired = self.with_router(|router| router.update(&wanted.addresses()))?;
+                for own in self.host_addresses(found.index, wanted) {
+                    self.write_route(own)?;
+                }
+                return Ok(self.follow_mtu(found, wanted.network)? || repaired == Some(true));
             }
             (None, None) if !self.router_path().exists() => return Ok(false),
             _ => {}
@@ -160,13 +196,17 @@ impl Core {
         Ok(true)
     }
 
-    /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, and
-    /// no other program has a reason to change the router. So the router is not compared in detail.
+    /// Returns whether the host's link `found` leads to the routing mesh. The link gets its addresses last, so the
+    /// router is complete if they are there.
     fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
-        let addresses = address::list_of(&mut self.route.lock(), IpVersion::V4, found.index)?;
+        for own in self.host_addresses(found.index, wanted) {
+            let version = IpVersion::of(own.addr);
+            if !address::list_of(&mut self.route.lock(), version, found.index)?.contains(&own) {
+                return Ok(false);
+            }
+        }
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
-            && addresses.contains(&self.host_address(found.index, wanted))
             && self.has_ingress_port(wanted.network)?)
     }
 
@@ -214,9 +254,7 @@ impl Core {
             overlay.route.request(link::set_mtu(port.index, mtu))?;
             mtu
         };
-        if !self.mesh.is_direct.load(Ordering::Acquire) {
-            router::set_mtu(&self.router_path(), mtu)?;
-        }
+        self.with_router(|router| router.set_mtu(mtu))?;
         // This link comes last, so an interrupted change is repeated.
         self.route.lock().request(link::set_mtu(found.index, mtu))?;
         Ok(true)
@@ -224,6 +262,7 @@ impl Core {
 
     /// Lets the kernel remove the router and its links, which takes a moment.
     pub(super) fn remove_router(&self) -> Result<()> {
+        *self.mesh.router.lock() = None;
         let path = self.router_path();
         netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
     }
@@ -241,16 +280,28 @@ impl Core {
             })?;
 
             self.prepare_netns_folder()?;
-            let mut router = Router::create(&self.router_path(), wanted.addr, self.group)?;
-            let mtu = router.connect_mesh(overlay, INGRESS_PORT)?;
-            router.connect_host(&self.host_namespace, &name, mtu)?;
+            let addresses = wanted.addresses();
+            let links = Links {
+                port: INGRESS_PORT,
+                on_host: &name,
+                mac: mac_of(wanted.addr.addr()),
+                group: self.group,
+            };
+            let mut router = Router::create(&self.router_path(), &addresses)?;
+            let mtu = router.connect_mesh(overlay, links, &addresses)?;
+            router.connect_host(&self.host_namespace, links, mtu)?;
+            router.update(&addresses)?;
+            *self.mesh.router.lock() = Some(router);
         }
 
         self.link_settings(&name, true)?;
         let mut route = self.route.lock();
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;
-        Ok(route.request(address::add(self.host_address(found.index, wanted)))?)
+        for own in self.host_addresses(found.index, wanted) {
+            route.request(address::add(own))?;
+        }
+        Ok(())
     }
 
     /// Warns if the containers in the routing mesh cannot reach a network of the host.
@@ -271,6 +322,6 @@ impl Core {
     }
 }
 
-fn is_alias(addr: std::net::IpAddr) -> bool {
-    ip::v4(addr).is_some_and(|addr| ALIASES.contains(&addr))
+fn is_alias(addr: IpAddr) -> bool {
+    aliases(IpVersion::of(addr)).contains(&addr)
 }

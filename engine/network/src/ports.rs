@@ -105,7 +105,7 @@ impl PortTable {
             })
     }
 
-    fn try_reserve(&mut self, key: PortKey) -> Result<(), ReserveError> {
+    pub(super) fn try_reserve(&mut self, key: PortKey) -> Result<(), ReserveError> {
         if self.clashes(key) {
             return Err(ReserveError::InUse);
         }
@@ -305,16 +305,24 @@ impl PortTable {
     /// Returns false if a container of this node publishes the port.
     pub(super) fn record_mesh(&mut self, protocol: Protocol, port: u16) -> bool {
         let [ipv4, ipv6] = mesh_keys(protocol, port);
-        if self.clashes(ipv4) {
-            return false;
+        let is_free = self.record_key(ipv4);
+        if is_free {
+            self.record_key(ipv6);
         }
+        is_free
+    }
 
-        self.held.insert(ipv4, Held::Recorded);
-        if !self.clashes(ipv6) {
-            self.held.insert(ipv6, Held::Recorded);
+    /// Records a port whose socket the companion has. Returns false if the port is already reserved.
+    pub(super) fn record_key(&mut self, key: PortKey) -> bool {
+        let is_free = !self.clashes(key);
+        if is_free {
+            self.held.insert(key, Held::Recorded);
         }
+        is_free
+    }
 
-        true
+    pub(super) fn release_key(&mut self, key: PortKey) {
+        self.held.remove(&key);
     }
 
     /// Returns the reserved keys of a port of the routing mesh.

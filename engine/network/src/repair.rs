@@ -16,7 +16,8 @@ use super::core::Core;
 use super::dns::forward::{chosen_servers, servers_of};
 use super::error::{Collected, NetworkError, Result};
 use super::files;
-use super::state::{State, Target};
+use super::mesh::way_back;
+use super::state::{SandboxKernel, State, Target};
 use super::types::NetworkStatus;
 
 /// Results of all comparisons since the daemon started.
@@ -88,7 +89,7 @@ impl Core {
         findings.note("routing mesh", self.sync_ingress().map(usize::from));
         findings.note(
             "ports of the routing mesh",
-            self.resync_mesh_ports().map(|()| 0),
+            self.sync_mesh_ports().map(|()| 0),
         );
         findings.note("rules", self.verify_host_rules());
         findings.note("rules of others", self.accept_in_foreign_chains());
@@ -250,6 +251,14 @@ impl Core {
                     Ok(verified) => count += usize::from(verified == Verified::Repaired),
                     Err(error) => errors.note::<(), _>(Err(error)),
                 }
+            }
+
+            {
+                let SandboxKernel { route, applied, .. } = &mut *sandbox.kernel.lock();
+                errors.note(
+                    way_back::sync_routes(route, &applied.ways_back)
+                        .map(|changes| count += changes),
+                );
             }
 
             // `verify` restored the rules that were last applied. This call also applies newer

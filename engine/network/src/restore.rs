@@ -45,6 +45,7 @@ impl Core {
         self.adopt_overlays();
         self.take_over_ingress()?;
         self.take_over_names();
+        self.take_over_mesh_ports()?;
         // The companion goes on with the tables of the earlier daemon until all new ones are complete.
         self.adopt_companion();
         let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
@@ -105,23 +106,11 @@ impl Core {
     }
 
     fn take_over_names(&self) {
-        self.recall_taken_ports();
         let cluster = self.disk.load_cluster();
         let mut state = self.state.lock();
         let ids: Vec<_> = state.networks.keys().cloned().collect();
         ids.iter().for_each(|id| state.rebuild_zone(id));
         let Some(cluster) = cluster else { return };
-        let published = cluster.published.values().flat_map(|record| &record.ports);
-        for port in published.filter(|port| port.published != 0) {
-            if !state
-                .taken_before
-                .contains_key(&(port.protocol, port.published))
-                && state.ports.record_mesh(port.protocol, port.published)
-            {
-                state.mesh.insert((port.protocol, port.published));
-            }
-        }
-
         let ids: Vec<_> = cluster.networks.keys().copied().collect();
         state.cluster = Some(Arc::new(cluster));
         for id in ids {

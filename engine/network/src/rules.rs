@@ -23,6 +23,7 @@ pub mod mesh;
 mod names;
 pub mod router;
 pub mod sandbox;
+pub mod way_back;
 
 use std::net::IpAddr;
 

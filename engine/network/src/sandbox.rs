@@ -149,6 +149,7 @@ impl Core {
             name_ports: None,
             waiting_ports: Vec::new(),
             keeps_off_mesh: true,
+            sees_clients: false,
         };
 
         self.disk.save_sandbox(&record)?;

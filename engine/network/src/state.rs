@@ -13,13 +13,12 @@ use shoal_engine_sys::netns::Namespace;
 use shoal_engine_sys::nft::Table;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
-use shoal_proto::spec::Protocol;
 
 use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
 use super::dns::forward::chosen_servers;
 use super::dns::server::Sockets;
 use super::dns::zone::{Resolver, Zone};
-use super::mesh::Refusal;
+use super::mesh::MeshPorts;
 use super::ports::PortTable;
 use super::probe::{Silent, Tally};
 use super::rules::sandbox::SandboxRules;
@@ -73,6 +72,9 @@ pub(super) struct SandboxRecord {
     /// kernel has not tracked their connections, and would take answers for new ones.
     #[serde(default)]
     pub keeps_off_mesh: bool,
+    /// Whether the routing mesh may show the container the addresses of outside clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sees_clients: bool,
 }
 
 /// Netlink sockets in the namespace of a sandbox, and the rules that were applied through them.
@@ -120,12 +122,7 @@ pub(super) struct State {
     /// Whether containers without a DNS server of their own need one, because they cannot reach the host's
     /// name servers.
     pub relays_names: bool,
-    /// Ports of the routing mesh that this node has reserved.
-    pub mesh: BTreeSet<(Protocol, u16)>,
-    /// Ports of the routing mesh that another program or a container of this node uses.
-    pub refused_mesh: BTreeMap<(Protocol, u16), Refusal>,
-    /// Ports that other programs had before this daemon started, until the mesh asks for them.
-    pub taken_before: BTreeMap<(Protocol, u16), Refusal>,
+    pub mesh: MeshPorts,
     /// State of the cluster's networks; `None` until the agent first sends it.
     pub cluster: Option<Arc<ClusterNetworkState>>,
     /// Backends of the services on each overlay network. Computed from `cluster` by
@@ -472,6 +469,7 @@ impl State {
             };
             if network.record.ingress {
                 rules.ingress = network.record.subnet.filter(|_| record.keeps_off_mesh);
+                rules.ways_back = self.ways_back(record, endpoint, network);
                 continue;
             }
 

@@ -66,7 +66,7 @@ impl Core {
             let mut state = self.state.lock();
             state.networks.clear();
             state.cluster = None;
-            state.mesh.clear();
+            state.mesh = Default::default();
             state.ports = Default::default();
         }
 

@@ -254,6 +254,8 @@ pub struct OverlayAttachment {
     pub interface: Option<String>,
     /// Kernel settings of the interface, in the form of [`EndpointOptions::sysctls`].
     pub sysctls: Vec<(String, String)>,
+    /// Whether the task needs a way back to outside clients. Only the routing mesh uses this.
+    pub sees_clients: bool,
 }
 
 /// The cluster's overlay networks and published services, as far as this node needs them.

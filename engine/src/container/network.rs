@@ -484,6 +484,7 @@ fn overlay(
         hostname: hostname.to_owned(),
         interface: link.interface,
         sysctls: link.sysctls,
+        sees_clients: attachment.sees_clients,
     })
 }
 

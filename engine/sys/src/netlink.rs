@@ -21,6 +21,7 @@ pub mod address;
 pub mod conntrack;
 pub mod link;
 pub mod neighbour;
+pub mod policy;
 pub mod traffic;
 
 /// Maximum size of the requests in one `send` call, in bytes.

@@ -75,6 +75,10 @@ pub enum Kind {
     Port,
     /// Name of a network link.
     Interface,
+    /// MAC address.
+    Mac,
+    /// Mark of a packet or connection.
+    Mark,
 }
 
 /// A component of a key or value.
@@ -88,6 +92,8 @@ pub enum Datum {
     Port(u16),
     /// Name of a network link.
     Interface(String),
+    Mac([u8; 6]),
+    Mark(u32),
 }
 
 /// Type of the values in a set or map.
@@ -192,6 +198,8 @@ pub enum Purpose {
     /// Translates addresses. The kernel evaluates the chain only for the first packet of a
     /// connection.
     Nat,
+    /// Runs on output, and makes the kernel choose the route again if a rule has changed the mark.
+    Route,
 }
 
 /// Point in the path of a packet at which a base chain runs.
@@ -280,6 +288,10 @@ pub enum Field {
     Input,
     /// Link through which the packet leaves.
     Output,
+    /// MAC address from which the packet arrived.
+    SourceMac,
+    /// Mark of the packet's connection.
+    ConnectionMark,
 }
 
 /// A condition of a rule.
@@ -303,6 +315,8 @@ pub enum Match {
     Port(u8, u16),
     /// The destination is an address of this host.
     LocalDestination,
+    /// The source is an address of this host.
+    LocalSource,
     /// The packet belongs to a known connection or is related to one.
     Established,
     /// The destination of the packet's connection was translated.
@@ -332,6 +346,10 @@ pub enum Action {
     Balance(Vec<IpAddr>, Option<u16>),
     /// Replaces the source address with that of the link through which the packet leaves.
     Masquerade,
+    /// Gives the connection the mark that a map holds for the key.
+    MarkConnection(Vec<Field>, String),
+    /// Gives the packet the mark of its connection.
+    MarkPacket,
     /// Rejects the packet with the ICMP error "port unreachable".
     Reject,
     /// Rejects a TCP connection with a reset. The rule must contain the condition

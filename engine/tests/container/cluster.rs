@@ -117,6 +117,7 @@ async fn attach(host: &Host, id: &str, last: u8, hostname: &str) {
         hostname: hostname.to_owned(),
         interface: None,
         sysctls: Vec::new(),
+        sees_clients: false,
     };
     controller
         .attach_cluster(id, vec![attachment], Vec::new())
@@ -275,6 +276,7 @@ pub(crate) async fn a_lost_place_is_known_and_left(host: Host) -> Host {
             "net/ipv4/conf/IFNAME/log_martians".to_owned(),
             "1".to_owned(),
         )],
+        sees_clients: false,
     };
     controller
         .attach_cluster("guest", vec![place], Vec::new())

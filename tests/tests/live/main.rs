@@ -17,6 +17,7 @@ mod cache;
 mod cache_mounts;
 mod calm;
 mod chaos;
+mod client_address;
 mod compose;
 mod conform;
 mod copies;

@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::nft::Table;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -77,36 +78,41 @@ impl Core {
         Ok(names)
     }
 
-    /// Sends the companion the ports of the routing mesh. The kernel translates their IPv4 traffic. Other
-    /// connections go to the containers of the service in turn.
-    pub(crate) fn sync_mesh(&self) -> Result<()> {
+    /// Sends the companion the ports of the routing mesh. It passes the connections that the kernel does not translate
+    /// to the containers of the service in turn. Returns whether a reserved port was lost to another program.
+    pub(crate) fn sync_mesh(&self) -> Result<bool> {
         let mut companion = self.companion.lock();
         let (ports, zones) = {
             let state = self.state.lock();
-            let mesh = self.mesh_ports(&state);
+            let mesh = self.mesh_ports(&state, IpVersion::V4);
             let by_number = mesh
                 .iter()
                 .map(|port| ((port.protocol, port.published), port));
             let by_number: BTreeMap<_, _> = by_number.collect();
             let mut ports = BTreeMap::new();
-            for (protocol, number) in &state.mesh {
-                let port = by_number.get(&(*protocol, *number));
-                for key in state.ports.mesh(*protocol, *number) {
-                    let relayed = port.filter(|_| self.listens(key));
-                    ports.insert(
-                        key,
-                        relayed
-                            .map(|port| port.backends.clone())
-                            .unwrap_or_default(),
-                    );
-                }
+            for key in state.mesh.keys(&state.ports) {
+                let relayed = by_number
+                    .get(&(key.protocol, key.port))
+                    .filter(|_| self.listens(key));
+                let backends = relayed.into_iter().flat_map(|port| &port.backends);
+                ports.insert(
+                    key,
+                    backends
+                        .filter_map(|one| {
+                            Some(SocketAddrV4::new(
+                                shoal_engine_sys::ip::v4(one.ip())?,
+                                one.port(),
+                            ))
+                        })
+                        .collect(),
+                );
             }
             (ports, state.zones.clone())
         };
 
         if ports.is_empty() {
             self.send_names(&mut companion, &zones, Some(MESH));
-            return Ok(());
+            return Ok(false);
         }
 
         let table = ContainerTable {
@@ -115,16 +121,8 @@ impl Core {
         };
         self.serve_table(&mut companion, MESH, &table, &zones, |_, _| Ok(()))?;
 
-        // After a restart of the daemon or the companion, a recorded port may belong to another program.
-        let is_lost = |key: &&PortKey| key.host_ip.is_ipv4() && companion.refused.contains(key);
-        let lost: Vec<_> = table.ports.keys().filter(is_lost).collect();
-        if lost.is_empty() {
-            return Ok(());
-        }
-        for key in lost {
-            self.state.lock().release_mesh_port(key.protocol, key.port);
-        }
-        self.reserve_mesh_ports()
+        let State { mesh, ports, .. } = &mut *self.state.lock();
+        Ok(mesh.confirm(ports, &companion.refused))
     }
 
     /// Sends a table with the sockets that it needs. `open_names` adds those of a DNS server.
@@ -429,7 +427,7 @@ impl Core {
         tracing::warn!("the network companion ended unexpectedly, starting a new one");
         let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
         let containers = ids.iter().map(|id| self.sync_sandbox(id));
-        for result in containers.chain([self.sync_mesh()]) {
+        for result in containers.chain([self.sync_mesh().map(drop)]) {
             if let Err(error) = result {
                 tracing::warn!(
                     error = %Failure::from(error),

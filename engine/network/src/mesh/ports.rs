@@ -5,19 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::address;
-use shoal_proto::spec::Protocol;
+use shoal_proto::spec::{PortConfig, Protocol};
 use tokio::time::Instant;
 
+use super::HostAddresses;
 use crate::core::Core;
 use crate::error::Result;
-use crate::ports::{PortKey, ReserveError, open_port};
-use crate::rules::mesh::MeshPort;
+use crate::ports::{PortKey, PortTable, ReserveError, open_port};
 use crate::state::State;
 
 /// Time for which a released port stays free, so that its program can restart.
@@ -28,71 +28,87 @@ const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 /// An address of every host that only sockets for all addresses occupy.
 const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 255, 255, 254);
 
+type Port = (Protocol, u16);
+
 /// A port of the routing mesh that this node could not reserve.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+struct Refusal {
     /// Addresses on which the port stays with its user; empty if the reservation failed for another reason.
-    pub spared: Vec<Ipv4Net>,
+    spared: Vec<Ipv4Net>,
     /// The mesh does not take the port before this time.
     until: Instant,
 }
 
+/// The ports that the cluster publishes on this node.
+#[derive(Debug, Default)]
+struct Wanted {
+    everywhere: BTreeSet<Port>,
+    scoped: BTreeSet<PortKey>,
+}
+
+/// The ports of the routing mesh on this node.
+#[derive(Debug, Default)]
+pub(crate) struct MeshPorts {
+    /// Ports that are reserved on all addresses.
+    everywhere: BTreeSet<Port>,
+    /// Those of them that the mesh has for IPv6, too.
+    with_ipv6: BTreeSet<Port>,
+    /// Ports for all addresses that another program or a container of this node uses.
+    refused: BTreeMap<Port, Refusal>,
+    /// Ports that other programs had before this daemon started, until the mesh asks for them.
+    taken_before: BTreeMap<Port, Refusal>,
+    /// Ports that are reserved on single addresses.
+    scoped: BTreeSet<PortKey>,
+    refused_scoped: BTreeSet<PortKey>,
+}
+
 impl Core {
-    /// Returns the ports of the routing mesh with their backends.
-    pub(crate) fn mesh_ports(&self, state: &State) -> Vec<MeshPort> {
-        let mut mesh = Vec::new();
-        let Some((cluster, ingress)) = state.joined_ingress() else {
-            return mesh;
-        };
+    fn wanted_mesh_ports(&self) -> Result<Wanted> {
+        let cluster = self.state.lock().cluster.clone();
+        let records = || cluster.iter().flat_map(|one| one.published.values());
+        let scoped = || records().flat_map(|record| &record.scoped_ports);
+        let scopes = scoped().flat_map(|port| &port.scopes);
+        let host = HostAddresses::read(&mut self.route.lock(), scopes)?;
 
-        let serving = state.serving.get(&ingress.record.id);
-        let outdated = ingress.endpoints.values();
-        let outdated = outdated.filter(|endpoint| !endpoint.former_ports.is_empty());
-        let former: BTreeMap<_, _> = outdated.map(|one| (one.addr, &one.former_ports)).collect();
-        for (service, record) in &cluster.published {
-            let tasks = serving.and_then(|serving| serving.get(service));
-            for port in record.ports.iter().filter(|port| port.published != 0) {
-                let Some(spared) = state.spared_by_mesh(port.protocol, port.published) else {
-                    continue;
-                };
-                let backends = tasks.into_iter().flatten().map(|addr| {
-                    let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
-                    (self.mesh_address(*addr), ports)
-                });
-                mesh.push(MeshPort {
-                    spared,
-                    ..MeshPort::new(port, backends)
-                });
-            }
+        let mut wanted = Wanted::default();
+        let ports = records().flat_map(|record| &record.ports);
+        let numbered = ports.filter(|port| port.published != 0);
+        wanted
+            .everywhere
+            .extend(numbered.map(|port| (port.protocol, port.published)));
+        for port in scoped() {
+            let key = |host_ip| PortKey {
+                protocol: port.protocol,
+                port: port.published,
+                host_ip,
+            };
+            wanted
+                .scoped
+                .extend(host.select(&port.scopes).into_iter().map(key));
         }
-
-        mesh
+        Ok(wanted)
     }
 
-    /// Repairs the ports of the routing mesh, and takes those that another program has released.
-    pub(crate) fn resync_mesh_ports(&self) -> Result<()> {
-        let is_complete = {
-            let state = self.state.lock();
-            state.refused_mesh.is_empty() && state.mesh == wanted(&state)
-        };
-        if is_complete {
-            self.sync_mesh()
-        } else {
-            self.sync_mesh_ports()
-        }
-    }
-
-    /// Reserves the ports of the routing mesh, and passes them to the companion.
+    /// Reserves the ports of the routing mesh, releases those that are no longer published, and passes the result to
+    /// the companion.
     pub(crate) fn sync_mesh_ports(&self) -> Result<()> {
-        self.reserve_mesh_ports()?;
-        self.sync_mesh()
-    }
-
-    /// Reserves the published ports, and releases those that are no longer published.
-    pub(crate) fn reserve_mesh_ports(&self) -> Result<()> {
-        let taken = || BTreeSet::from_iter(self.state.lock().refused_mesh.keys().copied());
+        let wanted = self.wanted_mesh_ports()?;
+        let taken = || BTreeSet::from_iter(self.state.lock().mesh.refused.keys().copied());
         let before = taken();
-        self.update_reservations()?;
+
+        let has_released = {
+            let State { mesh, ports, .. } = &mut *self.state.lock();
+            mesh.release_unwanted(ports, &wanted)
+        };
+        // A port that gets other addresses is free only after the companion has closed its former sockets.
+        if has_released {
+            self.sync_mesh()?;
+        }
+        self.reserve_mesh_ports(&wanted)?;
+        if self.sync_mesh()? {
+            self.reserve_mesh_ports(&wanted)?;
+        }
+
         let after = taken();
         if after != before
             && let Err(error) = self.disk.save_taken_ports(&after)
@@ -102,89 +118,186 @@ impl Core {
         Ok(())
     }
 
-    /// Keeps the ports free that other programs had under the last daemon.
-    pub(crate) fn recall_taken_ports(&self) {
-        let until = Instant::now() + BOOT;
-        let refusal = |port| {
-            (
-                port,
-                Refusal {
-                    spared: vec![Ipv4Net::default()],
-                    until,
-                },
-            )
-        };
-        match self.disk.load_taken_ports() {
-            Ok(ports) => self.state.lock().taken_before = ports.into_iter().map(refusal).collect(),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read which published ports other programs have")
-            }
-        }
-    }
-
-    fn update_reservations(&self) -> Result<()> {
-        let mut state = self.state.lock();
-        let wanted = wanted(&state);
-        state.refused_mesh.retain(|port, _| wanted.contains(port));
-        for (protocol, port) in &state.mesh - &wanted {
-            state.release_mesh_port(protocol, port);
-        }
-        if state.mesh == wanted {
+    fn reserve_mesh_ports(&self, wanted: &Wanted) -> Result<()> {
+        let is_complete =
+            |mesh: &MeshPorts| mesh.everywhere == wanted.everywhere && mesh.scoped == wanted.scoped;
+        if is_complete(&self.state.lock().mesh) {
             return Ok(());
         }
-        drop(state);
 
         let addresses = address::list(&mut self.route.lock(), IpVersion::V4)?;
         let addresses = Vec::from_iter(addresses.iter().filter_map(|own| ip::v4(own.addr)));
         self.in_host_namespace(|| {
-            let mut state = self.state.lock();
-            for (protocol, port) in &wanted - &state.mesh {
-                state.reserve_mesh_port(protocol, port, &addresses);
+            let State { mesh, ports, .. } = &mut *self.state.lock();
+            for port in &wanted.everywhere - &mesh.everywhere {
+                mesh.reserve(ports, port, &addresses);
+            }
+            for key in &wanted.scoped - &mesh.scoped {
+                mesh.reserve_scoped(ports, key);
             }
         })
     }
+
+    /// Records the ports whose sockets the companion of the last daemon has. Keeps the ports free that other
+    /// programs had then.
+    pub(crate) fn take_over_mesh_ports(&self) -> Result<()> {
+        let taken = self.disk.load_taken_ports().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read which published ports other programs have");
+            BTreeSet::new()
+        });
+        let wanted = self.wanted_mesh_ports()?;
+
+        let State { mesh, ports, .. } = &mut *self.state.lock();
+        let free = wanted.everywhere.difference(&taken);
+        mesh.everywhere
+            .extend(free.filter(|(protocol, port)| ports.record_mesh(*protocol, *port)));
+        mesh.scoped
+            .extend(wanted.scoped.iter().filter(|key| ports.record_key(**key)));
+        for port in taken {
+            let refusal = Refusal {
+                spared: vec![Ipv4Net::default()],
+                until: Instant::now() + BOOT,
+            };
+            mesh.taken_before.insert(port, refusal);
+        }
+        Ok(())
+    }
 }
 
-fn wanted(state: &State) -> BTreeSet<(Protocol, u16)> {
-    let records = state.cluster.iter().flat_map(|one| one.published.values());
-    let ports = records.flat_map(|record| &record.ports);
-    let numbered = ports.filter(|port| port.published != 0);
-    numbered
-        .map(|port| (port.protocol, port.published))
-        .collect()
-}
-
-impl State {
+impl MeshPorts {
     /// Returns the addresses that the rules of a port have to spare; `None` if the port must have no rules.
-    pub(crate) fn spared_by_mesh(&self, protocol: Protocol, port: u16) -> Option<Vec<Ipv4Net>> {
-        if self.mesh.contains(&(protocol, port)) {
+    pub(super) fn spared(&self, port: &PortConfig, version: IpVersion) -> Option<Vec<IpNet>> {
+        let key = (port.protocol, port.published);
+        let reserved = match version {
+            IpVersion::V4 => &self.everywhere,
+            IpVersion::V6 => &self.with_ipv6,
+        };
+        if !port.scopes.is_empty() || reserved.contains(&key) {
             return Some(Vec::new());
         }
-        let spared = &self.refused_mesh.get(&(protocol, port))?.spared;
-        (!spared.contains(&Ipv4Net::default())).then(|| spared.clone())
+
+        let spared = &self
+            .refused
+            .get(&key)
+            .filter(|_| version == IpVersion::V4)?
+            .spared;
+        let is_whole = spared.contains(&Ipv4Net::default());
+        (!is_whole).then(|| spared.iter().copied().map(IpNet::from).collect())
     }
 
-    pub(crate) fn release_mesh_port(&mut self, protocol: Protocol, port: u16) {
-        if self.mesh.remove(&(protocol, port)) {
-            self.ports.release_mesh(protocol, port);
+    /// Returns the addresses on which a port with scopes is reserved; `None` for other ports.
+    pub(super) fn only_on(&self, port: &PortConfig, version: IpVersion) -> Option<Vec<IpAddr>> {
+        let key = |host_ip| PortKey {
+            protocol: port.protocol,
+            port: port.published,
+            host_ip,
+        };
+        let all = key(version.unspecified())..=key(version.address(u128::MAX));
+        (!port.scopes.is_empty()).then(|| self.scoped.range(all).map(|key| key.host_ip).collect())
+    }
+
+    /// Returns the keys of all sockets that the mesh has reserved.
+    pub(crate) fn keys(&self, ports: &PortTable) -> Vec<PortKey> {
+        let everywhere = self.everywhere.iter();
+        let everywhere = everywhere.flat_map(|(protocol, port)| ports.mesh(*protocol, *port));
+        everywhere.chain(self.scoped.iter().copied()).collect()
+    }
+
+    /// Returns the ports that a program or a container of this host keeps.
+    pub(crate) fn taken(&self) -> BTreeSet<Port> {
+        let refused = self
+            .refused
+            .iter()
+            .filter(|(_, one)| !one.spared.is_empty());
+        let scoped = self
+            .refused_scoped
+            .iter()
+            .map(|key| (key.protocol, key.port));
+        refused.map(|(port, _)| *port).chain(scoped).collect()
+    }
+
+    /// Notes which sockets could not be opened for the companion. After a restart of the daemon or the companion, a
+    /// recorded port may belong to another program. Returns whether a reservation was lost.
+    pub(crate) fn confirm(&mut self, ports: &mut PortTable, refused: &BTreeSet<PortKey>) -> bool {
+        let mut has_lost = false;
+        self.with_ipv6.clear();
+        for key in self.keys(ports) {
+            let port = (key.protocol, key.port);
+            let is_refused = refused.contains(&key);
+            if !key.host_ip.is_unspecified() {
+                if is_refused && self.scoped.remove(&key) {
+                    ports.release_key(key);
+                    has_lost = true;
+                }
+            } else if key.host_ip.is_ipv6() {
+                self.with_ipv6
+                    .extend((!is_refused && self.everywhere.contains(&port)).then_some(port));
+            } else if is_refused && self.everywhere.remove(&port) {
+                ports.release_mesh(key.protocol, key.port);
+                has_lost = true;
+            }
+        }
+        has_lost
+    }
+
+    /// Returns whether a reservation was released.
+    fn release_unwanted(&mut self, ports: &mut PortTable, wanted: &Wanted) -> bool {
+        self.refused
+            .retain(|port, _| wanted.everywhere.contains(port));
+        self.refused_scoped
+            .retain(|key| wanted.scoped.contains(key));
+
+        let before = self.everywhere.len() + self.scoped.len();
+        for (protocol, port) in self
+            .everywhere
+            .extract_if(.., |port| !wanted.everywhere.contains(port))
+        {
+            ports.release_mesh(protocol, port);
+            self.with_ipv6.remove(&(protocol, port));
+        }
+        for key in self
+            .scoped
+            .extract_if(.., |key| !wanted.scoped.contains(key))
+        {
+            ports.release_key(key);
+        }
+        self.everywhere.len() + self.scoped.len() < before
+    }
+
+    fn reserve_scoped(&mut self, ports: &mut PortTable, key: PortKey) {
+        let reason = match ports.try_reserve(key) {
+            Ok(()) => {
+                self.refused_scoped.remove(&key);
+                self.scoped.insert(key);
+                return;
+            }
+            Err(ReserveError::InUse) => "a container keeps it".to_owned(),
+            Err(ReserveError::Bind(error)) => error.to_string(),
+        };
+        if self.refused_scoped.insert(key) {
+            let PortKey {
+                protocol,
+                port,
+                host_ip,
+            } = key;
+            let protocol = protocol.as_str();
+            tracing::warn!(
+                "cannot reserve port {port}/{protocol} of a service on {host_ip}: {reason}"
+            );
         }
     }
 
-    fn reserve_mesh_port(&mut self, protocol: Protocol, port: u16, addresses: &[Ipv4Addr]) {
-        let key = (protocol, port);
-        self.refused_mesh
-            .extend(self.taken_before.remove_entry(&key));
+    fn reserve(&mut self, ports: &mut PortTable, key: Port, addresses: &[Ipv4Addr]) {
+        let (protocol, port) = key;
+        self.refused.extend(self.taken_before.remove_entry(&key));
         let now = Instant::now();
-        let is_kept = self
-            .refused_mesh
-            .get(&key)
-            .is_some_and(|one| now < one.until);
+        let is_kept = self.refused.get(&key).is_some_and(|one| now < one.until);
         let spared = || occupied(protocol, port, addresses);
-        let (spared, until, reason) = match self.ports.reserve_mesh(protocol, port) {
-            Ok(()) if is_kept => return self.ports.release_mesh(protocol, port),
+        let (spared, until, reason) = match ports.reserve_mesh(protocol, port) {
+            Ok(()) if is_kept => return ports.release_mesh(protocol, port),
             Ok(()) => {
-                self.mesh.insert(key);
-                if self.refused_mesh.remove(&key).is_some() {
+                self.everywhere.insert(key);
+                if self.refused.remove(&key).is_some() {
                     tracing::info!(port, "a service has got its published port on this node");
                 }
                 return;
@@ -201,7 +314,7 @@ impl State {
         };
 
         if self
-            .refused_mesh
+            .refused
             .insert(key, Refusal { spared, until })
             .is_none()
         {
@@ -236,17 +349,32 @@ fn occupied(protocol: Protocol, port: u16, addresses: &[Ipv4Addr]) -> Vec<Ipv4Ne
 mod tests {
     use std::net::UdpSocket;
 
+    use shoal_proto::spec::PortScope;
+
     use super::*;
+
+    fn udp_port(published: u16) -> PortConfig {
+        PortConfig {
+            protocol: Protocol::Udp,
+            published,
+            ..PortConfig::default()
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_program_keeps_its_addresses_and_may_restart() {
-        for (addr, expected) in [("0.0.0.0", None), ("127.0.0.53", Some(vec![LOOPBACK]))] {
+        for (addr, expected) in [
+            ("0.0.0.0", None),
+            ("127.0.0.53", Some(vec![LOOPBACK.into()])),
+        ] {
             let program = UdpSocket::bind((addr, 0)).unwrap();
             let port = program.local_addr().unwrap().port();
             let mut state = State::default();
             let mut reserve = || {
-                state.reserve_mesh_port(Protocol::Udp, port, &[]);
-                state.spared_by_mesh(Protocol::Udp, port)
+                state
+                    .mesh
+                    .reserve(&mut state.ports, (Protocol::Udp, port), &[]);
+                state.mesh.spared(&udp_port(port), IpVersion::V4)
             };
             assert_eq!(reserve(), expected);
 
@@ -257,5 +385,32 @@ mod tests {
             tokio::time::advance(RESTART).await;
             assert_eq!(reserve(), Some(Vec::new()));
         }
+    }
+
+    #[test]
+    fn a_port_with_scopes_is_open_only_where_it_is_reserved() {
+        let program = UdpSocket::bind("127.0.0.53:0").unwrap();
+        let number = program.local_addr().unwrap().port();
+        let port = PortConfig {
+            scopes: vec![PortScope::Interface("lo".to_owned())],
+            ..udp_port(number)
+        };
+        let State { mesh, ports, .. } = &mut State::default();
+        let [free, used] = [54, 53].map(|last| PortKey {
+            protocol: Protocol::Udp,
+            port: number,
+            host_ip: [127, 0, 0, last].into(),
+        });
+
+        mesh.reserve_scoped(ports, free);
+        mesh.reserve_scoped(ports, used);
+        assert_eq!(mesh.only_on(&port, IpVersion::V4), Some(vec![free.host_ip]));
+        assert_eq!(mesh.only_on(&port, IpVersion::V6), Some(Vec::new()));
+        assert_eq!(mesh.taken(), [(Protocol::Udp, number)].into());
+
+        assert!(mesh.confirm(ports, &[free].into()));
+        assert_eq!(mesh.only_on(&port, IpVersion::V4), Some(Vec::new()));
+        assert!(!mesh.release_unwanted(ports, &Wanted::default()));
+        assert_eq!(mesh.taken(), BTreeSet::new());
     }
 }

@@ -4,62 +4,84 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address::{self, Address, Route};
-use shoal_engine_sys::netlink::link::{self, Veth};
+use shoal_engine_sys::netlink::link::{self, Mac, Veth};
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::netns::{self, Namespace};
-use shoal_engine_sys::nft::Table;
+use shoal_engine_sys::nft::{Table, Verified};
 
-use crate::addresses::mac_of;
-use crate::core::{SANDBOX_TABLE, SETTING_FORWARD};
+use crate::core::SANDBOX_TABLE;
 use crate::error::{NetworkError, Result};
 use crate::overlay::device::{BRIDGE, Overlay, vanished};
-use crate::rules::router::{ALIASES, HOST_LINK, MESH_LINK, ruleset};
+use crate::rules::router::{HOST_LINK, MESH_LINK, ruleset};
 
-/// A router that is being connected.
+#[derive(Debug)]
 pub(super) struct Router {
     namespace: Namespace,
     route: NetlinkSocket,
-    /// The node's address, with the prefix length of the mesh's subnet.
-    addr: Ipv4Net,
-    group: u32,
+    table: Table,
 }
 
-fn prepare_namespace() -> std::io::Result<(NetlinkSocket, NetlinkSocket)> {
-    // Kernels without IPv6 do not have this setting.
-    let _ = netns::write_setting("ipv6/conf/default/disable_ipv6", "1");
-    netns::write_setting(SETTING_FORWARD, "1")?;
+/// The settings of a new router's links.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Links<'a> {
+    /// Name of the port on the bridge of the mesh.
+    pub port: &'a str,
+    /// Name of the link in the host's namespace.
+    pub on_host: &'a str,
+    pub mac: Mac,
+    pub group: u32,
+}
+
+fn open_sockets() -> std::io::Result<(NetlinkSocket, NetlinkSocket)> {
     let route = NetlinkSocket::open(Family::Route)?;
     Ok((route, NetlinkSocket::open(Family::Netfilter)?))
 }
 
-/// Sets the MTU of both links of the router whose namespace is bound to `path`.
-pub(super) fn set_mtu(path: &Path, mtu: u32) -> Result<()> {
-    let mut route = Namespace::open(path)
-        .and_then(|namespace| namespace.enter(|| NetlinkSocket::open(Family::Route))?)
-        .map_err(NetworkError::io("enter the router of the routing mesh"))?;
-    for name in [MESH_LINK, HOST_LINK] {
-        let found = link::find(&mut route, name)?.ok_or_else(|| vanished(name))?;
-        route.request(link::set_mtu(found.index, mtu))?;
+fn prepare_namespace(has_ipv6: bool) -> std::io::Result<(NetlinkSocket, NetlinkSocket)> {
+    netns::write_setting("ipv4/ip_forward", "1")?;
+    if has_ipv6 {
+        netns::write_setting("ipv6/conf/default/disable_ipv6", "0")?;
+        // The router could not look for neighbours while the kernel tries its link-local address.
+        netns::write_setting("ipv6/conf/default/accept_dad", "0")?;
+        netns::write_setting("ipv6/conf/all/forwarding", "1")?;
+    } else {
+        // Kernels without IPv6 do not have this setting.
+        let _ = netns::write_setting("ipv6/conf/default/disable_ipv6", "1");
     }
-    Ok(())
+    open_sockets()
 }
 
 impl Router {
-    /// Creates the namespace with its rules, and binds it to `path`.
-    pub(super) fn create(path: &Path, addr: Ipv4Net, group: u32) -> Result<Self> {
+    /// Creates the namespace with its rules, and binds it to `path`. `addresses` are those of the node in the mesh.
+    pub(super) fn create(path: &Path, addresses: &[IpNet]) -> Result<Self> {
         let failed = || NetworkError::io("create the router of the routing mesh");
-        let (namespace, sockets) = Namespace::create(prepare_namespace).map_err(failed())?;
-        let (route, netfilter) = sockets.map_err(failed())?;
-        Table::new(netfilter, SANDBOX_TABLE).apply(&ruleset(addr.addr()))?;
-        namespace.bind(path).map_err(failed())?;
-        Ok(Self {
+        let has_ipv6 = addresses.iter().any(|own| own.addr().is_ipv6());
+        let (namespace, sockets) =
+            Namespace::create(|| prepare_namespace(has_ipv6)).map_err(failed())?;
+        let mut router = Self::new(namespace, sockets.map_err(failed())?);
+        router.apply_rules(addresses)?;
+        router.namespace.bind(path).map_err(failed())?;
+        Ok(router)
+    }
+
+    /// Opens the router that an earlier daemon has bound to `path`.
+    pub(super) fn open(path: &Path) -> Result<Self> {
+        let failed = || NetworkError::io("enter the router of the routing mesh");
+        let namespace = Namespace::open(path).map_err(failed())?;
+        let sockets = namespace.enter(open_sockets).and_then(|opened| opened);
+        Ok(Self::new(namespace, sockets.map_err(failed())?))
+    }
+
+    fn new(namespace: Namespace, (route, netfilter): (NetlinkSocket, NetlinkSocket)) -> Self {
+        let table = Table::new(netfilter, SANDBOX_TABLE);
+        Self {
             namespace,
             route,
-            addr,
-            group,
-        })
+            table,
+        }
     }
 
     fn index_of(&mut self, name: &str) -> Result<u32> {
@@ -67,10 +89,44 @@ impl Router {
         Ok(found.ok_or_else(|| vanished(name))?.index)
     }
 
-    /// Connects the router to the bridge of the mesh, through a port with this name. Returns the MTU.
-    pub(super) fn connect_mesh(&mut self, overlay: &mut Overlay, port: &str) -> Result<u32> {
+    fn apply_rules(&mut self, addresses: &[IpNet]) -> Result<()> {
+        let rulesets = Vec::from_iter(addresses.iter().map(|own| ruleset(own.addr())));
+        self.table.apply_all(&rulesets)?;
+        Ok(())
+    }
+
+    /// Writes the rules, and the routes by which answers reach the host and the clients behind it. Open connections
+    /// stay. Returns whether another program had changed the rules.
+    pub(super) fn update(&mut self, addresses: &[IpNet]) -> Result<bool> {
+        let verified = self.table.verify()?;
+        self.apply_rules(addresses)?;
+
+        let index = self.index_of(HOST_LINK)?;
+        for own in addresses {
+            let everything = IpNet::new_assert(IpVersion::of(own.addr()).unspecified(), 0);
+            self.route
+                .request(address::put_route(Route::direct(index, everything)))?;
+        }
+        Ok(verified == Verified::Repaired)
+    }
+
+    pub(super) fn set_mtu(&mut self, mtu: u32) -> Result<()> {
+        for name in [MESH_LINK, HOST_LINK] {
+            let index = self.index_of(name)?;
+            self.route.request(link::set_mtu(index, mtu))?;
+        }
+        Ok(())
+    }
+
+    /// Connects the router to the bridge of the mesh. Returns the MTU.
+    pub(super) fn connect_mesh(
+        &mut self,
+        overlay: &mut Overlay,
+        links: Links<'_>,
+        addresses: &[IpNet],
+    ) -> Result<u32> {
         // The kernel may not have removed the previous router yet.
-        match overlay.route.request(link::delete_by_name(port)) {
+        match overlay.route.request(link::delete_by_name(links.port)) {
             Err(error) if !error.missing() => return Err(error.into()),
             _ => {}
         }
@@ -78,41 +134,44 @@ impl Router {
         let bridge = link::find(&mut overlay.route, BRIDGE)?;
         let mtu = bridge.ok_or_else(|| vanished(BRIDGE))?.mtu;
         overlay.route.request(link::create_veth(&Veth {
-            name: port,
+            name: links.port,
             master: overlay.bridge,
             peer_name: MESH_LINK,
-            peer_mac: Some(mac_of(self.addr.addr())),
+            peer_mac: Some(links.mac),
             peer_netns: self.namespace.as_fd(),
             mtu,
-            group: self.group,
+            group: links.group,
         }))?;
 
         let index = self.index_of(MESH_LINK)?;
         self.route.request(link::set_up(index))?;
-        self.route
-            .request(address::add(Address::new(index, self.addr)))?;
+        for own in addresses {
+            self.route
+                .request(address::add(Address::new(index, *own)))?;
+        }
         Ok(mtu)
     }
 
-    /// Creates the link `name` in the host's namespace, which leads to the router. Both ends have the same
-    /// MAC address and use no ARP, so the host sends the packets for all aliases to the router.
-    pub(super) fn connect_host(&mut self, host: &Namespace, name: &str, mtu: u32) -> Result<()> {
-        let mac = mac_of(self.addr.addr());
+    /// Creates the link in the host's namespace that leads to the router. Both ends have the same MAC address and
+    /// look for no neighbours, so each sends all packets to the other.
+    pub(super) fn connect_host(
+        &mut self,
+        host: &Namespace,
+        links: Links<'_>,
+        mtu: u32,
+    ) -> Result<()> {
         self.route.request(link::create_veth(&Veth {
             name: HOST_LINK,
             master: 0,
-            peer_name: name,
-            peer_mac: Some(mac),
+            peer_name: links.on_host,
+            peer_mac: Some(links.mac),
             peer_netns: host.as_fd(),
             mtu,
-            group: self.group,
+            group: links.group,
         }))?;
 
         let index = self.index_of(HOST_LINK)?;
-        self.route.request(link::set_mac(index, mac))?;
-        self.route.request(link::set_up_without_arp(index))?;
-        Ok(self
-            .route
-            .request(address::put_route(Route::direct(index, ALIASES)))?)
+        self.route.request(link::set_mac(index, links.mac))?;
+        Ok(self.route.request(link::set_up_without_arp(index))?)
     }
 }

@@ -29,8 +29,8 @@ pub struct HostRules {
     pub published: Vec<(PublishedPort, Ipv4Addr)>,
     /// Whether the companion listens on the published IPv4 ports.
     pub proxy: bool,
-    /// Name of the host's link to the routing mesh; `None` if the host is not connected to it.
-    pub ingress: Option<String>,
+    /// Name of the host's link to the routing mesh, and the mesh's subnet; `None` if the host is not connected.
+    pub ingress: Option<(String, ipnet::IpNet)>,
     pub mesh: Vec<MeshPort>,
     /// Number that selects the first backend of each port of the routing mesh.
     pub rotation: u64,
@@ -64,10 +64,6 @@ const ENDPOINT_KIND: [Kind; 2] = [Kind::Address, Kind::Port];
 
 fn link(name: &str) -> Datum {
     Datum::Interface(name.to_owned())
-}
-
-fn to(link: &str) -> Match {
-    Match::Interface(Field::Output, link.to_owned())
 }
 
 fn loopback(field: Field) -> Match {
@@ -245,18 +241,8 @@ impl HostRules {
             rules.extend(Self::masquerade(length, sets, ruleset));
         }
 
-        let mut chain = |name, priority, rules| {
-            ruleset.chain(
-                name,
-                Chain::base(Purpose::Nat, Hook::Postrouting, priority, rules),
-            );
-        };
-        chain("postrouting", PRIORITY_SOURCE + 1, rules);
-        // With another source address, the answers of tasks would not come back through this host.
-        if let Some(link) = &self.ingress {
-            let rule = Rule::new([to(link), Match::Translated], Action::Masquerade);
-            chain("to_mesh", PRIORITY_SOURCE - 1, vec![rule]);
-        }
+        let chain = Chain::base(Purpose::Nat, Hook::Postrouting, PRIORITY_SOURCE + 1, rules);
+        ruleset.chain("postrouting", chain);
     }
 
     /// Adds the sets of the networks whose subnets have this prefix length, and returns the rules that
@@ -303,7 +289,7 @@ impl HostRules {
             (sets.verdicts(names::INWARD), sets.verdicts(names::OUTWARD));
 
         self.networks(sets, ruleset);
-        if let Some(link) = &self.ingress {
+        if let Some((link, _)) = &self.ingress {
             let rules = vec![
                 accept([Match::Established]),
                 accept([Match::Translated]),
@@ -490,18 +476,17 @@ mod tests {
     #[test]
     fn the_routing_mesh() {
         let mesh = |published, backends: &[u8]| MeshPort {
-            spared: Vec::new(),
-            protocol: Protocol::Tcp,
             published,
             backends: backends
                 .iter()
-                .map(|last| std::net::SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, *last), 80))
+                .map(|last| ([10, 0, 0, *last], 80).into())
                 .collect(),
+            ..MeshPort::default()
         };
 
         let rules = HostRules {
             bridges: vec![bridge("shoal_gwbridge", "172.18.0.0/16")],
-            ingress: Some("shoal_ingress".to_owned()),
+            ingress: Some(("shoal_ingress".to_owned(), "10.0.0.0/24".parse().unwrap())),
             mesh: vec![mesh(30000, &[5, 6, 7]), mesh(30001, &[8]), mesh(30002, &[])],
             rotation: 1,
             ..HostRules::default()

@@ -1,46 +1,67 @@
 //! The part of the host's nftables rules that leads published ports into the routing mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use shoal_engine_sys::nft::{
-    Action, Chain, Field, Hook, Match, Purpose, Rule, Ruleset, Set, Verdict,
+    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
 };
 use shoal_proto::spec::{PortConfig, Protocol};
 
 use super::host::{HostRules, SERVICE, SERVICE_KIND};
-use super::{PRIORITY_FILTER, balance, service_key};
+use super::{PRIORITY_FILTER, PRIORITY_SOURCE, accept, balance, names, service_key};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Set of the host's addresses on which the ports with scopes are open.
+const SCOPED: &str = "mesh_at";
+/// Set of the backends that see the addresses of their clients.
+const SEEING: &str = "mesh_seeing";
+const DESTINATION: [Field; 3] = [Field::Destination, Field::Protocol, Field::Port];
+const DESTINATION_KIND: [Kind; 3] = [Kind::Address, Kind::Protocol, Kind::Port];
+
+/// A port of the routing mesh, for one IP version.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MeshPort {
     pub protocol: Protocol,
     /// Port that every node of the cluster publishes.
     pub published: u16,
     /// Addresses of the service's containers on the routing mesh, and the ports on which they listen. The
     /// ports differ while an update changes them.
-    pub backends: Vec<SocketAddrV4>,
+    pub backends: Vec<SocketAddr>,
+    /// The backends that can answer outside clients, and are to see their addresses.
+    pub seeing: Vec<SocketAddr>,
     /// Addresses of the host on which the port belongs to another program.
-    pub spared: Vec<Ipv4Net>,
+    pub spared: Vec<IpNet>,
+    /// Addresses of the host on which the port is open; `None` means all that are not spared.
+    pub only_on: Option<Vec<IpAddr>>,
 }
 
 impl MeshPort {
     /// Collects the backends of a port. Each task is given with its former ports.
     pub fn new<'a>(
         port: &PortConfig,
-        tasks: impl Iterator<Item = (Ipv4Addr, &'a [PortConfig])>,
+        tasks: impl Iterator<Item = (IpAddr, &'a [PortConfig])>,
     ) -> Self {
         let is_same =
             |own: &&PortConfig| (own.protocol, own.published) == (port.protocol, port.published);
-        let backends = tasks.map(|(addr, former)| {
-            SocketAddrV4::new(addr, former.iter().find(is_same).unwrap_or(port).target)
-        });
-        Self {
+        let mut collected = Self {
             protocol: port.protocol,
             published: port.published,
-            backends: backends.collect(),
-            spared: Vec::new(),
+            ..Self::default()
+        };
+        for (addr, former) in tasks {
+            let own = former.iter().find(is_same).unwrap_or(port);
+            let backend = SocketAddr::new(addr, own.target);
+            collected.backends.push(backend);
+            collected
+                .seeing
+                .extend(own.keeps_client_address.then_some(backend));
         }
+        collected
+    }
+
+    fn key(&self, addr: IpAddr, port: u16) -> Vec<Datum> {
+        [vec![Datum::Address(addr)], service_key(self.protocol, port)].concat()
     }
 
     /// Returns the rules that give each backend the same share of the connections.
@@ -53,28 +74,28 @@ impl MeshPort {
         let most = counts.into_iter().max_by_key(|(_, count)| *count);
         let target = most.map(|(port, _)| port);
         let backends = self.backends.iter();
-        let (alike, others): (Vec<&SocketAddrV4>, Vec<_>) =
+        let (alike, others): (Vec<&SocketAddr>, Vec<_>) =
             backends.partition(|one| Some(one.port()) == target);
 
         // A balancing rule has one target port, so each other backend takes its share before.
         let remaining = (0..=u32::try_from(self.backends.len()).unwrap_or(u32::MAX)).rev();
         let shares = others.iter().zip(remaining).map(|(one, count)| {
-            let redirect = Action::Redirect((*one.ip()).into(), Some(one.port()));
+            let redirect = Action::Redirect(one.ip(), Some(one.port()));
             Rule::new([protocol(), Match::OneOf(count)], redirect)
         });
-        let alike = Vec::from_iter(alike.iter().map(|one| *one.ip()));
+        let alike = Vec::from_iter(alike.iter().map(|one| one.ip()));
         let rest = balance(&alike, rotation, target)
             .into_iter()
             .map(|action| Rule::new([protocol()], action));
         let spared = self.spared.iter().map(|network| {
-            let is_spared = Match::Subnet(
-                Field::Destination,
-                network.addr().into(),
-                network.prefix_len(),
-            );
+            let is_spared = Match::Subnet(Field::Destination, network.addr(), network.prefix_len());
             Rule::new([is_spared], Action::Verdict(Verdict::Return))
         });
-        spared.chain(shares).chain(rest).collect()
+        let elsewhere = self.only_on.as_ref().map(|_| {
+            let is_closed = Match::NotIn(DESTINATION.to_vec(), SCOPED.to_owned());
+            Rule::new([is_closed], Action::Verdict(Verdict::Return))
+        });
+        spared.chain(elsewhere).chain(shares).chain(rest).collect()
     }
 }
 
@@ -82,9 +103,9 @@ impl MeshPort {
 ///
 /// UDP has no message that closes a connection. The kernel would continue to send packets to these
 /// backends, so the caller removes the tracked connections.
-pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, BTreeSet<Ipv4Addr>> {
+pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, BTreeSet<IpAddr>> {
     let udp = |port: &&MeshPort| port.protocol == Protocol::Udp;
-    let now: BTreeMap<u16, &[SocketAddrV4]> = after
+    let now: BTreeMap<u16, &[SocketAddr]> = after
         .iter()
         .filter(udp)
         .map(|port| (port.published, port.backends.as_slice()))
@@ -97,7 +118,7 @@ pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, B
             .backends
             .iter()
             .filter(|addr| !kept.contains(addr))
-            .map(|addr| *addr.ip())
+            .map(|addr| addr.ip())
             .collect();
 
         if !gone.is_empty() {
@@ -110,6 +131,65 @@ pub fn lost_backends(before: &[MeshPort], after: &[MeshPort]) -> BTreeMap<u16, B
 
 impl HostRules {
     pub(super) fn mesh(&self, ruleset: &mut Ruleset) {
+        self.mesh_ports(ruleset);
+        self.mesh_scopes(ruleset);
+        self.mesh_sources(ruleset);
+    }
+
+    fn mesh_scopes(&self, ruleset: &mut Ruleset) {
+        if self.mesh.iter().all(|port| port.only_on.is_none()) {
+            return;
+        }
+        let mut keys = Vec::new();
+        for port in &self.mesh {
+            let open = port.only_on.iter().flatten();
+            keys.extend(open.map(|addr| port.key(*addr, port.published)));
+        }
+        ruleset.set(SCOPED, Set::of(&DESTINATION_KIND, keys));
+    }
+
+    /// Gives connections to the mesh the host's address, without which the answers would not come back through this
+    /// host. Tasks that see their clients have a [way back](super::way_back) of their own. It does not work for
+    /// addresses that mean something else to the task: those of the mesh, of bridges and of the host itself.
+    fn mesh_sources(&self, ruleset: &mut Ruleset) {
+        let Some((link, subnet)) = &self.ingress else {
+            return;
+        };
+        let to_mesh = || {
+            vec![
+                Match::Interface(Field::Output, link.clone()),
+                Match::Translated,
+            ]
+        };
+        let hide = |more: Option<Match>| {
+            Rule::new(
+                [to_mesh(), Vec::from_iter(more)].concat(),
+                Action::Masquerade,
+            )
+        };
+
+        let mut seeing = Vec::new();
+        for port in &self.mesh {
+            seeing.extend(port.seeing.iter().map(|one| port.key(one.ip(), one.port())));
+        }
+        let mut rules = Vec::new();
+        if !seeing.is_empty() {
+            ruleset.set(SEEING, Set::of(&DESTINATION_KIND, seeing));
+            let nearby = [
+                Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()),
+                Match::In(vec![Field::Input], names::BRIDGES.to_owned()),
+                Match::LocalSource,
+            ];
+            rules.extend(nearby.map(Some).map(hide));
+            rules.push(accept([Match::In(DESTINATION.to_vec(), SEEING.to_owned())]));
+        }
+        rules.push(hide(None));
+
+        let chain = Chain::base(Purpose::Nat, Hook::Postrouting, PRIORITY_SOURCE - 1, rules);
+        ruleset.chain("to_mesh", chain);
+    }
+
+    fn mesh_ports(&self, ruleset: &mut Ruleset) {
         let name = |port: &MeshPort| format!("mesh_{}_{}", port.protocol.as_str(), port.published);
         let (served, idle): (Vec<_>, Vec<_>) =
             self.mesh.iter().partition(|port| !port.backends.is_empty());
@@ -127,7 +207,7 @@ impl HostRules {
         ruleset.set("mesh", Set::verdicts(&SERVICE_KIND, lead));
         let refuse = idle
             .iter()
-            .filter(|port| port.spared.is_empty())
+            .filter(|port| port.spared.is_empty() && port.only_on.is_none())
             .map(|port| service_key(port.protocol, port.published));
         ruleset.set("mesh_idle", Set::of(&SERVICE_KIND, refuse));
         let idle = || Match::In(SERVICE.to_vec(), "mesh_idle".to_owned());
@@ -153,13 +233,13 @@ mod tests {
     #[test]
     fn backends_of_udp_that_went_are_known() {
         let port = |protocol, published, backends: &[u8]| MeshPort {
-            spared: Vec::new(),
             protocol,
             published,
             backends: backends
                 .iter()
-                .map(|last| SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, *last), 53))
+                .map(|last| SocketAddr::from(([10, 0, 0, *last], 53)))
                 .collect(),
+            ..MeshPort::default()
         };
 
         let before = [
@@ -175,7 +255,7 @@ mod tests {
         ];
 
         let lost = lost_backends(&before, &after);
-        let gone = |last| BTreeSet::from([Ipv4Addr::new(10, 0, 0, last)]);
+        let gone = |last| BTreeSet::from([IpAddr::from([10, 0, 0, last])]);
         assert_eq!(lost, BTreeMap::from([(53, gone(5)), (54, gone(7))]));
         assert!(lost_backends(&after, &after).is_empty());
     }
@@ -190,7 +270,7 @@ mod tests {
         let former = [port(80)];
         let tasks = (1..=4).map(|number| {
             let ports = if number % 2 == 0 { &former[..] } else { &[] };
-            (Ipv4Addr::new(10, 0, 0, number), ports)
+            (IpAddr::from([10, 0, 0, number]), ports)
         });
         let rules = MeshPort::new(&port(81), tasks).rules(0);
         assert_eq!(
@@ -202,5 +282,32 @@ mod tests {
                 "meta l4proto tcp dnat to 10.0.0.1:81",
             ]
         );
+    }
+
+    #[test]
+    fn only_tasks_with_a_way_back_see_their_clients() {
+        let former = [PortConfig {
+            published: 8080,
+            target: 80,
+            ..PortConfig::default()
+        }];
+        let port = PortConfig {
+            keeps_client_address: true,
+            ..former[0].clone()
+        };
+        let tasks = [(5, &former[..]), (6, &[])]
+            .map(|(last, ports)| (IpAddr::from([247, 0, 0, last]), ports));
+        let rules = HostRules {
+            ingress: Some(("shoal_ingress".to_owned(), "10.0.0.0/24".parse().unwrap())),
+            mesh: vec![MeshPort {
+                only_on: Some(vec![[192, 168, 1, 2].into()]),
+                ..MeshPort::new(&port, tasks.into_iter())
+            }],
+            ..HostRules::default()
+        };
+
+        let mut ruleset = Ruleset::default();
+        rules.mesh(&mut ruleset);
+        crate::golden::check("mesh-options.nft", &ruleset.to_text("shoal"));
     }
 }

@@ -9,6 +9,7 @@ use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
 };
 
+use super::way_back::WayBack;
 use super::{PRIORITY_DESTINATION, PRIORITY_FILTER, accept, balance};
 
 /// Address of the embedded DNS server, as in Docker.
@@ -34,6 +35,8 @@ pub struct SandboxRules {
     pub rotation: u64,
     /// Subnet of the routing mesh, if the sandbox is on it.
     pub ingress: Option<Ipv4Net>,
+    /// One for each IP version, if the task sees its clients.
+    pub ways_back: Vec<WayBack>,
 }
 
 fn chain_of(addr: Ipv4Addr) -> String {
@@ -72,6 +75,10 @@ impl SandboxRules {
         let mut ruleset = Ruleset::default();
         if let Some(subnet) = self.ingress {
             keep_off(subnet, &mut ruleset);
+        }
+        let version = ruleset.version;
+        for way in self.ways_back.iter().filter(|way| way.version() == version) {
+            way.add_rules(&mut ruleset);
         }
         if self.names.is_none() && self.virtual_addresses.is_empty() {
             return ruleset;
@@ -202,6 +209,7 @@ mod tests {
         golden(
             "virtual",
             &SandboxRules {
+                ways_back: Vec::new(),
                 names: Some((40001, 40002)),
                 virtual_addresses,
                 rotation: 7,

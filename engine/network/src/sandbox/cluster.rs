@@ -89,10 +89,13 @@ impl Core {
             add_overlay_endpoint(&mut self.state.lock(), id, attachment, link, endpoint_id)?;
         let work = || {
             self.create_overlay_link(id, attachment, &endpoint)?;
-            let options = EndpointOptions {
+            let mut options = EndpointOptions {
                 sysctls: attachment.sysctls.clone(),
                 ..EndpointOptions::default()
             };
+            options
+                .sysctls
+                .extend(self.state.lock().expect_clients(id, attachment));
 
             self.apply_link_options(id, &endpoint, &options)?;
             self.state.lock().rebuild_zone(&endpoint.info.network_id);

@@ -50,6 +50,7 @@ pub(super) fn add_plain_endpoint(
         name_ports: None,
         waiting_ports: Vec::new(),
         keeps_off_mesh: false,
+        sees_clients: false,
     };
 
     let record = state.records.entry(id.to_owned()).or_insert_with(fresh);

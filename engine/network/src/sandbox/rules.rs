@@ -6,6 +6,7 @@ use shoal_engine_sys::nft::Table;
 
 use crate::core::{Core, SANDBOX_TABLE};
 use crate::error::{NetworkError, Result};
+use crate::mesh::way_back;
 use crate::rules::sandbox::SandboxRules;
 use crate::state::SandboxKernel;
 
@@ -48,6 +49,10 @@ impl Core {
             return Ok(());
         }
 
+        // A mark must not appear before its routing table.
+        if kernel.applied.ways_back != rules.ways_back {
+            way_back::sync_routes(&mut kernel.route, &rules.ways_back)?;
+        }
         table.apply(&rules.ruleset())?;
         let before = std::mem::replace(&mut kernel.applied, rules);
         self.forget_backends(kernel, &before);

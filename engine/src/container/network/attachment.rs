@@ -269,6 +269,7 @@ async fn obtain(
         hostname: record.config.hostname.clone(),
         interface: link.interface,
         sysctls: link.sysctls,
+        sees_clients: false,
     };
     Ok((attached, attachment))
 }

@@ -26,6 +26,15 @@ pub(super) enum Expression {
     },
     AddressType {
         register: u32,
+        of_source: bool,
+    },
+    /// Writes register 1 to a property of the packet.
+    SetMeta {
+        key: u32,
+    },
+    /// Writes register 1 to a property of the connection.
+    SetConnection {
+        key: u32,
     },
     /// Keeps the bits of `mask` in a register, and then flips those of `flip`.
     Mask {
@@ -68,6 +77,7 @@ pub(super) enum SetName {
     Own(Vec<IpAddr>),
 }
 
+const LINK: u32 = 0;
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
 const META_MARK: u32 = 3;
@@ -76,6 +86,7 @@ const META_OIFNAME: u32 = 7;
 const META_L4PROTO: u32 = 16;
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
+const CT_MARK: u32 = 3;
 const STATE_ESTABLISHED_RELATED: u32 = 6;
 const STATUS_DST_NAT: u32 = 0x20;
 const TYPE_LOCAL: u32 = 2;
@@ -91,6 +102,8 @@ impl Field {
     fn quarters(self, version: IpVersion) -> u32 {
         match self {
             Self::Input | Self::Output => 4,
+            Self::SourceMac => 2,
+            Self::ConnectionMark => 1,
             Self::Protocol | Self::Port => 1,
             Self::Source | Self::SourceNetwork(_) | Self::Destination => {
                 u32::from(version.bits() / 32)
@@ -123,6 +136,16 @@ impl Field {
                 base: TRANSPORT,
                 offset: 2,
                 length: 2,
+                register,
+            },
+            Self::SourceMac => Expression::Payload {
+                base: LINK,
+                offset: 6,
+                length: 6,
+                register,
+            },
+            Self::ConnectionMark => Expression::Connection {
+                key: CT_MARK,
                 register,
             },
             Self::Protocol => Expression::Meta {
@@ -177,6 +200,8 @@ impl Datum {
             Self::Protocol(number) => vec![*number],
             Self::Port(port) => port.to_be_bytes().to_vec(),
             Self::Interface(name) => interface_bytes(name),
+            Self::Mac(mac) => mac.to_vec(),
+            Self::Mark(mark) => mark.to_ne_bytes().to_vec(),
         };
 
         bytes.resize(bytes.len().next_multiple_of(4), 0);
@@ -277,8 +302,11 @@ impl Match {
                 });
             }
             Self::Mark { value, mask } => mark(*value, *mask, out),
-            Self::LocalDestination => {
-                out.push(Expression::AddressType { register: 1 });
+            Self::LocalDestination | Self::LocalSource => {
+                out.push(Expression::AddressType {
+                    register: 1,
+                    of_source: *self == Self::LocalSource,
+                });
                 out.push(Expression::Compare {
                     equal: true,
                     data: TYPE_LOCAL.to_ne_bytes().to_vec(),
@@ -374,6 +402,19 @@ impl Action {
                 translate(*port, out);
             }
             Self::Masquerade => out.push(Expression::Masquerade),
+            Self::MarkConnection(fields, map) => {
+                load_key(version, fields, out);
+                out.push(Expression::Lookup {
+                    set: SetName::Named(map.clone()),
+                    result: Some(1),
+                    negate: false,
+                });
+                out.push(Expression::SetConnection { key: CT_MARK });
+            }
+            Self::MarkPacket => {
+                out.push(Field::ConnectionMark.load(version, 1));
+                out.push(Expression::SetMeta { key: META_MARK });
+            }
             Self::Reject => out.push(Expression::Reject { reset: false }),
             Self::Reset => out.push(Expression::Reject { reset: true }),
         }

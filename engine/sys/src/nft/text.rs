@@ -91,11 +91,7 @@ fn write_set(text: &mut String, version: IpVersion, name: &str, set: &Set) {
 fn write_chain(text: &mut String, version: IpVersion, name: &str, chain: &Chain) {
     line(text, 1, format_args!("chain {name} {{"));
     if let Some(base) = chain.base {
-        let purpose = match base.purpose {
-            Purpose::Filter => "filter",
-            Purpose::Nat => "nat",
-        };
-
+        let purpose = base.purpose.word();
         let hook = match base.hook {
             Hook::Prerouting => "prerouting",
             Hook::Input => "input",
@@ -121,6 +117,16 @@ fn write_chain(text: &mut String, version: IpVersion, name: &str, chain: &Chain)
     line(text, 1, "}");
 }
 
+impl Purpose {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Filter => "filter",
+            Self::Nat => "nat",
+            Self::Route => "route",
+        }
+    }
+}
+
 impl Kind {
     fn word(self, version: IpVersion) -> &'static str {
         match self {
@@ -129,6 +135,8 @@ impl Kind {
             Self::Protocol => "inet_proto",
             Self::Port => "inet_service",
             Self::Interface => "ifname",
+            Self::Mac => "ether_addr",
+            Self::Mark => "mark",
         }
     }
 }
@@ -148,6 +156,8 @@ impl Display for Datum {
             Self::Address(addr) => addr.fmt(f),
             Self::Protocol(number) => f.write_str(&protocol(*number)),
             Self::Port(port) => port.fmt(f),
+            Self::Mac(mac) => f.write_str(&mac.map(|byte| format!("{byte:02x}")).join(":")),
+            Self::Mark(mark) => write!(f, "{mark:#010x}"),
             Self::Interface(name) => write!(f, "\"{name}\""),
         }
     }
@@ -177,6 +187,8 @@ impl Field {
             Self::Port => "th dport",
             Self::Input => "iifname",
             Self::Output => "oifname",
+            Self::SourceMac => "ether saddr",
+            Self::ConnectionMark => "ct mark",
         };
 
         word.into()
@@ -210,6 +222,7 @@ impl Display for In<'_, Match> {
             Match::Protocol(number) => write!(f, "meta l4proto {}", protocol(*number)),
             Match::Port(number, port) => write!(f, "{} dport {port}", protocol(*number)),
             Match::LocalDestination => f.write_str("fib daddr type local"),
+            Match::LocalSource => f.write_str("fib saddr type local"),
             Match::Established => f.write_str("ct state established,related"),
             Match::Translated => f.write_str("ct status dnat"),
             Match::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
@@ -248,6 +261,10 @@ impl Display for In<'_, Action> {
                 port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }
             Action::Masquerade => f.write_str("masquerade"),
+            Action::MarkConnection(key, map) => {
+                write!(f, "ct mark set {} map @{map}", fields(version, key))
+            }
+            Action::MarkPacket => f.write_str("meta mark set ct mark"),
             Action::Reject => f.write_str("reject"),
             Action::Reset => f.write_str("reject with tcp reset"),
         }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::expression::{Expression, SetName};
-use super::{Chain, Datum, Hook, Kind, Purpose, Rule, Set, Value, Values, Verdict};
+use super::{Chain, Datum, Hook, Kind, Rule, Set, Value, Values, Verdict};
 use crate::ip::{IpVersion, octets};
 use crate::netlink::{NLM_F_APPEND, NLM_F_CREATE, Request};
 
@@ -98,14 +98,7 @@ pub(super) fn new_chain(table: TableId<'_>, name: &str, chain: &Chain) -> Reques
         });
 
         request.put_be32(5, 1);
-        request.put_str(
-            7,
-            if base.purpose == Purpose::Nat {
-                "nat"
-            } else {
-                "filter"
-            },
-        );
+        request.put_str(7, base.purpose.word());
     }
 
     request
@@ -131,6 +124,8 @@ impl Kind {
             Self::Protocol => 12,
             Self::Port => 13,
             Self::Interface => 41,
+            Self::Mac => 9,
+            Self::Mark => 19,
         }
     }
 
@@ -138,6 +133,8 @@ impl Kind {
         match self {
             Self::Address => u32::from(version.bits() / 8),
             Self::Interface => 16,
+            Self::Mac => 8,
+            Self::Mark => 4,
             Self::Protocol | Self::Port => 4,
         }
     }
@@ -152,6 +149,7 @@ fn type_of(version: IpVersion, kinds: &[Kind]) -> (u32, u32) {
     let length = match kinds {
         [Kind::Protocol] => 1,
         [Kind::Port] => 2,
+        [Kind::Mac] => 6,
         kinds => kinds.iter().map(|kind| kind.length(version)).sum(),
     };
 
@@ -161,6 +159,7 @@ fn type_of(version: IpVersion, kinds: &[Kind]) -> (u32, u32) {
 fn data_bytes(parts: &[Datum]) -> Vec<u8> {
     match parts {
         [Datum::Protocol(number)] => vec![*number],
+        [Datum::Mac(mac)] => mac.to_vec(),
         [Datum::Port(port)] => port.to_be_bytes().to_vec(),
         parts => parts.iter().flat_map(Datum::bytes).collect(),
     }
@@ -193,8 +192,10 @@ pub(super) fn new_set(table: TableId<'_>, name: &str, set: &Set, id: u32) -> Req
     }
 
     request.put_be32(10, id);
-    if set.key == [Kind::Interface] {
+    if set.key == [Kind::Interface] || set.key == [Kind::Mark] {
         request.put(13, &byte_order(KEY_ORDER, HOST_ORDER));
+    } else if set.values == Values::Data(vec![Kind::Mark]) {
+        request.put(13, &byte_order(DATA_ORDER, HOST_ORDER));
     }
 
     request
@@ -360,9 +361,9 @@ fn own_map(table: TableId<'_>, addrs: &[IpAddr], id: u32, out: &mut Vec<Request>
 impl Expression {
     fn name(&self) -> &'static str {
         match self {
-            Self::Meta { .. } => "meta",
+            Self::Meta { .. } | Self::SetMeta { .. } => "meta",
             Self::Payload { .. } => "payload",
-            Self::Connection { .. } => "ct",
+            Self::Connection { .. } | Self::SetConnection { .. } => "ct",
             Self::AddressType { .. } => "fib",
             Self::Mask { .. } => "bitwise",
             Self::Compare { .. } => "cmp",
@@ -394,8 +395,13 @@ impl Expression {
                 numbers(&[(1, *register), (2, *base), (3, *offset), (4, *length)]);
             }
             Self::Connection { key, register } => numbers(&[(2, *key), (1, *register)]),
-            // Result 3 is the type of an address. Flag 2 selects the destination address.
-            Self::AddressType { register } => numbers(&[(1, *register), (2, 3), (3, 2)]),
+            Self::SetMeta { key } => numbers(&[(2, *key), (3, 1)]),
+            Self::SetConnection { key } => numbers(&[(2, *key), (4, 1)]),
+            // Result 3 is the type of an address. Flag 1 selects the source address, and 2 the destination.
+            Self::AddressType {
+                register,
+                of_source,
+            } => numbers(&[(1, *register), (2, 3), (3, if *of_source { 1 } else { 2 })]),
             Self::Mask {
                 register,
                 mask,
