@@ -86,8 +86,11 @@ pub struct NetworkRecord {
     pub id: NetworkId,
     /// Name for display and DNS.
     pub name: String,
-    /// `overlay`, `host` or `bridge`.
+    /// `overlay`, `macvlan`, `host` or `bridge`.
     pub driver: String,
+    /// The spec from which the node creates its own instance. `None` for overlay and predefined networks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_local: Option<Box<crate::spec::NetworkSpec>>,
     /// First IPv4 subnet; `None` for predefined networks.
     pub subnet: Option<Ipv4Net>,
     pub gateway: Option<Ipv4Addr>,

@@ -53,6 +53,8 @@ pub enum Feature {
     Rollouts,
     /// Services can be jobs, and jobs can have schedules. Agents need not know this.
     Jobs,
+    /// The cluster has macvlan networks and bridges, of which each node creates its own instance.
+    NodeLocalNetworks,
     /// Managers encrypt their keys with the unlock key of the cluster.
     Autolock,
     /// The store has stacks, and the leader deploys them. Agents need not know this.
@@ -84,6 +86,7 @@ impl Feature {
             | Self::NamedResources
             | Self::HostOptions
             | Self::Jobs
+            | Self::NodeLocalNetworks
             | Self::Autolock
             | Self::Encryption
             | Self::Stacks

@@ -47,7 +47,7 @@ pub struct ClusterAttachment {
     pub network: NetworkId,
     /// Name of the network, for display.
     pub network_name: String,
-    /// Address of the task on the network.
+    /// Address of the task on the network; unspecified if the node assigns it.
     pub addr: Ipv4Addr,
     /// Prefix length of the network's subnet.
     pub prefix_len: u8,

@@ -1,5 +1,7 @@
 //! Requests about networks and the replies to them.
 
+mod node_local;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -32,13 +34,21 @@ model! {
         pub attachable: bool,
         /// Whether the network is the ingress network, which carries the routing mesh.
         pub ingress: bool,
-        /// Whether the network only stores a configuration that other networks copy. Not supported.
+        /// Whether the network only stores a configuration that other networks copy.
         pub config_only: bool,
-        /// Network whose stored configuration this network copies. Not supported.
+        /// Network whose stored configuration this network copies.
         pub config_from: Option<ConfigReference>,
         /// Options for the network driver.
         pub options: Option<BTreeMap<String, String>>,
         pub labels: Option<BTreeMap<String, String>>,
+    }
+}
+
+impl NetworkCreate {
+    /// Returns the name of the config-only network whose settings the network copies.
+    pub fn config_name(&self) -> Option<&str> {
+        let name = self.config_from.as_ref()?.network.as_str();
+        (!name.is_empty()).then_some(name)
     }
 }
 
@@ -97,7 +107,7 @@ model! {
         pub created: String,
         /// Scope of the network: `local` or `swarm`.
         pub scope: String,
-        /// Network driver: `bridge`, `host`, `null` or `overlay`.
+        /// Network driver: `bridge`, `host`, `macvlan`, `null` or `overlay`.
         pub driver: String,
         #[serde(rename = "EnableIPv4")]
         pub enable_ipv4: bool,

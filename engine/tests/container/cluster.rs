@@ -71,6 +71,7 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
         id: network(),
         name: "mesh".to_owned(),
         driver: "overlay".to_owned(),
+        node_local: None,
         subnet: Some("10.77.0.0/24".parse().unwrap()),
         gateway: None,
         further_subnets: Vec::new(),

@@ -9,6 +9,7 @@ mod job;
 mod named;
 mod network;
 mod node;
+mod node_local;
 mod placement;
 mod port_options;
 mod privileges;

@@ -4,6 +4,7 @@
 mod container;
 mod host;
 mod network;
+mod node_local;
 mod service;
 mod subnets;
 

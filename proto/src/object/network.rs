@@ -43,6 +43,10 @@ impl Network {
 
     /// Returns a feature without which a node would connect its containers to this network wrongly.
     pub fn needed_feature(&self) -> Option<Feature> {
+        if self.spec.node_local.is_some() {
+            return Some(Feature::NodeLocalNetworks);
+        }
+
         (self.spec.ipv6 || self.spec.ipam.len() > 1).then_some(Feature::Subnets)
     }
 }
@@ -82,6 +86,13 @@ pub struct Attachment {
     pub name: String,
     /// Additional DNS names on this network.
     pub aliases: Vec<String>,
-    /// Address with the prefix length of the subnet.
+    /// Address with the prefix length of the subnet; `0.0.0.0/0` if the node assigns the address.
     pub addr: Ipv4Net,
+}
+
+impl Attachment {
+    /// Returns whether the managers have assigned the address, and not the node of the container.
+    pub fn has_address(&self) -> bool {
+        !self.addr.addr().is_unspecified()
+    }
 }

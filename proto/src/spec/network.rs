@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, PortScope};
+use super::{Labels, NodeLocalSpec, PortScope};
 use crate::id::NetworkId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -15,8 +15,11 @@ pub struct NetworkSpec {
     /// Unique name.
     pub name: String,
     pub labels: Labels,
-    /// `overlay`, or `host` and `bridge` for the predefined networks.
+    /// `overlay`, `macvlan` or `bridge`, or `host` for the predefined network.
     pub driver: String,
+    /// Present if each node creates an instance of its own. `None` for overlay and predefined networks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_local: Option<Box<NodeLocalSpec>>,
     /// Driver options. Supported are `com.docker.network.driver.mtu` and `encrypted`.
     pub driver_options: BTreeMap<String, String>,
     /// Whether the option for the MTU describes the path between the hosts, as in dockerd. In networks that

@@ -349,6 +349,7 @@ mod tests {
             id: NetworkId::from_bits(bits),
             name: name.to_owned(),
             driver: driver.to_owned(),
+            node_local: None,
             subnet: Some("10.0.1.0/24".parse().expect("subnet")),
             gateway: Some([10, 0, 1, 1].into()),
             further_subnets: Vec::new(),

@@ -236,6 +236,7 @@ mod tests {
             id: network,
             name: "net".to_owned(),
             driver: "overlay".to_owned(),
+            node_local: None,
             subnet: None,
             gateway: None,
             further_subnets: Vec::new(),

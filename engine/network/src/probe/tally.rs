@@ -142,6 +142,7 @@ mod tests {
             id: NETWORK,
             name: "net".to_owned(),
             driver: "overlay".to_owned(),
+            node_local: None,
             subnet: None,
             gateway: None,
             further_subnets: Vec::new(),

@@ -1,5 +1,7 @@
 //! Network links: bridges, veth pairs and VXLAN devices.
 
+pub mod stacked;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 

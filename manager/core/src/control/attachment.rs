@@ -140,6 +140,10 @@ fn address(
     spec: &AttachmentSpec,
     now: Option<Ipv4Addr>,
 ) -> Result<Ipv4Net, Failure> {
+    if network.spec.node_local.is_some() {
+        return Ok(Ipv4Net::default());
+    }
+
     let name = &network.spec.name;
     let Some(subnets) = network.subnets() else {
         return Err(Failure::unavailable(format!(

@@ -104,6 +104,7 @@ pub(super) fn network(store: &Store, id: NetworkId, node: NodeId) -> Option<Assi
         id,
         name: spec.name.clone(),
         driver: spec.driver.clone(),
+        node_local: spec.node_local.is_some().then(|| Box::new(spec.clone())),
         subnet: subnets.map(|all| all.first.subnet),
         gateway: subnets.map(|all| all.first.gateway),
         further_subnets: subnets.map_or_else(Vec::new, |all| all.further.to_vec()),
@@ -137,6 +138,7 @@ pub(super) fn contents(store: &Store, id: NetworkId) -> Vec<AssignmentItem> {
     items.extend(
         store
             .attachments_on_network(id)
+            .filter(|attachment| attachment.has_address())
             .map(|attachment| attachment_endpoint(store, attachment)),
     );
     if store

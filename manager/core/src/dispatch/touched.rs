@@ -231,6 +231,7 @@ pub(super) fn network_items(
         let item = |store: &Store| {
             store
                 .attachment(*id)
+                .filter(|found| found.has_address())
                 .map(|found| record::attachment_endpoint(store, found))
         };
         compare(attachment.network, item(old), item(new));

@@ -384,10 +384,10 @@ fn networks() {
     );
     refuses(
         NetworkSpec {
-            driver: "macvlan".into(),
+            driver: "ipvlan".into(),
             ..overlay("net")
         },
-        "invalid driver \"macvlan\": only overlay networks span the cluster",
+        "invalid driver \"ipvlan\": the cluster supports overlay, macvlan and bridge",
     );
     let option = |name: &str, value: &str| NetworkSpec {
         driver_options: [(name.to_owned(), value.to_owned())].into(),

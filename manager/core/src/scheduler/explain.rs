@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::level::Feature;
+
 use super::node::{Candidate, Cluster, Needs};
 use crate::constraint;
 
@@ -184,8 +186,10 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
         Obstacle::Release => {
             let part = if needs.has_host_options || needs.has_port_options {
                 "options"
-            } else {
+            } else if needs.feature == Some(Feature::TemplateLanguage) {
                 "templates"
+            } else {
+                "networks"
             };
             format!("{nodes} {have} a release that is too old for the {part} of the service")
         }

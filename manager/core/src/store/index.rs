@@ -456,13 +456,18 @@ impl Index {
             self.node_attachments.remove(&(old.node_id, old.id));
             self.network_attachments.remove(&(old.network, old.id));
             self.leave_network(old.network, old.node_id);
-            self.release_address(old.network, old.addr.addr());
+            if old.has_address() {
+                self.release_address(old.network, old.addr.addr());
+            }
         }
 
         let Some(new) = after else { return Ok(()) };
         self.node_attachments.insert((new.node_id, new.id));
         self.network_attachments.insert((new.network, new.id));
         self.join_network(new.network, new.node_id);
+        if !new.has_address() {
+            return Ok(());
+        }
         self.take_address(new.network, new.addr.addr(), before.is_none())
     }
 

@@ -20,10 +20,14 @@ const MTU: &str = "com.docker.network.driver.mtu";
 /// Validates the spec of a new network. The caller checks whether the name is free.
 pub fn network(spec: &NetworkSpec, store: &Store) -> Result<(), Failure> {
     dns_name(&spec.name)?;
+    if let Some(local) = &spec.node_local {
+        super::node_local::check(spec, local, store)?;
+        return size("network", spec);
+    }
     if spec.driver != "overlay" {
         let driver = &spec.driver;
         return Err(Failure::invalid(format!(
-            "invalid driver {driver:?}: only overlay networks span the cluster"
+            "invalid driver {driver:?}: the cluster supports overlay, macvlan and bridge"
         )));
     }
 

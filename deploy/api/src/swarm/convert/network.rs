@@ -69,6 +69,7 @@ pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiErr
         name: request.name,
         labels: request.labels.unwrap_or_default(),
         driver: request.driver,
+        node_local: None,
         mtu_is_of_path: driver_options.contains_key("com.docker.network.driver.mtu"),
         driver_options,
         internal: request.internal,

@@ -60,6 +60,7 @@ fn changed_setting(old: &NetworkSpec, new: &NetworkSpec) -> Option<&'static str>
         labels: _,
         mtu_is_of_path: _,
         driver,
+        node_local,
         driver_options,
         internal,
         attachable,
@@ -70,6 +71,7 @@ fn changed_setting(old: &NetworkSpec, new: &NetworkSpec) -> Option<&'static str>
     } = new;
     let settings = [
         ("driver", !driver.is_empty() && *driver != old.driver),
+        ("ipam", *node_local != old.node_local),
         ("driver_opts", *driver_options != old.driver_options),
         ("internal", *internal != old.internal),
         ("attachable", *attachable != old.attachable),

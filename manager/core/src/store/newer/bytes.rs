@@ -107,6 +107,7 @@ fn task() -> Object {
 fn network() -> Object {
     let mut network = Network::default();
     network.spec.mtu_is_of_path = true;
+    network.spec.node_local = Some(Box::default());
     network.spec.ipv6_subnet = "fd00::/64".parse().ok();
     network.allocation = Some(NetworkAllocation {
         subnet: "10.0.1.0/24".parse().unwrap(),

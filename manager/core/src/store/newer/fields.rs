@@ -219,6 +219,9 @@ impl Restrict for UpdateStatus {
 
 impl Restrict for Network {
     fn restrict(&mut self, level: u32) {
+        if !Feature::NodeLocalNetworks.is_in(level) {
+            self.spec.node_local = None;
+        }
         if !Feature::PathMtu.is_in(level) {
             self.spec.mtu_is_of_path = false;
         }
