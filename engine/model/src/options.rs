@@ -106,6 +106,8 @@ pub struct LocalNetworkOptions {
     pub drop_strangers: bool,
     /// Mark with which other programs let packets into local networks.
     pub accepted_mark: Option<PacketMark>,
+    /// Whether encrypted networks use the built-in WireGuard even if the kernel has one.
+    pub userland_wireguard: bool,
     /// Whether the engine writes nftables rules on the host. Without the rules, it relays the traffic of
     /// published ports itself.
     pub rules: bool,
@@ -183,6 +185,7 @@ impl Default for LocalNetworkOptions {
             forwarding: true,
             drop_strangers: true,
             accepted_mark: None,
+            userland_wireguard: false,
             rules: true,
             proxy: true,
             pools: Vec::new(),

@@ -1,6 +1,6 @@
 //! The companion: a process that serves what containers need from the daemon all the time, and that
 //! keeps running while the daemon restarts. It answers the containers' DNS queries, and holds the
-//! host ports that they publish.
+//! host ports that they publish. Where the kernel has no WireGuard, it also encrypts their packets.
 //!
 //! The daemon starts `<program> companion --dir <exec-root>/network` when the first container needs
 //! it, and sends it tables: the names of each network, and for each container the names that it can
@@ -16,13 +16,15 @@
 //!   companion has ended, or a new daemon has connected, all tables are sent again.
 //! - A daemon with another program starts a new companion. It gets the sockets of the old one, so no
 //!   query or connection is refused. The old one ends with its last open connection.
-//! - The companion ends without a daemon, once none of its containers has a process.
+//! - The companion ends without a daemon, once none of its containers has a process and it encrypts
+//!   nothing. A node without containers still passes connections of the routing mesh on.
 
 mod client;
 mod protocol;
 mod server;
 mod stray;
 mod sync;
+mod tunnel;
 
 pub(crate) use client::Companion;
 pub use server::main;

@@ -25,6 +25,7 @@ use super::repair::Repairs;
 use super::shaper::Shapers;
 use super::spares::Spares;
 use super::state::State;
+use super::tunnel::Tunnel;
 use super::types::NetworkOptions;
 
 const DEFAULT_EXEC_ROOT: &str = "/run/shoal";
@@ -34,8 +35,8 @@ pub(super) const SETTING_FORWARD: &str = "ipv4/ip_forward";
 
 /// State shared by all clones of the controller and by the periodic comparison.
 ///
-/// Locks are taken in this order: `applying`, `defining`, `shapers`, `overlays`, `firewalls`, `rules`, a sandbox's
-/// `kernel`, `companion`, `route`, `state`. Code that holds a lock outside this
+/// Locks are taken in this order: `applying`, `defining`, `shapers`, `overlays`, `tunnel`, `firewalls`,
+/// `rules`, a sandbox's `kernel`, `companion`, `route`, `state`. Code that holds a lock outside this
 /// list takes no further lock.
 #[derive(Debug)]
 pub(super) struct Core {
@@ -62,6 +63,7 @@ pub(super) struct Core {
     pub state: Mutex<State>,
     /// Overlay networks that exist in the kernel.
     pub overlays: Mutex<BTreeMap<NetworkId, Overlay>>,
+    pub tunnel: Mutex<Tunnel>,
     /// Held while the state of the cluster's networks is applied to the kernel, so that only one
     /// thread does so at a time.
     pub applying: Mutex<()>,
@@ -144,6 +146,7 @@ impl Core {
             mesh: Mesh::default(),
             state: Mutex::default(),
             overlays: Mutex::default(),
+            tunnel: Mutex::default(),
             applying: Mutex::default(),
             defining: Mutex::default(),
             presence: Mutex::default(),

@@ -236,6 +236,32 @@ impl Disk {
             .map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
+    fn tunnel_keys_file(&self) -> PathBuf {
+        self.transient.join("tunnel.keys")
+    }
+
+    /// Returns the node's private keys. Unreadable keys count as lost, and the node makes a new one.
+    pub(super) fn load_tunnel_keys<T: serde::de::DeserializeOwned>(&self) -> Vec<T> {
+        let path = self.tunnel_keys_file();
+        if !path.exists() {
+            return Vec::new();
+        }
+
+        read_json(path).unwrap_or_else(|error| {
+            // The cause is left out, because it may quote a key.
+            tracing::warn!(%error, "the keys of encrypted networks are lost, will make a new one");
+            Vec::new()
+        })
+    }
+
+    pub(super) fn save_tunnel_keys(&self, keys: &impl serde::Serialize) -> Result<()> {
+        let path = self.tunnel_keys_file();
+        let written = serde_json::to_vec(keys).map_err(io::Error::from);
+        written
+            .and_then(|bytes| write_file(&path, &bytes, false))
+            .map_err(NetworkError::io(format!("write {}", path.display())))
+    }
+
     fn taken_ports_file(&self) -> PathBuf {
         self.lasting.join("taken-ports.json")
     }

@@ -15,6 +15,7 @@ use super::mesh::ROUTER_FILE;
 use super::sandbox::{OVERLAY_PREFIX, USER_PREFIX};
 use super::shaper::SHAPER_PREFIX;
 use super::state::{LiveSandbox, SandboxKernel, SandboxRecord};
+use super::tunnel::TRANSIT_FILE;
 
 impl Core {
     /// Takes over the networks of an earlier daemon: sandboxes, DNS servers, host ports and overlay
@@ -154,7 +155,8 @@ impl Core {
                 .strip_prefix(USER_PREFIX)
                 .or(name.strip_prefix(SHAPER_PREFIX));
             let id = id.unwrap_or(&name);
-            let is_network = name.starts_with(OVERLAY_PREFIX) || name == ROUTER_FILE;
+            let is_network = name.starts_with(OVERLAY_PREFIX)
+                || [ROUTER_FILE, TRANSIT_FILE].contains(&name.as_str());
             if !is_network && !self.state.lock().records.contains_key(id) {
                 let path = entry.path();
                 if let Err(error) = netns::unbind(&path) {

@@ -55,8 +55,9 @@ impl Core {
         let mut errors = Collected::default();
         errors.note(self.restore(&BTreeSet::new()));
         self.close_mesh_ports();
-        self.companion.lock().leave();
         let _applying = self.applying.lock();
+        errors.note(self.sync_tunnel(None, true));
+        self.companion.lock().leave();
         for (_, overlay) in std::mem::take(&mut *self.overlays.lock()) {
             errors.note(Overlay::remove(overlay));
         }

@@ -33,4 +33,5 @@ pub mod pty;
 pub mod scheduling;
 pub mod signal;
 pub mod socket;
+pub mod tun;
 pub mod user_namespace;

@@ -23,6 +23,7 @@ pub mod link;
 pub mod neighbour;
 pub mod policy;
 pub mod traffic;
+pub mod wireguard;
 
 /// Maximum size of the requests in one `send` call, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -55,6 +56,8 @@ pub enum Family {
     Route,
     /// nftables and connection tracking.
     Netfilter,
+    /// Subsystems that are found by name, such as WireGuard.
+    Generic,
 }
 
 /// Error of a netlink request: the kernel rejected the request or did not answer.
@@ -290,6 +293,7 @@ impl NetlinkSocket {
         let protocol = match family {
             Family::Route => None,
             Family::Netfilter => Some(rustix::net::netlink::NETFILTER),
+            Family::Generic => Some(rustix::net::netlink::GENERIC),
         };
 
         let descriptor = rustix::net::socket_with(
@@ -640,8 +644,13 @@ fn acknowledgement(flags: u16, body: &[u8], what: &str) -> Result<(), NetlinkErr
     Err(error)
 }
 
-#[expect(unsafe_code, reason = "no safe wrapper sets netlink socket options")]
-fn set_option(descriptor: &OwnedFd, level: i32, option: i32, value: i32) -> io::Result<()> {
+#[expect(unsafe_code, reason = "these socket options have no safe wrapper")]
+pub(crate) fn set_option(
+    descriptor: &OwnedFd,
+    level: i32,
+    option: i32,
+    value: i32,
+) -> io::Result<()> {
     // SAFETY: the pointer and the size are those of an `i32`, which all options used here take.
     let status = unsafe {
         libc::setsockopt(

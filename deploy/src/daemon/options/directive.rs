@@ -278,6 +278,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Listen on published IPv4 ports; false only reserves them [default: true]"),
     directive("userland-proxy-path", Text, Idle("the proxy is part of this program"),
         "Path of the proxy program"),
+    directive("userland-wireguard", Switch, Start,
+        "Encrypt networks with the built-in WireGuard even if the kernel has one"),
     directive("default-address-pools", Pools, Start,
         "Pool of subnets for new networks, such as base=10.0.0.0/8,size=24")
         .flag("default-address-pool"),

@@ -455,6 +455,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         })?,
         rules,
         proxy: reader.switch("userland-proxy").unwrap_or(true),
+        userland_wireguard: reader.switch("userland-wireguard").unwrap_or(false),
         pools: pools(reader)?,
         driver_options,
         host_gateway,

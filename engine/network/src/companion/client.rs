@@ -55,6 +55,8 @@ pub(crate) struct Companion {
     pub(super) known: Known,
     /// Sockets of a companion with another program, for the next one.
     pub(super) inherited: BTreeMap<SocketName, OwnedFd>,
+    /// The TUN device and the UDP socket of that companion's WireGuard device.
+    pub(crate) inherited_tunnel: Option<[OwnedFd; 2]>,
     /// Ports that are published, but that another program holds.
     pub(super) refused: BTreeSet<PortKey>,
     /// Notified when the companion has ended although the daemon is connected to it.
@@ -72,6 +74,7 @@ pub(super) struct Known {
     /// The zones as last sent, to notice at once that nothing has changed.
     pub(super) sent_zones: Option<Zones>,
     pub(super) containers: BTreeMap<String, KnownContainer>,
+    pub(super) has_tunnel: bool,
 }
 
 #[derive(Debug, Default)]
@@ -109,6 +112,7 @@ impl Companion {
             connection: None,
             known: Known::default(),
             inherited: BTreeMap::new(),
+            inherited_tunnel: None,
             refused: BTreeSet::new(),
             lost: Arc::default(),
             has_left: false,
@@ -142,7 +146,10 @@ impl Companion {
                 self.known = Known::of(hello);
                 Ok(())
             }
-            Ok(_) => {
+            Ok((response, _)) => {
+                if matches!(response, Response::Hello(hello) if hello.has_tunnel) {
+                    self.take_tunnel();
+                }
                 self.take_sockets();
                 Ok(())
             }
@@ -189,7 +196,7 @@ impl Companion {
     }
 
     /// Starts the companion in the network namespace `host`, unless it is connected.
-    pub(super) fn ensure(&mut self, host: &Namespace, runtime: &Handle) -> io::Result<()> {
+    pub(crate) fn ensure(&mut self, host: &Namespace, runtime: &Handle) -> io::Result<()> {
         if self.connection.is_some() {
             return Ok(());
         }
@@ -238,7 +245,7 @@ impl Companion {
         }
     }
 
-    fn request(
+    pub(super) fn request(
         &mut self,
         request: &Request,
         sockets: &[BorrowedFd<'_>],
@@ -271,15 +278,15 @@ impl Companion {
     }
 
     /// Forgets the companion if it has ended.
-    pub(super) fn notice_end(&mut self) {
+    pub(crate) fn notice_end(&mut self) {
         let connection = self.connection.as_ref();
         if connection.is_some_and(|connection| !namespace::is_alive(&connection.process)) {
             self.discard();
         }
     }
 
-    /// Closes the connection. The companion keeps running if it serves containers. Otherwise it ends,
-    /// and this waits for its end.
+    /// Closes the connection. The companion keeps running if it serves containers or encrypts.
+    /// Otherwise it ends, and this waits for its end.
     pub(crate) fn leave(&mut self) {
         self.has_left = true;
         let Some(mut connection) = self.connection.take() else {
@@ -287,7 +294,7 @@ impl Companion {
         };
 
         let _ = connection.stream.shutdown(std::net::Shutdown::Both);
-        if self.known.containers.is_empty() {
+        if self.known.containers.is_empty() && !self.known.has_tunnel {
             connection.wait_for_exit();
         }
     }
@@ -305,6 +312,7 @@ impl Known {
             sent_zones: None,
             zones: hello.zones.into_iter().map(|id| (id, None)).collect(),
             containers: hello.containers.into_iter().map(container).collect(),
+            has_tunnel: hello.has_tunnel,
         }
     }
 }

@@ -4,9 +4,9 @@
 //! bytes: the length of the body in bytes, and the number of descriptors. The descriptors follow in
 //! groups, each attached to one byte.
 //!
-//! Daemon and companion can have different versions. [`Request::Hello`] and [`Request::HandOver`], and
-//! their responses, must therefore never change. All other messages are only sent to a companion with
-//! the same program.
+//! Daemon and companion can have different versions. [`Request::Hello`], [`Request::HandOver`] and
+//! [`Request::HandOverTunnel`], and their responses, must therefore stay readable for all versions. All
+//! other messages are only sent to a companion with the same program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -25,6 +25,7 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shoal_proto::codec;
+use shoal_wireguard::plan::{Change, Settings};
 
 use crate::dns::zone::{Resolver, Zone};
 use crate::ports::PortKey;
@@ -44,6 +45,29 @@ pub(super) enum Request {
     HandOver,
     /// Changes tables.
     Update(Update),
+    /// Stops the WireGuard device, and asks for its TUN device and its UDP socket. Only sent to a
+    /// companion whose [`Hello`] tells of a device.
+    HandOverTunnel,
+    Tunnel(TunnelRequest),
+}
+
+/// A request for the WireGuard device.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum TunnelRequest {
+    /// Starts a device. A TUN device and a UDP socket come with this message.
+    Open,
+    Read,
+    Change {
+        mtu: u32,
+        changes: Vec<Change>,
+    },
+    Close,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RunningTunnel {
+    pub(crate) port: u16,
+    pub(crate) settings: Settings,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +78,8 @@ pub(super) enum Response {
     /// The tables were changed.
     Done,
     Failed(String),
+    /// The WireGuard device; `None` if none runs.
+    Tunnel(Option<RunningTunnel>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -64,6 +90,9 @@ pub(super) struct Hello {
     pub(super) zones: BTreeSet<String>,
     /// Sockets of each container.
     pub(super) containers: BTreeMap<String, Served>,
+    /// Whether the companion has a WireGuard device.
+    #[serde(default)]
+    pub(super) has_tunnel: bool,
 }
 
 /// Sockets of one container that the companion has.

@@ -14,8 +14,10 @@ use tokio::task::JoinHandle;
 
 use self::tables::Tables;
 use super::protocol::{Request, Response, SOCKET_FILE, receive, send};
+use crate::tunnel::TRANSIT_FILE;
 
 mod tables;
+mod tunnel;
 
 /// Interval at which the companion checks without a daemon whether a container still needs it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -169,7 +171,7 @@ async fn serve(
                     return Ok(());
                 }
                 Event::Request(request, descriptors, reply) => {
-                    let _gone = reply.send((answer(&mut tables, request, descriptors), Vec::new()));
+                    let _gone = reply.send(answer(&mut tables, request, descriptors));
                 }
                 Event::Closed => {
                     connections -= 1;
@@ -180,7 +182,8 @@ async fn serve(
             },
             _ = checks.tick(), if connections == 0 => {
                 tables.forget_gone();
-                if is_replaced() || !is_needed(namespaces.clone()).await {
+                let encrypts = tables.tunnel.is_some() && netns::is_bound(&namespaces.join(TRANSIT_FILE));
+                if is_replaced() || !(encrypts || is_needed(namespaces.clone()).await) {
                     return Ok(());
                 }
             }
@@ -198,15 +201,20 @@ fn welcome(
     converse(stream, events.clone())
 }
 
-fn answer(tables: &mut Tables, request: Request, descriptors: Vec<OwnedFd>) -> Response {
-    match request {
-        Request::Hello => Response::Hello(tables.hello()),
-        Request::Update(update) => match tables.update(update, descriptors) {
-            Ok(()) => Response::Done,
-            Err(error) => Response::Failed(error.to_string()),
+fn answer(tables: &mut Tables, request: Request, descriptors: Vec<OwnedFd>) -> Reply {
+    let response = match request {
+        Request::Hello => Ok(Response::Hello(tables.hello())),
+        Request::Update(update) => tables.update(update, descriptors).map(|()| Response::Done),
+        Request::Tunnel(request) => tunnel::answer(&mut tables.tunnel, request, descriptors),
+        Request::HandOver => Err(io::Error::other("the sockets were already handed over")),
+        Request::HandOverTunnel => match tables.tunnel.take().map(tunnel::Tunnel::hand_over) {
+            Some(Ok(descriptors)) => return (Response::Done, descriptors),
+            Some(Err(error)) => Err(error),
+            None => Ok(Response::Done),
         },
-        Request::HandOver => Response::Failed("the sockets were already handed over".to_owned()),
-    }
+    };
+    let failed = |error: io::Error| Response::Failed(error.to_string());
+    (response.unwrap_or_else(failed), Vec::new())
 }
 
 /// Stops serving, and returns all sockets. Also returns the tasks that finish open queries and

@@ -425,6 +425,13 @@ impl Core {
     fn restore_companion(&self) {
         self.companion.lock().notice_end();
         tracing::warn!("the network companion ended unexpectedly, starting a new one");
+        if let Err(error) = self.restore_tunnel() {
+            tracing::warn!(
+                error = %Failure::from(error),
+                "could not restore the encryption of networks, will try again"
+            );
+        }
+
         let ids: Vec<_> = self.state.lock().live.keys().cloned().collect();
         let containers = ids.iter().map(|id| self.sync_sandbox(id));
         for result in containers.chain([self.sync_mesh().map(drop)]) {

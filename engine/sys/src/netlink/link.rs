@@ -194,6 +194,16 @@ pub fn create_vxlan(vxlan: &Vxlan<'_>) -> Request {
         })
 }
 
+/// Returns a request that creates an active WireGuard device in the namespace `netns`. The device's
+/// UDP socket stays in the namespace of the netlink socket.
+pub fn create_wireguard(name: &str, netns: BorrowedFd<'_>, group: u32) -> Request {
+    create(name, group)
+        .attr_u32(IFLA_NET_NS_FD, netns.as_raw_fd().cast_unsigned())
+        .nest(IFLA_LINKINFO, |info| {
+            info.put_str(IFLA_INFO_KIND, "wireguard")
+        })
+}
+
 fn change(index: u32, what: String) -> Request {
     Request::new(RTM_NEWLINK, 0, what).body(&header(index, false))
 }

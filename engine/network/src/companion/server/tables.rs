@@ -14,6 +14,7 @@ use shoal_proto::spec::Protocol;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use super::tunnel::Tunnel;
 use crate::companion::protocol::{ContainerTable, Hello, Served, SocketName, Update, program_id};
 use crate::dns::server::{NameServer, Shared, Sockets};
 use crate::dns::zone::{SharedZone, View, Zone};
@@ -24,6 +25,7 @@ pub(super) struct Tables {
     host_servers: Arc<ArcSwap<Vec<SocketAddr>>>,
     zones: BTreeMap<String, SharedZone>,
     containers: BTreeMap<String, Container>,
+    pub(super) tunnel: Option<Tunnel>,
     entropy: Entropy,
 }
 
@@ -85,12 +87,13 @@ impl Tables {
             host_servers: Arc::default(),
             zones: BTreeMap::new(),
             containers: BTreeMap::new(),
+            tunnel: None,
             entropy: Entropy::from_system(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.containers.is_empty()
+        self.containers.is_empty() && self.tunnel.is_none()
     }
 
     /// Closes the sockets of containers whose network namespace is gone. A daemon does this itself, unless
@@ -120,6 +123,7 @@ impl Tables {
             containers: containers
                 .map(|(id, container)| (id.clone(), served(container)))
                 .collect(),
+            has_tunnel: self.tunnel.is_some(),
         }
     }
 
