@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use shoal_agent::executor::Dependencies;
 use shoal_engine::model::{
-    BindOptions, ClusterAttachment, ContainerConfig, CreateRequest, Empty, HealthConfig,
-    HostConfig, InternalFile, InternalOptions, LogConfig, Mount, MountDriver, NetworkingConfig,
-    PortBinding, TmpfsOptions, Ulimit, VolumeOptions,
+    BindOptions, ClusterAttachment, ContainerConfig, CreateRequest, HealthConfig, HostConfig,
+    InternalFile, InternalOptions, LogConfig, Mount, MountDriver, NetworkingConfig, TmpfsOptions,
+    Ulimit, VolumeOptions,
 };
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NetworkId;
 use shoal_proto::object::Task;
 use shoal_proto::spec::{
-    self, ConfigReference, ConfigSpec, ContainerSpec, FileTarget, MountKind, Protocol, PublishMode,
-    SeccompMode, SecretReference, SecretSpec,
+    self, ConfigReference, ConfigSpec, ContainerSpec, FileTarget, MountKind, SeccompMode,
+    SecretReference, SecretSpec,
 };
 use shoal_proto::template::{Source, TemplateError, Values};
 
@@ -536,10 +536,6 @@ fn file(
     })
 }
 
-pub(crate) fn protocol(protocol: Protocol) -> &'static str {
-    protocol.as_str()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -800,7 +796,7 @@ mod tests {
         let host = PortConfig {
             target: 80,
             published: 8080,
-            mode: PublishMode::Host,
+            mode: spec::PublishMode::Host,
             ..PortConfig::default()
         };
         let mesh = PortConfig {

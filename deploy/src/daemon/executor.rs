@@ -382,7 +382,8 @@ impl TaskController {
         let hostname = shoal_engine::options::host_name();
         let values = self.values(&hostname);
         let mut request = create_request(&self.task, &self.dependencies, &networks, &values)?;
-        host_ports::publish_scoped(&mut request, &self.task, self.shared.engine.networks()).await?;
+        let host = self.shared.engine.networks();
+        host_ports::publish_scoped(&mut request, &self.task, host.controller()).await?;
         let containers = self.shared.engine.containers();
         let name = Some(self.task.name());
         let created = to_the_end(async move { containers.create(name, request).await });
