@@ -158,6 +158,9 @@ impl EngineExecutor {
             .leave_lost_places(&held.addresses())
             .await;
         let applied = self.shared.engine.networks().apply_cluster(state).await;
+        if let Some(tunnel) = view.networks.values().find_map(|entry| entry.record.tunnel) {
+            self.shared.host.need_key(tunnel.key_generation);
+        }
         // Publish the addresses even if a network could not be created. The containers that need
         // this network then report the error.
         let former = self.shared.held.send_replace(Some(Arc::new(held)));

@@ -41,6 +41,8 @@ struct State {
     next_reading: Instant,
     /// Ports of the cluster that services publish.
     withheld: BTreeSet<(Protocol, u16)>,
+    /// Generation of the key that the encrypted networks need; `None` if the daemon has had no such network.
+    key_generation: Option<u64>,
 }
 
 impl HostWatch {
@@ -61,6 +63,7 @@ impl HostWatch {
                 report,
                 next_reading: Instant::now(),
                 withheld: BTreeSet::new(),
+                key_generation: None,
             }),
             changed: Notify::new(),
         })
@@ -99,12 +102,26 @@ impl HostWatch {
         published
     }
 
+    /// Makes the next description name the key of this generation.
+    pub(super) fn need_key(&self, generation: u64) {
+        if self.state.lock().key_generation.replace(generation) != Some(generation) {
+            self.changed.notify_one();
+        }
+    }
+
     /// Returns the report for the node's description. A failed reading leaves the former values, because the
     /// node needs its session in any case.
     pub(super) async fn describe(&self, data_path_addr: IpAddr) -> Arc<HostNetwork> {
         let is_due = Instant::now() >= self.state.lock().next_reading;
         if is_due && let Err(failure) = self.read(data_path_addr).await {
             tracing::warn!(%failure, "cannot read the networks of this host");
+        }
+        let generation = self.state.lock().key_generation;
+        if let Some(generation) = generation {
+            match self.networks.tunnel_key(generation).await {
+                Ok(key) => self.state.lock().report.tunnel_key = Some(key),
+                Err(failure) => tracing::warn!(%failure, "cannot make the key for encrypted networks"),
+            }
         }
         Arc::new(self.state.lock().report.clone())
     }
@@ -124,15 +141,20 @@ impl HostWatch {
         Ok(())
     }
 
-    /// Waits until a problem has appeared or ended.
+    /// Waits until a problem has appeared or ended, or until the node needs another key.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }
 
     /// Looks for problems until the caller drops the future.
     pub(super) async fn run(self: Arc<Self>, agent: AgentHandle) {
+        tokio::join!(self.probe(&agent, false), self.probe(&agent, true));
+    }
+
+    /// Probes the paths of the plain or of the encrypted networks.
+    async fn probe(&self, agent: &AgentHandle, is_encrypted: bool) {
         let session = agent.session();
-        let mut probes = PathProbes::new(self.networks.clone());
+        let mut probes = PathProbes::new(self.networks.clone(), is_encrypted);
         let mut next_probes = Instant::now();
         let mut logged = None;
         loop {
@@ -151,11 +173,11 @@ impl HostWatch {
                 tracing::warn!(error, "cannot probe the data path, will try again");
             }
             logged = error;
-            self.note_problems(&probes);
+            self.note_problems(&probes, is_encrypted);
         }
     }
 
-    fn note_problems(&self, probes: &PathProbes) {
+    fn note_problems(&self, probes: &PathProbes, is_encrypted: bool) {
         let faults = probes.faults();
         let taken = self.networks.taken_mesh_ports();
         let mut state = self.state.lock();
@@ -164,9 +186,14 @@ impl HostWatch {
             .copied()
             .take(PORT_LIMIT)
             .collect();
-        if state.report.faulty_paths != faults || state.report.taken_ports != taken {
-            state.report.faulty_paths = faults;
-            state.report.taken_ports = taken;
+        let report = &mut state.report;
+        let reported = match is_encrypted {
+            true => &mut report.faulty_tunnels,
+            false => &mut report.faulty_paths,
+        };
+        if *reported != faults || report.taken_ports != taken {
+            *reported = faults;
+            report.taken_ports = taken;
             self.changed.notify_one();
         }
     }

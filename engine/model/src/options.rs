@@ -108,6 +108,8 @@ pub struct LocalNetworkOptions {
     pub accepted_mark: Option<PacketMark>,
     /// Whether encrypted networks use the built-in WireGuard even if the kernel has one.
     pub userland_wireguard: bool,
+    /// Subnets from which plain overlay traffic is accepted, besides the addresses of the cluster's nodes.
+    pub overlay_sources: Vec<ipnet::IpNet>,
     /// Whether the engine writes nftables rules on the host. Without the rules, it relays the traffic of
     /// published ports itself.
     pub rules: bool,
@@ -186,6 +188,7 @@ impl Default for LocalNetworkOptions {
             drop_strangers: true,
             accepted_mark: None,
             userland_wireguard: false,
+            overlay_sources: Vec::new(),
             rules: true,
             proxy: true,
             pools: Vec::new(),

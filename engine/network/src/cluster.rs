@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use shoal_engine_sys::netlink::link::Mac;
+use shoal_proto::encryption::{PeerRecord, TunnelSpec};
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::ETHERNET_MTU;
-use shoal_proto::id::NetworkId;
+use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
+use shoal_proto::id::{NetworkId, NodeId};
 
 use super::addresses::overlap;
 use super::core::Core;
 use super::error::{Collected, Result};
 use super::mesh::INGRESS_PORT;
 use super::overlay::device::Overlay;
+use super::overlay::encrypted::desired_tunnel;
 use super::overlay::plan::{Action, Desired, Device, Observed, desired, plan};
 use super::sandbox::OVERLAY_PREFIX;
 use super::state::{Endpoint, Target, own_names};
@@ -61,6 +63,15 @@ struct Tables {
     neighbours: Vec<(Ipv4Addr, Mac, bool)>,
 }
 
+/// Returns the tunnel and the peers of a network; `None` if the network is missing or not encrypted.
+fn encryption(
+    state: Option<&ClusterNetworkState>,
+    id: NetworkId,
+) -> Option<(TunnelSpec, &BTreeMap<NodeId, PeerRecord>)> {
+    let network = state?.networks.get(&id)?;
+    Some((network.record.tunnel?, &network.peers))
+}
+
 impl Core {
     /// Stores a new state of the cluster's networks and applies it to the kernel. All changes are
     /// tried, and their errors are returned together.
@@ -73,6 +84,17 @@ impl Core {
         } = self.store_cluster(Arc::clone(&new));
 
         let mut errors = Collected::default();
+        // The managers would refuse the key while they know it from this node's former membership.
+        if old.as_ref().is_some_and(|old| old.node_id != new.node_id) {
+            errors.note(self.forget_tunnel_keys());
+        }
+        // After a crash, an older state would bring back a plain device, a removed peer or a replaced key.
+        if changed
+            .iter()
+            .any(|id| encryption(old.as_deref(), *id) != encryption(Some(&new), *id))
+        {
+            errors.note(self.save_cluster());
+        }
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
         errors.note(self.update_ingress());
 
@@ -189,7 +211,7 @@ impl Core {
             .as_ref()
             .is_none_or(|old| old.published != new.published);
         if !changed.is_empty() || published {
-            self.cluster_dirty.store(true, Ordering::Release);
+            self.overlays.is_unsaved.store(true, Ordering::Release);
         }
 
         let is_ingress = |id| {
@@ -203,6 +225,25 @@ impl Core {
             mesh: published || changed.iter().any(is_ingress),
             networks: changed,
         }
+    }
+
+    /// Writes the state of the cluster's networks to disk if it has changed.
+    pub(super) fn save_cluster(&self) -> Result<()> {
+        let cluster = self.state.lock().cluster.clone();
+        if let Some(cluster) = cluster
+            && self.overlays.is_unsaved.load(Ordering::Acquire)
+        {
+            self.disk.save_cluster(&cluster)?;
+            self.overlays.is_unsaved.store(false, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Notes the senders of the stored networks, so that the first rules of a new daemon keep strangers out.
+    pub(super) fn take_over_senders(&self) -> Result<()> {
+        let (desired, _) = self.desired_overlays(Scope::Kernel)?;
+        self.admit_senders(&desired, &BTreeMap::new());
+        Ok(())
     }
 
     fn overlay_path(&self, id: NetworkId) -> PathBuf {
@@ -223,7 +264,7 @@ impl Core {
                 .and_then(|id| id.parse().ok());
 
             let Some(id) = id else { continue };
-            match Overlay::open(&entry.path(), ETHERNET_MTU - 50, self.group) {
+            match Overlay::open(&entry.path(), ETHERNET_MTU - VXLAN_BYTES, self.group) {
                 Ok(overlay) => {
                     self.overlays.lock().insert(id, overlay);
                 }
@@ -242,13 +283,13 @@ impl Core {
     /// the kernel if `scope` is [`Scope::Kernel`] or if the address changed. Otherwise returns the
     /// stored MTU.
     fn known_underlay_mtu(&self, addr: IpAddr, scope: Scope<'_>) -> Result<u32> {
-        match (scope, *self.underlay.lock()) {
+        match (scope, *self.overlays.underlay.lock()) {
             (Scope::Changed(_), Some((known, mtu))) if known == addr => return Ok(mtu),
             _ => {}
         }
 
         let mtu = self.underlay_mtu(addr)?;
-        *self.underlay.lock() = Some((addr, mtu));
+        *self.overlays.underlay.lock() = Some((addr, mtu));
         Ok(mtu)
     }
 
@@ -348,15 +389,7 @@ impl Core {
 
     /// Returns the names of the links that must be attached to the bridge of an overlay network.
     fn overlay_ports(&self, id: NetworkId) -> BTreeSet<String> {
-        let state = self.state.lock();
-        let on =
-            |target: &Target| matches!(target, Target::Cluster { network, .. } if *network == id);
-        let endpoints = state.records.values().flat_map(|record| &record.endpoints);
-        let mut ports: BTreeSet<String> = endpoints
-            .filter(|endpoint| on(&endpoint.target))
-            .map(|endpoint| endpoint.link.clone())
-            .collect();
-
+        let mut ports = BTreeSet::from_iter(self.interfaces_on(id).into_keys());
         ports.insert(INGRESS_PORT.to_owned());
         ports
     }
@@ -378,8 +411,18 @@ impl Core {
         let (desired, in_use) = self.desired_overlays(scope)?;
         let mut errors = Collected::default();
         let mut count = 0;
+        errors.note(self.follow_tunnel(scope).map(|changes| count += changes));
         let observed = self.observe_overlays(scope, &mut count, &mut errors);
-        let actions = plan(&desired, &observed, &in_use);
+        if self.admit_senders(&desired, &observed) {
+            errors.note(self.sync_host_rules());
+        }
+
+        // These networks get their devices when the managers have announced this node's key.
+        let keyless = self.keyless_networks();
+        let mut actions = plan(&desired, &observed, &in_use);
+        actions.retain(
+            |action| !matches!(action, Action::CreateDevice(id, _) if keyless.contains(id)),
+        );
         count += actions.len();
         for action in &actions {
             if let Action::CreateNetwork(id, _) = action {
@@ -388,28 +431,55 @@ impl Core {
         }
         let mut overlays = self.overlays.lock();
         let mut tables: BTreeMap<NetworkId, Tables> = BTreeMap::new();
-        let mut failed = BTreeSet::new();
+        let mut unfinished = keyless;
         for action in actions {
             let done = self.carry_out(action, &mut overlays, &mut tables);
-            failed.extend(done.is_err().then(|| action.network()));
+            unfinished.extend(done.is_err().then(|| action.network()));
             errors.note(done);
         }
 
         for (id, tables) in tables {
             if let Some(overlay) = overlays.get_mut(&id) {
                 let done = overlay.change(&tables.forwarding, &tables.neighbours);
-                failed.extend(done.is_err().then_some(id));
+                unfinished.extend(done.is_err().then_some(id));
                 errors.note(done);
             }
         }
 
-        for (id, wanted) in desired.iter().filter(|(id, _)| !failed.contains(*id)) {
+        for (id, wanted) in desired.iter().filter(|(id, _)| !unfinished.contains(*id)) {
             if let Some(overlay) = overlays.get_mut(id) {
                 overlay.known = Some(wanted.as_observed());
+                if overlay.may_have_other_mtus {
+                    errors.note(self.spread_mtu(*id, overlay, wanted.device.mtu));
+                }
             }
         }
 
+        let present = overlays.keys().copied().collect();
+        drop(overlays);
+        if self.retain_senders(&present) {
+            errors.note(self.sync_host_rules());
+        }
         errors.finish().map(|()| count)
+    }
+
+    /// Applies the tunnel that the encrypted networks need. Returns the number of changes.
+    fn follow_tunnel(&self, scope: Scope<'_>) -> Result<usize> {
+        let cluster = self.state.lock().cluster.clone();
+        let mtu = self.overlays.underlay_mtu();
+        let tunnel = cluster.and_then(|cluster| desired_tunnel(&cluster, mtu));
+        self.sync_tunnel(tunnel.as_ref(), matches!(scope, Scope::Kernel))
+    }
+
+    /// Returns the encrypted networks on which the managers have not announced this node yet.
+    fn keyless_networks(&self) -> BTreeSet<NetworkId> {
+        let Some(cluster) = self.state.lock().cluster.clone() else {
+            return BTreeSet::new();
+        };
+        let keyless = cluster.networks.iter().filter(|(_, network)| {
+            network.record.tunnel.is_some() && !network.peers.contains_key(&cluster.node_id)
+        });
+        keyless.map(|(id, _)| *id).collect()
     }
 
     /// Warns if containers on an overlay network would have the same subnet on two interfaces.
@@ -448,7 +518,9 @@ impl Core {
             Action::CreateNetwork(id, device) => self.create_overlay(id, device, overlays)?,
             Action::CreateDevice(id, device) => {
                 if let Some(overlay) = overlays.get_mut(&id) {
-                    overlay.create_device(&mut self.route.lock(), device)?;
+                    self.with_home(device.is_encrypted, |home| {
+                        overlay.create_device(home, device)
+                    })?;
                 }
             }
             Action::RemoveForwarding(id, mac, node) => tables

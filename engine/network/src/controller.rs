@@ -452,6 +452,11 @@ impl NetworkController {
         self.run(move |core| core.apply_cluster(state)).await
     }
 
+    /// Returns this node's public key for encrypted networks. A new `generation` gets a new key.
+    pub async fn tunnel_key(&self, generation: u64) -> Result<[u8; 32], Failure> {
+        self.run(move |core| core.tunnel_key(generation)).await
+    }
+
     /// Returns the MTU in bytes of the link that carries overlay traffic from the address `local`.
     pub async fn underlay_mtu(&self, local: IpAddr) -> Result<u32, Failure> {
         self.run(move |core| core.underlay_mtu(local)).await

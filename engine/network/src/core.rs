@@ -1,7 +1,6 @@
 //! The parts of the controller, and the sockets and names that they share.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket};
 use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::Table;
-use shoal_proto::id::NetworkId;
 use tokio::runtime::Handle;
 
 use super::companion::Companion;
@@ -20,7 +18,7 @@ use super::error::{NetworkError, Result};
 use super::firewalls::{self, Firewalls};
 use super::host_table::HostTable;
 use super::mesh::Mesh;
-use super::overlay::device::Overlay;
+use super::overlay::Overlays;
 use super::repair::Repairs;
 use super::shaper::Shapers;
 use super::spares::Spares;
@@ -61,8 +59,7 @@ pub(super) struct Core {
     pub firewalls: Firewalls,
     pub mesh: Mesh,
     pub state: Mutex<State>,
-    /// Overlay networks that exist in the kernel.
-    pub overlays: Mutex<BTreeMap<NetworkId, Overlay>>,
+    pub overlays: Overlays,
     pub tunnel: Mutex<Tunnel>,
     /// Held while the state of the cluster's networks is applied to the kernel, so that only one
     /// thread does so at a time.
@@ -78,10 +75,6 @@ pub(super) struct Core {
     pub runtime: Handle,
     folder_ready: AtomicBool,
     pub repairs: Mutex<Repairs>,
-    /// Whether the state of the cluster's networks changed since it was last written to disk.
-    pub cluster_dirty: AtomicBool,
-    /// Underlay address of this node, and the MTU of its link in bytes, as last read.
-    pub underlay: Mutex<Option<(IpAddr, u32)>>,
     pub spares: Spares,
     pub shapers: Shapers,
 }
@@ -145,7 +138,7 @@ impl Core {
             firewalls: Firewalls::new(has_docker_rules),
             mesh: Mesh::default(),
             state: Mutex::default(),
-            overlays: Mutex::default(),
+            overlays: Overlays::default(),
             tunnel: Mutex::default(),
             applying: Mutex::default(),
             defining: Mutex::default(),
@@ -154,8 +147,6 @@ impl Core {
             runtime: Handle::current(),
             folder_ready: AtomicBool::new(false),
             repairs: Mutex::default(),
-            cluster_dirty: AtomicBool::new(false),
-            underlay: Mutex::default(),
             spares: Spares::default(),
             shapers: Shapers::default(),
             owner,

@@ -3,6 +3,7 @@
 //! ## Design notes
 //! - Probes and answers are VXLAN packets to the data path port, so every firewall and router treats them like
 //!   overlay traffic. They have a VNI of their own and never touch a container, whose firewall could drop them.
+//! - Encrypted networks have probes of their own, which pass the tunnel.
 //! - The daemon answers. The managers tell which nodes can do so; silence of the others means nothing.
 //! - Answers are small and go only to the known addresses of peers, so forged probes cannot direct traffic
 //!   at other machines.
@@ -13,20 +14,21 @@ mod packet;
 mod sockets;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use shoal_proto::error::Failure;
-use shoal_proto::host_network::{ETHERNET_MTU, PathFault};
+use shoal_proto::host_network::{PathFault, overlay_overhead};
 use shoal_proto::id::NodeId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::controller::NetworkController;
 use super::core::Core;
-use super::overlay::plan::largest_packet;
+use super::overlay::plan::{network_mtu, node_address};
 use super::types::ClusterNetworkState;
 use findings::Findings;
 use packet::Message;
+pub(crate) use packet::VNI as PROBE_VNI;
 use sockets::{Receiver, Sender};
 
 /// Largest number of packets that a round reads, so that a flood cannot keep the daemon busy.
@@ -34,36 +36,54 @@ const READ_LIMIT: usize = 8192;
 
 #[derive(Debug, Clone, Copy)]
 struct Peer {
+    /// Destination of the VXLAN packets.
     addr: IpAddr,
-    /// Size in bytes of the largest VXLAN packet of the shared networks.
+    /// Underlay address, by which users know the node.
+    host: IpAddr,
+    /// Size in bytes of the largest packet that the shared networks send over the underlay.
     needed: u32,
 }
 
 type Peers = BTreeMap<NodeId, Peer>;
 
+/// The way that VXLAN packets take from this node. Another way needs a new device for the probes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Path {
+    local: IpAddr,
+    port: u16,
+    /// Identity of the tunnel's namespace; `None` for plain networks.
+    transit: Option<u64>,
+}
+
 /// The facts for one round of probes.
 struct Round {
     node: NodeId,
-    port: u16,
+    path: Path,
+    /// UDP port that firewalls see.
+    outer_port: u16,
+    /// Bytes that the path adds to a probe.
+    overhead: u32,
     peers: Peers,
     sender: Sender,
     /// Random number that answers have to repeat.
     nonce: u64,
 }
 
-/// The probes of one node. Dropping them removes their device from the kernel.
+/// The probes of one node, for its plain or its encrypted networks. Dropping them removes their device from the kernel.
 #[derive(Debug)]
 pub struct PathProbes {
     networks: NetworkController,
+    is_encrypted: bool,
     /// `None` while the node has no peers.
-    receiver: Option<Receiver>,
+    receiver: Option<(Path, Receiver)>,
     findings: Findings,
 }
 
 impl PathProbes {
-    pub fn new(networks: NetworkController) -> Self {
+    pub fn new(networks: NetworkController, is_encrypted: bool) -> Self {
         Self {
             networks,
+            is_encrypted,
             receiver: None,
             findings: Findings::default(),
         }
@@ -83,17 +103,19 @@ impl PathProbes {
     }
 
     async fn try_round(&mut self, length: Duration, asks: bool) -> Result<(), Failure> {
-        let Some(round) = self.networks.run(Round::prepare).await? else {
+        let is_encrypted = self.is_encrypted;
+        let prepare = move |core: &Core| Round::prepare(core, is_encrypted);
+        let Some(round) = self.networks.run(prepare).await? else {
             self.receiver = None;
             self.findings = Findings::default();
             return Ok(());
         };
-        let port = round.port;
-        let receiver = match self.receiver.take() {
-            Some(receiver) => receiver,
+        let path = round.path;
+        let receiver = match self.receiver.take().filter(|(known, _)| *known == path) {
+            Some((_, receiver)) => receiver,
             None => {
                 self.networks
-                    .run(move |core| Receiver::open(core, port))
+                    .run(move |core| Receiver::open(core, path))
                     .await?
             }
         };
@@ -104,7 +126,7 @@ impl PathProbes {
             false => BTreeMap::new(),
         };
         let carried = round.exchange(&receiver, due, length).await;
-        self.receiver = Some(receiver);
+        self.receiver = Some((path, receiver));
         for (peer, size) in carried.into_iter().flatten() {
             self.findings.note(peer, size, round.peers[&peer].needed);
         }
@@ -116,29 +138,46 @@ impl PathProbes {
 
 impl Round {
     /// Returns `None` if the node has no peers.
-    fn prepare(core: &Core) -> crate::error::Result<Option<Self>> {
+    fn prepare(core: &Core, is_encrypted: bool) -> crate::error::Result<Option<Self>> {
         let Some(cluster) = core.state.lock().cluster.clone() else {
             return Ok(None);
         };
-        let underlay_mtu = core.underlay.lock().map_or(ETHERNET_MTU, |(_, mtu)| mtu);
-        let peers = peers(&cluster, underlay_mtu);
-        if peers.is_empty() || cluster.data_path_addr.is_ipv6() {
+        let underlay_mtu = core.overlays.underlay_mtu();
+        let peers = peers(&cluster, underlay_mtu, is_encrypted);
+        let transit = is_encrypted
+            .then(|| core.with_transit(|transit| transit.id))
+            .flatten();
+        if peers.is_empty() || is_encrypted && transit.is_none() {
             return Ok(None);
         }
 
+        let mut networks = cluster.networks.values();
+        let tunnel = networks.find_map(|network| network.record.tunnel.filter(|_| is_encrypted));
+        let path = Path {
+            local: match is_encrypted {
+                true => Ipv4Addr::UNSPECIFIED.into(),
+                false => cluster.data_path_addr,
+            },
+            port: cluster.data_path_port,
+            transit,
+        };
         Ok(Some(Self {
             node: cluster.node_id,
-            port: cluster.data_path_port,
+            path,
+            outer_port: tunnel.map_or(path.port, |tunnel| tunnel.port),
+            overhead: overlay_overhead(cluster.data_path_addr, is_encrypted),
             peers,
-            sender: Sender::open(core, cluster.data_path_addr)?,
+            sender: Sender::open(core, path)?,
             nonce: core.options.entropy.next_u64(),
         }))
     }
 
     fn send(&self, peer: NodeId, message: Message) {
         if let Some(peer) = self.peers.get(&peer) {
-            self.sender
-                .send((peer.addr, self.port).into(), &message.encode());
+            self.sender.send(
+                (peer.addr, self.path.port).into(),
+                &message.encode(self.overhead),
+            );
         }
     }
 
@@ -176,29 +215,39 @@ impl Round {
     }
 
     fn log_changes(&self, before: &BTreeMap<NodeId, PathFault>, now: &BTreeMap<NodeId, PathFault>) {
-        for (id, Peer { addr, .. }) in &self.peers {
+        for (id, Peer { host, .. }) in &self.peers {
             match now.get(id) {
                 fault if fault == before.get(id) => {}
-                Some(fault) => tracing::warn!("{}", fault.explain(&addr.to_string(), self.port)),
-                None => tracing::info!("overlay traffic with {addr} passes again"),
+                Some(fault) => {
+                    tracing::warn!("{}", fault.explain(&host.to_string(), self.outer_port))
+                }
+                None => tracing::info!("overlay traffic with {host} passes again"),
             }
         }
     }
 }
 
 /// Returns the nodes that answer the probes of this node. They know it only by its endpoints on their networks.
-fn peers(cluster: &ClusterNetworkState, underlay_mtu: u32) -> Peers {
+fn peers(cluster: &ClusterNetworkState, underlay_mtu: u32, is_encrypted: bool) -> Peers {
+    let local = cluster.data_path_addr;
     let mut peers = Peers::new();
     for network in cluster.networks.values() {
         let answering = || network.endpoints.values().filter(|one| one.answers_probes);
-        if !answering().any(|one| one.node == cluster.node_id) {
+        if network.record.tunnel.is_some() != is_encrypted
+            || !answering().any(|one| one.node == cluster.node_id)
+        {
             continue;
         }
 
-        let needed = largest_packet(&network.record, cluster.data_path_addr, underlay_mtu);
+        let mtu = network_mtu(&network.record, local, underlay_mtu);
+        let needed = mtu + overlay_overhead(local, is_encrypted);
         for endpoint in answering().filter(|one| one.node != cluster.node_id) {
-            if let Some(addr) = endpoint.node_addr.filter(IpAddr::is_ipv4) {
-                let peer = peers.entry(endpoint.node).or_insert(Peer { addr, needed });
+            if let Some((addr, host)) =
+                node_address(cluster, network, endpoint).zip(endpoint.node_addr)
+            {
+                let peer = peers
+                    .entry(endpoint.node)
+                    .or_insert(Peer { addr, host, needed });
                 peer.needed = peer.needed.max(needed);
             }
         }

@@ -92,8 +92,9 @@ impl Core {
             table.apply(&Ruleset::default())?;
             return Ok(());
         }
-        let ruleset = wanted.ruleset(bridge_sets);
-        table.apply(&ruleset)?;
+        let mut rulesets = vec![wanted.ruleset(bridge_sets)];
+        self.overlays.member_rules.lock().add_to(&mut rulesets);
+        table.apply_all(&rulesets)?;
         let lost = lost_backends(mesh, &wanted.mesh);
         *mesh = wanted.mesh;
         if lost.is_empty() {

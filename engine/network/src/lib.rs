@@ -59,7 +59,6 @@ mod shaper;
 mod spares;
 mod state;
 mod teardown;
-#[expect(dead_code, reason = "overlay networks do not use the tunnel yet")]
 mod tunnel;
 pub mod types;
 mod underlay;

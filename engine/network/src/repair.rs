@@ -1,7 +1,6 @@
 //! The periodic comparison of the kernel's state with the wanted state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -100,15 +99,7 @@ impl Core {
         findings.note("DOCKER-USER", self.check_mesh_guard().map(|()| 0));
         findings.note("bandwidth limits", self.repair_shapers());
         findings.note("sandboxes", self.verify_sandboxes());
-        if self.cluster_dirty.swap(false, Ordering::AcqRel) {
-            let cluster = self.state.lock().cluster.clone();
-            findings.note(
-                "state",
-                cluster.map_or(Ok(0), |cluster| {
-                    self.disk.save_cluster(&cluster).map(|()| 0)
-                }),
-            );
-        }
+        findings.note("state", self.save_cluster().map(|()| 0));
 
         self.repairs.lock().add(findings)
     }

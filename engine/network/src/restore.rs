@@ -46,6 +46,7 @@ impl Core {
         self.adopt_overlays();
         self.take_over_ingress()?;
         self.take_over_names();
+        self.take_over_senders()?;
         self.take_over_mesh_ports()?;
         // The companion goes on with the tables of the earlier daemon until all new ones are complete.
         self.adopt_companion();

@@ -19,6 +19,7 @@ pub mod bridge_sets;
 pub(crate) mod firewalld;
 pub mod host;
 pub(crate) mod legacy;
+pub(crate) mod members;
 pub mod mesh;
 mod names;
 pub mod router;

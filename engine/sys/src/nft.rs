@@ -322,7 +322,19 @@ pub enum Match {
     /// The destination of the packet's connection was translated.
     Translated,
     /// The bits `mask` of the packet's mark have this `value`.
-    Mark { value: u32, mask: u32 },
+    Mark {
+        value: u32,
+        mask: u32,
+    },
+    /// The packet arrived through a link of this device group.
+    InputGroup(u32),
+    NotInputGroup(u32),
+    /// The packet leaves through a link that is not in this device group.
+    NotOutputGroup(u32),
+    /// The UDP packet has this number where VXLAN has its network identifier.
+    Vni(u32),
+    /// The UDP packet has another number there. A shorter packet meets neither of the two conditions.
+    NotVni(u32),
     /// The first of so many packets that reach this condition.
     OneOf(u32),
 }

@@ -173,6 +173,15 @@ fn everything_of(version: IpVersion) -> Ruleset {
         )]),
     );
 
+    let links = [
+        Match::InputGroup(7),
+        Match::NotInputGroup(9),
+        Match::NotOutputGroup(7),
+    ];
+    let vxlan = [Match::Port(17, 4789), Match::Vni(4097), Match::NotVni(4095)];
+    let rules = [links, vxlan].map(|matches| Rule::new(matches, Action::Verdict(Verdict::Drop)));
+    ruleset.chain("m3", Chain::regular(rules.into()));
+
     ruleset.chain(
         "raw",
         Chain::base(

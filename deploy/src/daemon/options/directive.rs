@@ -271,6 +271,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "Packet filter of the kernel to use"),
     directive("bridge-accept-fwmark", Text, Start,
         "Let packets with this firewall mark, VALUE or VALUE/MASK, into bridge networks"),
+    directive("overlay-sources", List, Start,
+        "Accept plain overlay traffic from this subnet, besides the addresses of the nodes")
+        .flag("overlay-source"),
     directive("allow-direct-routing", Switch,
         Refused("remote hosts can reach containers only through published ports, or with bridge-accept-fwmark"),
         "Let remote hosts reach the addresses of containers"),

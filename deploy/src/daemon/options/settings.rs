@@ -453,6 +453,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         accepted_mark: reader.parsed("bridge-accept-fwmark").map_err(|error| {
             anyhow::anyhow!("{error}: expected VALUE or VALUE/MASK, where VALUE is not 0 and has only bits of MASK")
         })?,
+        overlay_sources: overlay_sources(reader)?,
         rules,
         proxy: reader.switch("userland-proxy").unwrap_or(true),
         userland_wireguard: reader.switch("userland-wireguard").unwrap_or(false),
@@ -460,6 +461,15 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         driver_options,
         host_gateway,
     })
+}
+
+fn overlay_sources(reader: &Reader<'_>) -> anyhow::Result<Vec<ipnet::IpNet>> {
+    let parse = |text: &String| {
+        text.parse().with_context(|| {
+            format!("invalid overlay-source {text:?}: expected a subnet such as 203.0.113.0/24")
+        })
+    };
+    reader.list("overlay-sources").iter().map(parse).collect()
 }
 
 fn texts(map: &Value) -> BTreeMap<String, String> {

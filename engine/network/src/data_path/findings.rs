@@ -95,6 +95,7 @@ mod tests {
     fn run(findings: &mut Findings, count: u128, rounds: u32, mtu: u32) -> BTreeSet<NodeId> {
         let peer = Peer {
             addr: [192, 0, 2, 1].into(),
+            host: [192, 0, 2, 1].into(),
             needed: 1500,
         };
         let peers = (1..=count)

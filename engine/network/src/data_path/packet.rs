@@ -3,17 +3,15 @@
 use shoal_proto::id::NodeId;
 
 /// The allocator gives networks the identifiers above this one.
-pub(super) const VNI: u32 = 4095;
+pub(crate) const VNI: u32 = 4095;
 /// UDP port of the inner packet.
 pub(super) const INNER_PORT: u16 = 7;
 /// Length of a message without its padding.
 pub(super) const MESSAGE_BYTES: usize = 29;
 
-/// Length of the outer IP, UDP and VXLAN headers and the inner Ethernet header.
-const TUNNEL_BYTES: u16 = 50;
 const IP_BYTES: u16 = 20;
-/// Size of an answer on the path. It has room for all headers and the message.
-const ANSWER_BYTES: u16 = 128;
+/// Size of the inner packet of an answer. It has room for its headers and the message.
+const ANSWER_BYTES: u16 = 78;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Message {
@@ -42,15 +40,14 @@ impl Message {
         }
     }
 
-    /// Returns the payload of the outer UDP datagram.
-    pub(super) fn encode(self) -> Vec<u8> {
-        let outer = match self.is_answer {
+    /// Returns the payload of the outer UDP datagram. The path adds `overhead` bytes to the inner packet.
+    pub(super) fn encode(self, overhead: u32) -> Vec<u8> {
+        let inner = match self.is_answer {
             true => ANSWER_BYTES,
-            false => u16::try_from(self.size)
+            false => u16::try_from(self.size.saturating_sub(overhead))
                 .unwrap_or(u16::MAX)
                 .max(ANSWER_BYTES),
         };
-        let inner = outer - TUNNEL_BYTES;
 
         // VXLAN (RFC 7348), then Ethernet: destination, source and the type of IPv4.
         let mut packet = vec![8, 0, 0, 0];
@@ -103,7 +100,7 @@ mod tests {
     fn probes_have_their_size_and_answers_are_small() {
         let probe = Message::probe(NodeId::from_bits(1), 99, 1500);
         for (message, size) in [(probe, 1500), (probe.answer(NodeId::from_bits(2)), 128)] {
-            let packet = message.encode();
+            let packet = message.encode(50);
             assert_eq!(packet.len() + 28, size);
 
             let payload = &packet[50..][..MESSAGE_BYTES];

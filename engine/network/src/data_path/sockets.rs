@@ -9,24 +9,34 @@ use shoal_engine_sys::netlink::link::{self, Vxlan};
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::host_network::ETHERNET_MTU;
 
+use super::Path;
 use super::packet::{INNER_PORT, MESSAGE_BYTES, Message, VNI};
 use crate::core::Core;
 use crate::error::{NetworkError, Result};
+use crate::overlay::encrypted::no_tunnel;
 
 fn bind(addr: IpAddr, port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((addr, port))?;
     socket.set_nonblocking(true)?;
     // The kernel's VXLAN packets may be fragmented, too.
-    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
+    if addr.is_ipv4() {
+        set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT)?;
+    }
     Ok(socket)
 }
 
-/// A socket on the host.
+/// A socket on the host, or in the namespace of the tunnel.
 pub(super) struct Sender(UdpSocket);
 
 impl Sender {
-    pub(super) fn open(core: &Core, local: IpAddr) -> Result<Self> {
-        let socket = core.in_host_namespace(|| bind(local, 0))?;
+    pub(super) fn open(core: &Core, path: Path) -> Result<Self> {
+        let local = path.local;
+        let socket = match path.transit {
+            Some(_) => core
+                .with_transit(|transit| transit.namespace.enter(|| bind(local, 0))?)
+                .ok_or_else(no_tunnel)?,
+            None => core.in_host_namespace(|| bind(local, 0))?,
+        };
         socket
             .map(Self)
             .map_err(NetworkError::io(format!("send from {local}")))
@@ -43,19 +53,20 @@ impl Sender {
 pub(super) struct Receiver(tokio::net::UdpSocket);
 
 impl Receiver {
-    pub(super) fn open(core: &Core, port: u16) -> Result<Self> {
+    pub(super) fn open(core: &Core, path: Path) -> Result<Self> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         let (namespace, socket) = Namespace::create(|| bind(any, INNER_PORT))
             .map_err(NetworkError::io("create a network namespace"))?;
-        core.route.lock().request(link::create_vxlan(&Vxlan {
+        let request = link::create_vxlan(&Vxlan {
             name: "probes",
             vni: VNI,
-            local: any,
-            port,
+            local: path.local,
+            port: path.port,
             mtu: ETHERNET_MTU,
             netns: namespace.as_fd(),
             group: core.group,
-        }))?;
+        });
+        core.with_home(path.transit.is_some(), |home| Ok(home.request(request)?))?;
 
         let socket = socket.and_then(tokio::net::UdpSocket::from_std);
         socket

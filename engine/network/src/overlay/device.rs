@@ -8,14 +8,18 @@ use std::path::{Path, PathBuf};
 
 use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::link::{self, Link, Mac, Vxlan};
-use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, neighbour};
+use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, Request, neighbour};
 use shoal_engine_sys::netns::{self, Namespace};
+use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 
 use super::plan::{Device, Observed};
 use crate::error::{NetworkError, Result};
 
 pub(crate) const BRIDGE: &str = "br0";
-const DEVICE: &str = "vxlan0";
+const PLAIN_DEVICE: &str = "vxlan0";
+/// The name tells the next daemon that the device sends through the tunnel.
+const ENCRYPTED_DEVICE: &str = "vxlan-tunnel";
+const DEVICES: [&str; 2] = [PLAIN_DEVICE, ENCRYPTED_DEVICE];
 
 /// An overlay network that exists in the kernel.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub struct Overlay {
     group: u32,
     /// State of the kernel as it was last read or written; `None` if the kernel must be read again.
     pub known: Option<Observed>,
+    /// Whether the links of containers may have another MTU than the device.
+    pub(crate) may_have_other_mtus: bool,
     /// Names of veth links that had no endpoint when the kernel was last read.
     /// [`Self::repair_ports`] removes these links if they still have no endpoint at its next call.
     strays: BTreeSet<String>,
@@ -73,6 +79,7 @@ impl Overlay {
             device: 0,
             group,
             known: None,
+            may_have_other_mtus: false,
             strays: BTreeSet::new(),
         })
     }
@@ -91,15 +98,14 @@ impl Overlay {
         repaired: &mut usize,
     ) -> Result<Observed> {
         let links = link::list(&mut self.route)?;
+        let device = links
+            .iter()
+            .find(|link| DEVICES.contains(&link.name.as_str()));
         if !links
             .iter()
             .any(|link| link.index == self.bridge && link.name == BRIDGE && link.up)
         {
-            let mtu = links
-                .iter()
-                .find(|link| link.name == DEVICE)
-                .map_or(1450, |device| device.mtu);
-
+            let mtu = device.map_or(ETHERNET_MTU - VXLAN_BYTES, |device| device.mtu);
             self.bridge = ensure_bridge(&mut self.route, mtu, self.group)?;
         }
 
@@ -107,12 +113,14 @@ impl Overlay {
         // created, so `ports` then returns the name of every listed link that has an endpoint. In
         // the opposite order, a new link could be removed as a stray.
         *repaired += self.repair_ports(&links, &ports())?;
-        let Some(device) = links.iter().find(|link| link.name == DEVICE) else {
+        let Some(device) = device else {
             self.device = 0;
             return Ok(Observed::default());
         };
 
         self.device = device.index;
+        let mut ports = links.iter().filter(|link| link.master == self.bridge);
+        self.may_have_other_mtus = ports.any(|port| port.mtu != device.mtu);
         Ok(Observed {
             device: Some(self.describe(device)),
             forwarding: neighbour::list_forwarding(&mut self.route, device.index)?
@@ -151,20 +159,7 @@ impl Overlay {
         }
 
         self.strays = strays;
-        let refusals = self
-            .route
-            .batch(&requests)
-            .into_iter()
-            .filter_map(Result::err);
-
-        match refusals
-            .filter(|error| !error.missing())
-            .map(NetworkError::from)
-            .next()
-        {
-            Some(error) => Err(error),
-            None => Ok(attached),
-        }
+        self.request_all(&requests).map(|()| attached)
     }
 
     /// Describes the VXLAN device. If the device is down or detached from the bridge, the result
@@ -177,17 +172,22 @@ impl Overlay {
             local: device
                 .vxlan_local
                 .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+            is_encrypted: device.name == ENCRYPTED_DEVICE,
             mtu: device.mtu,
         }
     }
 
     /// Creates the VXLAN device and attaches it to the bridge. `home` is a netlink socket in the
-    /// host's namespace, from which the other nodes are reachable.
+    /// namespace from which the device sends: that of the tunnel or that of the host.
     ///
     /// Fails if another VXLAN device of the host has the same VNI.
     pub fn create_device(&mut self, home: &mut NetlinkSocket, device: Device) -> Result<()> {
+        let name = match device.is_encrypted {
+            true => ENCRYPTED_DEVICE,
+            false => PLAIN_DEVICE,
+        };
         let request = link::create_vxlan(&Vxlan {
-            name: DEVICE,
+            name,
             vni: device.vni,
             local: device.local,
             port: device.port,
@@ -197,7 +197,8 @@ impl Overlay {
         });
 
         home.request(request)?;
-        let made = link::find(&mut self.route, DEVICE)?.ok_or_else(|| vanished(DEVICE))?;
+        let made = link::find(&mut self.route, name)?.ok_or_else(|| vanished(name))?;
+        self.may_have_other_mtus = true;
         self.device = made.index;
         self.route
             .batch(&[
@@ -211,7 +212,7 @@ impl Overlay {
     }
 
     pub fn remove_device(&mut self) -> Result<()> {
-        Ok(self.route.request(link::delete_by_name(DEVICE))?)
+        self.request_all(&DEVICES.map(link::delete_by_name))
     }
 
     /// Changes forwarding and neighbour entries of the VXLAN device. The flag of each entry is
@@ -236,9 +237,14 @@ impl Overlay {
         });
 
         let requests: Vec<_> = forwarding.chain(neighbours).collect();
+        self.request_all(&requests)
+    }
+
+    /// Tries all requests, and returns the first error that is not about a missing link or entry.
+    fn request_all(&mut self, requests: &[Request]) -> Result<()> {
         let refusals = self
             .route
-            .batch(&requests)
+            .batch(requests)
             .into_iter()
             .filter_map(Result::err);
 

@@ -20,8 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_engine_sys::netlink::link::Mac;
-use shoal_proto::assignment::NetworkRecord;
+use shoal_proto::assignment::{EndpointRecord, NetworkRecord};
+use shoal_proto::host_network::overlay_overhead;
 use shoal_proto::id::NetworkId;
+use shoal_proto::subnets::SMALLEST_IPV6_MTU;
 
 use crate::addresses::mac_of;
 use crate::types::{ClusterNetwork, ClusterNetworkState};
@@ -37,8 +39,10 @@ pub struct Device {
     pub vni: u32,
     /// UDP port that carries the VXLAN packets.
     pub port: u16,
-    /// Underlay address of this node.
+    /// Underlay address of this node. If it is unspecified, the route to each node decides.
     pub local: IpAddr,
+    /// Whether the device sends through the tunnel. The addresses of the nodes are then those inside the tunnel.
+    pub is_encrypted: bool,
     /// Largest IP packet that the network carries, in bytes.
     pub mtu: u32,
 }
@@ -139,41 +143,56 @@ pub fn desired(
     underlay_mtu: u32,
 ) -> Desired {
     let record = &network.record;
-    let packet = largest_packet(record, state.data_path_addr, underlay_mtu);
-    let mtu = packet.saturating_sub(vxlan_overhead(state.data_path_addr));
-
+    let is_encrypted = record.tunnel.is_some();
     let device = Device {
         vni: record.vni,
         port: state.data_path_port,
-        local: state.data_path_addr,
-        mtu: mtu.max(MIN_MTU),
+        local: match is_encrypted {
+            true => Ipv4Addr::UNSPECIFIED.into(),
+            false => state.data_path_addr,
+        },
+        is_encrypted,
+        mtu: network_mtu(record, state.data_path_addr, underlay_mtu),
     };
 
-    // An endpoint whose node has no underlay address yet cannot be reached. The endpoint is left
-    // out until its node has an address.
     let endpoints = network
         .endpoints
         .values()
         .filter(|endpoint| endpoint.node != state.node_id)
-        .filter_map(|endpoint| Some((endpoint.addr, endpoint.node_addr?)))
+        .filter_map(|endpoint| Some((endpoint.addr, node_address(state, network, endpoint)?)))
+        // The kernel refuses an entry of the other IP version.
+        .filter(|(_, node)| node.is_ipv4() == device.local.is_ipv4())
         .collect();
 
     Desired { device, endpoints }
 }
 
-/// Returns the size in bytes of a network's largest VXLAN packet. Unless the user has set an MTU, the packet
-/// fits into this node's link and into the paths between the nodes.
-pub(crate) fn largest_packet(record: &NetworkRecord, local: IpAddr, underlay_mtu: u32) -> u32 {
-    match record.mtu {
-        0 => underlay_mtu.min(record.path_mtu.unwrap_or(u32::MAX)),
-        mtu => mtu.saturating_add(vxlan_overhead(local)),
+/// Returns the address to which the VXLAN packets for an endpoint go. Returns `None` while the endpoint's node
+/// has no underlay address, or while one of both nodes lacks its key for an encrypted
+/// network.
+pub(crate) fn node_address(
+    state: &ClusterNetworkState,
+    network: &ClusterNetwork,
+    endpoint: &EndpointRecord,
+) -> Option<IpAddr> {
+    if network.record.tunnel.is_none() {
+        return endpoint.node_addr;
     }
+
+    network.peers.get(&state.node_id)?;
+    Some(network.peers.get(&endpoint.node)?.end.address.into())
 }
 
-/// Returns the number of bytes that VXLAN adds to a packet: 14 for the inner Ethernet header, 8 for
-/// VXLAN, 8 for UDP, and 20 (IPv4) or 40 (IPv6) for the outer IP header.
-const fn vxlan_overhead(underlay: IpAddr) -> u32 {
-    if underlay.is_ipv4() { 50 } else { 70 }
+/// Returns the MTU of a network's containers in bytes. Unless the user has set it, the largest packet fits into this
+/// node's link and into the paths between the nodes.
+pub(crate) fn network_mtu(record: &NetworkRecord, local: IpAddr, underlay_mtu: u32) -> u32 {
+    let path_mtu = underlay_mtu.min(record.path_mtu.unwrap_or(u32::MAX));
+    let mtu = match record.mtu {
+        0 => path_mtu.saturating_sub(overlay_overhead(local, record.tunnel.is_some())),
+        mtu => mtu,
+    };
+    // Below its minimum, the kernel would take the IPv6 addresses from running containers.
+    mtu.max(record.ipv6_subnet.map_or(MIN_MTU, |_| SMALLEST_IPV6_MTU))
 }
 
 /// Returns the actions that lead from the observed to the desired state. All removals come first.
@@ -275,6 +294,7 @@ mod tests {
 
     fn device(vni: u32) -> Device {
         Device {
+            is_encrypted: false,
             vni,
             port: 4789,
             local: node(1),

@@ -84,6 +84,8 @@ const META_MARK: u32 = 3;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_L4PROTO: u32 = 16;
+const META_IIFGROUP: u32 = 21;
+const META_OIFGROUP: u32 = 22;
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
 const CT_MARK: u32 = 3;
@@ -252,6 +254,28 @@ fn mark(value: u32, mask: u32, out: &mut Vec<Expression>) {
     });
 }
 
+fn group(key: u32, group: u32, equal: bool, out: &mut Vec<Expression>) {
+    out.push(Expression::Meta { key, register: 1 });
+    out.push(Expression::Compare {
+        equal,
+        data: group.to_ne_bytes().to_vec(),
+    });
+}
+
+/// The identifier follows the UDP header and four bytes of flags (RFC 7348).
+fn vni(vni: u32, equal: bool, out: &mut Vec<Expression>) {
+    out.push(Expression::Payload {
+        base: TRANSPORT,
+        offset: 12,
+        length: 3,
+        register: 1,
+    });
+    out.push(Expression::Compare {
+        equal,
+        data: vni.to_be_bytes()[1..].to_vec(),
+    });
+}
+
 fn protocol(number: u8, out: &mut Vec<Expression>) {
     out.push(Expression::Meta {
         key: META_L4PROTO,
@@ -294,6 +318,11 @@ impl Match {
                     data: port.to_be_bytes().to_vec(),
                 });
             }
+            Self::InputGroup(number) => group(META_IIFGROUP, *number, true, out),
+            Self::NotInputGroup(number) => group(META_IIFGROUP, *number, false, out),
+            Self::NotOutputGroup(number) => group(META_OIFGROUP, *number, false, out),
+            Self::Vni(number) => vni(*number, true, out),
+            Self::NotVni(number) => vni(*number, false, out),
             Self::OneOf(count) => {
                 out.push(Expression::Number { modulus: *count });
                 out.push(Expression::Compare {

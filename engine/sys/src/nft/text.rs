@@ -226,6 +226,11 @@ impl Display for In<'_, Match> {
             Match::Established => f.write_str("ct state established,related"),
             Match::Translated => f.write_str("ct status dnat"),
             Match::Mark { value, mask } => write!(f, "meta mark & {mask:#010x} == {value:#010x}"),
+            Match::InputGroup(group) => write!(f, "iifgroup {group}"),
+            Match::NotInputGroup(group) => write!(f, "iifgroup != {group}"),
+            Match::NotOutputGroup(group) => write!(f, "oifgroup != {group}"),
+            Match::Vni(vni) => write!(f, "@th,96,24 {vni:#x}"),
+            Match::NotVni(vni) => write!(f, "@th,96,24 != {vni:#x}"),
             Match::OneOf(count) => write!(f, "numgen inc mod {count} 0"),
         }
     }

@@ -1,0 +1,191 @@
+//! Computes the tunnel that the encrypted networks of this node need.
+//!
+//! ## Design notes
+//! The VXLAN device of an encrypted network has its socket in the tunnel's transit namespace, whose only link is the
+//! tunnel. So no packet of such a network can leave or enter in clear, whatever fails.
+
+use std::collections::BTreeMap;
+
+use shoal_engine_sys::netlink::NetlinkSocket;
+use shoal_proto::error::Failure;
+use shoal_proto::host_network::VXLAN_BYTES;
+
+use super::plan::network_mtu;
+use crate::core::Core;
+use crate::error::{NetworkError, Result};
+use crate::tunnel::{Desired, Peer};
+use crate::types::ClusterNetworkState;
+
+/// Returns `None` if the node has no encrypted network, or if the managers have not announced its key yet.
+pub(crate) fn desired_tunnel(state: &ClusterNetworkState, underlay_mtu: u32) -> Option<Desired> {
+    let mut tunnel: Option<Desired> = None;
+    for network in state.networks.values() {
+        let (Some(spec), Some(own)) = (network.record.tunnel, network.peers.get(&state.node_id))
+        else {
+            continue;
+        };
+        let tunnel = tunnel.get_or_insert_with(|| Desired {
+            port: spec.port,
+            address: own.end.address,
+            mtu: 0,
+            // A gateway forgets a mapping that is idle.
+            keepalive: state.data_path_addr.is_unspecified(),
+            key: own.end.key,
+            peers: BTreeMap::new(),
+        });
+
+        let mtu = network_mtu(&network.record, state.data_path_addr, underlay_mtu);
+        tunnel.mtu = tunnel.mtu.max(mtu + VXLAN_BYTES);
+        for other in network.peers.values().filter(|one| one.node != own.node) {
+            let peer = Peer {
+                endpoint: (other.node_addr, spec.port).into(),
+                address: other.end.address,
+            };
+            tunnel.peers.insert(other.end.key, peer);
+        }
+    }
+    tunnel
+}
+
+/// Returns the error for work that needs the tunnel's namespace while there is none.
+pub(crate) fn no_tunnel() -> NetworkError {
+    Failure::unavailable("the tunnel for encrypted networks is not ready on this node").into()
+}
+
+impl Core {
+    /// Runs `work` with a netlink socket in the namespace from which a VXLAN device sends.
+    pub(crate) fn with_home(
+        &self,
+        is_encrypted: bool,
+        work: impl FnOnce(&mut NetlinkSocket) -> Result<()>,
+    ) -> Result<()> {
+        if !is_encrypted {
+            return work(&mut self.route.lock());
+        }
+        self.with_transit(|transit| work(&mut transit.route))
+            .ok_or_else(no_tunnel)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+    use std::sync::Arc;
+
+    use shoal_proto::assignment::{EndpointOwner, EndpointRecord, NetworkRecord};
+    use shoal_proto::encryption::{PeerRecord, TunnelEnd, TunnelSpec};
+    use shoal_proto::id::{NetworkId, NodeId};
+
+    use super::super::plan::desired;
+    use super::*;
+    use crate::types::ClusterNetwork;
+
+    const NETWORK: NetworkId = NetworkId::from_bits(9);
+
+    /// Returns the state of node 1. The nodes 1 to 3 have endpoints, and those in `keyed` have keys.
+    fn state(underlay: &str, keyed: &[u8]) -> ClusterNetworkState {
+        let node = |number: u8| NodeId::from_bits(number.into());
+        let endpoint = |number: u8| EndpointRecord {
+            network: NETWORK,
+            owner: EndpointOwner::Node(node(number)),
+            addr: [10, 0, 0, number].into(),
+            node: node(number),
+            node_addr: Some([192, 0, 2, number].into()),
+            answers_probes: true,
+            service: None,
+            name: String::new(),
+            aliases: Vec::new(),
+            serving: false,
+            lost: false,
+            former_ports: Vec::new(),
+        };
+        let peer = |number: &u8| PeerRecord {
+            network: NETWORK,
+            node: node(*number),
+            node_addr: [192, 0, 2, *number].into(),
+            end: TunnelEnd {
+                key: [*number; 32],
+                address: [100, 64, 0, *number].into(),
+            },
+        };
+        let record = NetworkRecord {
+            id: NETWORK,
+            name: "closed".to_owned(),
+            driver: "overlay".to_owned(),
+            subnet: "10.0.0.0/24".parse().ok(),
+            gateway: None,
+            node_local: None,
+            further_subnets: Vec::new(),
+            ipv6_subnet: None,
+            vni: 4097,
+            mtu: 0,
+            path_mtu: None,
+            tunnel: Some(TunnelSpec::default()),
+            internal: false,
+            ingress: false,
+            attachable: false,
+            node_address: None,
+        };
+        let network = ClusterNetwork {
+            record,
+            endpoints: Arc::new((1..=3).map(endpoint).map(|one| (one.owner, one)).collect()),
+            services: BTreeMap::new(),
+            peers: keyed.iter().map(peer).map(|one| (one.node, one)).collect(),
+        };
+        ClusterNetworkState {
+            node_id: node(1),
+            data_path_addr: underlay.parse().unwrap(),
+            data_path_port: 4789,
+            networks: [(NETWORK, network)].into(),
+            published: BTreeMap::new(),
+        }
+    }
+
+    fn forwarding(state: &ClusterNetworkState) -> Vec<IpAddr> {
+        let wanted = desired(state, &state.networks[&NETWORK], 1500);
+        assert!(wanted.device.is_encrypted);
+        wanted
+            .as_observed()
+            .forwarding
+            .into_iter()
+            .map(|(_, node)| node)
+            .collect()
+    }
+
+    #[test]
+    fn a_node_without_a_key_is_left_out_and_never_reached_in_clear() {
+        let state = state("192.0.2.1", &[1, 2]);
+        assert_eq!(forwarding(&state), [IpAddr::from([100, 64, 0, 2])]);
+
+        let tunnel = desired_tunnel(&state, 1500).unwrap();
+        assert_eq!((tunnel.key, tunnel.peers.len()), ([1; 32], 1));
+        assert_eq!(
+            tunnel.peers[&[2; 32]].endpoint.to_string(),
+            "192.0.2.2:7946"
+        );
+    }
+
+    #[test]
+    fn nothing_is_sent_before_the_own_key_is_announced() {
+        let state = state("192.0.2.1", &[2, 3]);
+        assert!(desired_tunnel(&state, 1500).is_none());
+        assert!(forwarding(&state).is_empty());
+    }
+
+    #[test]
+    fn the_mtu_and_the_keepalive_follow_the_underlay() {
+        for (underlay, inner, outer, keepalive) in [
+            ("192.0.2.1", 1390, 1440, false),
+            ("2001:db8::1", 1370, 1420, false),
+            ("0.0.0.0", 1390, 1440, true),
+        ] {
+            let state = state(underlay, &[1]);
+            let tunnel = desired_tunnel(&state, 1500).unwrap();
+            assert_eq!((tunnel.mtu, tunnel.keepalive), (outer, keepalive));
+            assert_eq!(
+                desired(&state, &state.networks[&NETWORK], 1500).device.mtu,
+                inner
+            );
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Keeps the host's [rules for senders](crate::rules::members) in step with the overlay networks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use shoal_engine_sys::ip::IpVersion;
+use shoal_engine_sys::nft::Ruleset;
+use shoal_proto::id::NetworkId;
+
+use super::plan::{Desired, Device, Observed};
+use crate::core::Core;
+use crate::rules::members::{Members, Senders};
+
+/// The senders, with the rules that were built from them. Each start of a container asks for the rules.
+#[derive(Debug, Default)]
+pub(crate) struct MemberRules {
+    members: Members,
+    ruleset: Ruleset,
+}
+
+impl MemberRules {
+    /// Adds the rules to the host's table of their IP version.
+    pub(crate) fn add_to(&self, rulesets: &mut Vec<Ruleset>) {
+        let own = self.ruleset.clone();
+        match rulesets.iter_mut().find(|one| one.version == own.version) {
+            Some(ruleset) => {
+                ruleset.sets.extend(own.sets);
+                ruleset.chains.extend(own.chains);
+            }
+            None => rulesets.push(own),
+        }
+    }
+}
+
+fn senders(device: Device, nodes: impl Iterator<Item = IpAddr>) -> Senders {
+    Senders {
+        vni: device.vni,
+        nodes: nodes.filter(|_| !device.is_encrypted).collect(),
+    }
+}
+
+impl Core {
+    /// Notes the senders of networks whose devices exist or are about to be created. Returns whether the host's
+    /// rules have changed.
+    pub(crate) fn admit_senders(
+        &self,
+        desired: &BTreeMap<NetworkId, Desired>,
+        observed: &BTreeMap<NetworkId, Observed>,
+    ) -> bool {
+        // A container may still hold a network that the cluster has taken from this node.
+        let held = observed.iter().filter(|(id, _)| !desired.contains_key(id));
+        let held = held.filter_map(|(id, found)| {
+            let nodes = found.forwarding.iter().map(|(_, node)| *node);
+            Some((*id, senders(found.device?, nodes)))
+        });
+        let wanted = desired.iter().map(|(id, wanted)| {
+            let nodes = wanted.endpoints.values().copied();
+            (*id, senders(wanted.device, nodes))
+        });
+        let cluster = self.state.lock().cluster.clone();
+
+        self.change_members(|members| {
+            let mut has_changed = false;
+            if let Some(cluster) = cluster.filter(|_| !desired.is_empty()) {
+                let underlay = (
+                    IpVersion::of(cluster.data_path_addr),
+                    cluster.data_path_port,
+                );
+                has_changed = underlay != (members.version, members.port);
+                (members.version, members.port) = underlay;
+            }
+            for (id, senders) in held.chain(wanted) {
+                has_changed |= members.networks.get(&id) != Some(&senders);
+                members.networks.insert(id, senders);
+            }
+            has_changed
+        })
+    }
+
+    /// Forgets the senders of all networks but the `present` ones. Returns whether the host's rules have changed.
+    pub(crate) fn retain_senders(&self, present: &BTreeSet<NetworkId>) -> bool {
+        self.change_members(|members| {
+            let before = members.networks.len();
+            members.networks.retain(|id, _| present.contains(id));
+            members.networks.len() < before
+        })
+    }
+
+    fn change_members(&self, change: impl FnOnce(&mut Members) -> bool) -> bool {
+        let mut rules = self.overlays.member_rules.lock();
+        let has_changed = change(&mut rules.members);
+        if has_changed {
+            let trusted = &self.options.local.overlay_sources;
+            rules.ruleset = rules.members.ruleset(self.group, trusted);
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,132 @@
+//! The host's rules that accept plain VXLAN packets only from nodes of the cluster.
+//!
+//! ## Design notes
+//! - The kernel's VXLAN socket takes packets from any sender. A node counts as a member while it has an endpoint
+//!   on a plain network of this node, so the rules need no list of their own from the managers.
+//! - The packets of members pass one rule with one lookup. Only those of strangers are compared with each VNI,
+//!   which leaves the VXLAN devices of other programs alone.
+//! - A forged source address passes. Only encryption proves the sender.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use shoal_engine_sys::ip::IpVersion;
+use shoal_engine_sys::nft::{
+    Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
+};
+use shoal_proto::id::NetworkId;
+use shoal_proto::spec::Protocol;
+
+use super::{PRIORITY_FILTER, accept, discard, protocol_number};
+use crate::data_path::PROBE_VNI;
+
+const NODES: &str = "overlay_nodes";
+const SENDERS: &str = "overlay_senders";
+
+/// The senders that one network needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Senders {
+    pub vni: u32,
+    /// Underlay addresses of the other nodes. An encrypted network has none.
+    pub nodes: BTreeSet<IpAddr>,
+}
+
+/// The overlay networks of this node with their senders.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Members {
+    /// IP version of the underlay.
+    pub version: IpVersion,
+    /// The data path port.
+    pub port: u16,
+    pub networks: BTreeMap<NetworkId, Senders>,
+}
+
+impl Members {
+    /// Returns the sets and chains for the host's table. `group` is the device group of the daemon's links, and
+    /// `trusted` has further subnets whose packets are accepted.
+    pub(crate) fn ruleset(&self, group: u32, trusted: &[IpNet]) -> Ruleset {
+        let mut ruleset = Ruleset::new(self.version);
+        if self.networks.is_empty() {
+            return ruleset;
+        }
+
+        let nodes = self.networks.values().flat_map(|network| &network.nodes);
+        let nodes = nodes.filter(|addr| IpVersion::of(**addr) == self.version);
+        let keys = nodes.map(|addr| vec![Datum::Address(*addr)]);
+        ruleset.set(NODES, Set::of(&[Kind::Address], keys));
+        ruleset.chain(SENDERS, Chain::regular(self.judge_senders(group, trusted)));
+
+        let vxlan = Match::Port(protocol_number(Protocol::Udp), self.port);
+        let judge = Action::Verdict(Verdict::Jump(SENDERS.to_owned()));
+        let input = vec![Rule::new([vxlan.clone()], judge)];
+        ruleset.chain("overlay_input", filter(Hook::Input, input));
+
+        // A container's packet would be masqueraded, and other nodes would take it for one of this node.
+        let leaving = [
+            vxlan,
+            Match::InputGroup(group),
+            Match::NotOutputGroup(group),
+        ];
+        let forward = vec![discard(leaving)];
+        ruleset.chain("overlay_forward", filter(Hook::Forward, forward));
+        ruleset
+    }
+
+    fn judge_senders(&self, group: u32, trusted: &[IpNet]) -> Vec<Rule> {
+        let is_node = Match::In(vec![Field::Source], NODES.to_owned());
+        let subnets = trusted
+            .iter()
+            .filter(|subnet| IpVersion::of(subnet.addr()) == self.version)
+            .map(|subnet| Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()));
+        // A container can send with the address of a node.
+        let members = std::iter::once(is_node).chain(subnets);
+        let members = members.map(|source| accept([source, Match::NotInputGroup(group)]));
+
+        let vnis = BTreeSet::from_iter(self.networks.values().map(|network| network.vni));
+        let strangers = vnis.into_iter().map(|vni| discard([Match::Vni(vni)]));
+
+        // The last rule takes probes, and fragments of IPv6 that end before their VNI.
+        let others = [accept([Match::NotVni(PROBE_VNI)]), discard([])];
+        members.chain(strangers).chain(others).collect()
+    }
+}
+
+fn filter(hook: Hook, rules: Vec<Rule>) -> Chain {
+    Chain::base(Purpose::Filter, hook, PRIORITY_FILTER, rules)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(version: IpVersion) -> Members {
+        let network = |vni: u32, nodes: &[&str]| {
+            let nodes = nodes.iter().map(|addr| addr.parse().unwrap()).collect();
+            (NetworkId::from_bits(vni.into()), Senders { vni, nodes })
+        };
+        let networks = [
+            network(4096, &["192.0.2.2", "192.0.2.3", "2001:db8::4"]),
+            network(4097, &["192.0.2.2"]),
+            network(4098, &[]),
+        ];
+        Members {
+            version,
+            port: 4789,
+            networks: networks.into(),
+        }
+    }
+
+    #[test]
+    fn the_rules_name_only_addresses_of_the_underlays_version() {
+        let trusted = ["198.51.100.7/24", "2001:db8:1::/48"].map(|text| text.parse().unwrap());
+        let text =
+            IpVersion::BOTH.map(|version| members(version).ruleset(7, &trusted).to_text("shoal"));
+        crate::golden::check("host-members.nft", &text.concat());
+    }
+
+    #[test]
+    fn a_host_without_overlay_networks_has_no_rules() {
+        assert!(Members::default().ruleset(7, &[]).is_empty());
+    }
+}
