@@ -17,6 +17,7 @@ use shoal_agent::executor::{
     Controller, Dependencies, End, Executor, Exit, LogItems, LogOptions, Observed,
 };
 use shoal_proto::error::Failure;
+use shoal_proto::host_network::HostNetwork;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, ResourceAmount};
@@ -330,6 +331,22 @@ impl Controller for Simulated {
     }
 }
 
+impl Engine {
+    /// Returns a report with a key while the node has an encrypted network.
+    fn host_network(&self) -> Option<Arc<HostNetwork>> {
+        let view = self.containers.networks();
+        let tunnel = view.networks.values().find_map(|one| one.record.tunnel)?;
+        let name = format!(
+            "{:32}",
+            format!("{} {}", tunnel.key_generation, self.hostname)
+        );
+        Some(Arc::new(HostNetwork {
+            tunnel_key: name.as_bytes().first_chunk().copied(),
+            ..HostNetwork::default()
+        }))
+    }
+}
+
 impl Executor for Engine {
     type Controller = Simulated;
 
@@ -350,6 +367,7 @@ impl Executor for Engine {
                 ("Log".to_owned(), "json-file".to_owned()),
             ],
             data_path_addr: *self.address.lock(),
+            host_network: self.host_network(),
             ..NodeDescription::default()
         })
     }

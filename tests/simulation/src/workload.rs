@@ -1,5 +1,6 @@
 //! Clients that use a cluster through its managers, and record what they were told.
 
+mod encryption;
 mod jobs;
 mod rollouts;
 mod stacks;
@@ -155,7 +156,11 @@ impl Workload {
                 let _ = manager.control(request).await;
             }
             23 => {
-                if let Some(request) = rollouts::request(&manager.local(), random) {
+                let request = match random.random_bool(0.2) {
+                    true => encryption::request(&manager.local(), random),
+                    false => rollouts::request(&manager.local(), random),
+                };
+                if let Some(request) = request {
                     let _ = manager.control(request).await;
                 }
             }

@@ -22,7 +22,7 @@ fn shoal(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
 }
 
 /// Waits until `node ls` shows these problems, and no others.
-fn await_problems(lab: &Lab, expected: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn await_problems(lab: &Lab, expected: &[&str]) -> anyhow::Result<()> {
     until(40, "node ls shows the problems", || {
         let table = shoal(lab, "node ls")?.ok()?;
         ensure!(expected.iter().all(|text| table.contains(text)), "{table}");

@@ -24,6 +24,7 @@ mod copies;
 mod daemon;
 mod damaged;
 mod debug;
+mod encryption;
 mod engine;
 mod exchange;
 mod grpc;

@@ -1,0 +1,22 @@
+//! An operator who switches the encryption of all networks, and rotates the keys.
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use shoal_manager_core::store::Store;
+use shoal_proto::control::ControlRequest;
+
+/// Returns a change of the settings, which a cluster with older nodes refuses.
+pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlRequest> {
+    let cluster = store.cluster()?;
+    let mut spec = cluster.spec.clone();
+    spec.encryption.covers_all = random.random_bool(0.7);
+    spec.encryption.tunnel.key_generation += random.random_range(0..2);
+    Some(ControlRequest::UpdateCluster {
+        version: cluster.meta.version,
+        spec: Box::new(spec),
+        rotate_worker_token: false,
+        rotate_manager_token: false,
+        rotate_unlock_key: false,
+        root: None,
+    })
+}
