@@ -120,7 +120,9 @@ impl HostWatch {
         if let Some(generation) = generation {
             match self.networks.tunnel_key(generation).await {
                 Ok(key) => self.state.lock().report.tunnel_key = Some(key),
-                Err(failure) => tracing::warn!(%failure, "cannot make the key for encrypted networks"),
+                Err(failure) => {
+                    tracing::warn!(%failure, "cannot make the key for encrypted networks")
+                }
             }
         }
         Arc::new(self.state.lock().report.clone())
