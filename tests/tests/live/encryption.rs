@@ -125,6 +125,7 @@ impl Recording {
             ensure!(self.has(text)?);
             Ok(())
         })
+        .map(drop)
     }
 }
 
@@ -143,6 +144,7 @@ fn await_mtu(lab: &Lab, mtu: &str) -> anyhow::Result<()> {
         }
         Ok(())
     })
+    .map(drop)
 }
 
 #[test]
