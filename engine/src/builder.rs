@@ -60,7 +60,12 @@ impl Worker for EngineWorker {
     }
 
     fn host_gateway(&self) -> Option<IpAddr> {
-        self.engine().ok()?.networks.host_gateway().map(IpAddr::V4)
+        self.engine()
+            .ok()?
+            .networks
+            .host_gateways()
+            .first()
+            .copied()
     }
 
     fn allows(&self, entitlement: &str) -> bool {

@@ -359,9 +359,7 @@ impl Engine {
     /// Checks the options without opening the engine. For example, an unknown log driver is an
     /// error.
     pub fn check(options: &EngineOptions) -> Result<(), Failure> {
-        if let Some(bip) = &options.bip {
-            shoal_network::check_default_bridge(&bip.trunc(), &options.local_networks)?;
-        }
+        shoal_network::check_default_bridge(options.bip, &options.local_networks)?;
         defaults::check(options)?;
         defaults::check_start(&options.containers)
     }

@@ -22,7 +22,7 @@ model! {
         /// Whether the network has IPv4 addresses; null means yes.
         #[serde(rename = "EnableIPv4", skip_serializing_if = "Option::is_none")]
         pub enable_ipv4: Option<bool>,
-        /// Whether the network has IPv6 addresses. The engine does not support IPv6 networks yet.
+        /// Whether the network has IPv6 addresses.
         #[serde(rename = "EnableIPv6")]
         pub enable_ipv6: Option<bool>,
         /// Subnets and gateways. If absent, the engine chooses a subnet and a gateway.
@@ -147,7 +147,7 @@ model! {
         /// Address in CIDR notation.
         #[serde(rename = "IPv4Address")]
         pub ipv4_address: String,
-        /// Always empty: the engine does not support IPv6 networks yet.
+        /// Address with its prefix length; empty on a network without IPv6.
         #[serde(rename = "IPv6Address")]
         pub ipv6_address: String,
     }

@@ -1,11 +1,11 @@
 //! Options of the engine, which the daemon reads from its flags and its configuration file.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_kit::clock::{Clock, SystemClock};
 
@@ -89,6 +89,8 @@ pub struct LocalNetworkOptions {
     pub fixed_cidr: Option<Ipv4Net>,
     /// Default gateway of containers on the default bridge; `None` selects the bridge itself.
     pub default_gateway: Option<Ipv4Addr>,
+    /// `None` if the default bridge has no IPv6.
+    pub ipv6: Option<DefaultIpv6>,
     /// MTU of the default bridge. `None` selects the MTU of the interface with the default route,
     /// but at most 1500.
     pub mtu: Option<u32>,
@@ -113,17 +115,30 @@ pub struct LocalNetworkOptions {
     /// Whether the engine writes nftables rules on the host. Without the rules, it relays the traffic of
     /// published ports itself.
     pub rules: bool,
+    /// The same for IPv6.
+    pub ipv6_rules: bool,
     /// Whether the engine listens on published IPv4 ports and relays connections that the rules do not
     /// translate. Otherwise it only holds these ports, so that no other program can use them.
     pub proxy: bool,
     /// Address ranges from which the engine selects a subnet for a new network if the user does not
-    /// choose one. An empty list selects the pools of dockerd.
+    /// choose one. An IP version without a range gets the pools of dockerd.
     pub pools: Vec<AddressPool>,
     /// Default options of new networks, by network driver.
     pub driver_options: BTreeMap<String, BTreeMap<String, String>>,
-    /// Address that replaces `host-gateway` in `--add-host`; `None` selects the address of the
-    /// default bridge.
-    pub host_gateway: Option<Ipv4Addr>,
+    /// Addresses that replace `host-gateway` in `--add-host`, at most one for each IP version. An empty list
+    /// selects the addresses of the default bridge.
+    pub host_gateways: Vec<IpAddr>,
+}
+
+/// Options for the IPv6 subnet of the default bridge. Without the first two, the subnet comes from the pools.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DefaultIpv6 {
+    /// Address of the bridge, with the prefix length of the subnet.
+    pub bip: Option<Ipv6Net>,
+    /// Part of the subnet from which containers get their addresses. Without `bip` it is also the subnet.
+    pub fixed_cidr: Option<Ipv6Net>,
+    /// Default gateway of the containers; `None` selects the bridge itself.
+    pub default_gateway: Option<Ipv6Addr>,
 }
 
 /// Bits that a firewall sets in the mark of a packet.
@@ -157,7 +172,7 @@ impl std::str::FromStr for PacketMark {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressPool {
     /// The whole range.
-    pub base: Ipv4Net,
+    pub base: IpNet,
     /// Prefix length of each subnet.
     pub size: u8,
 }
@@ -193,7 +208,9 @@ impl Default for LocalNetworkOptions {
             proxy: true,
             pools: Vec::new(),
             driver_options: BTreeMap::new(),
-            host_gateway: None,
+            host_gateways: Vec::new(),
+            ipv6: None,
+            ipv6_rules: true,
         }
     }
 }

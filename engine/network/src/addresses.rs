@@ -2,10 +2,10 @@
 //! in use are arguments.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::{IpNet, Ipv4Net};
-use shoal_engine_sys::ip::IpVersion;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
 use shoal_proto::error::{ErrorKind, Failure};
@@ -15,7 +15,7 @@ use shoal_model::options::AddressPool;
 /// Returns Docker's default address pools: 172.17.0.0/16 to 172.31.0.0/16, then the /20 subnets of
 /// 192.168.0.0/16.
 pub(super) fn default_pools() -> Vec<AddressPool> {
-    let net = |a, b, length| Ipv4Net::new_assert(Ipv4Addr::new(a, b, 0, 0), length);
+    let net = |a, b, length| Ipv4Net::new_assert(Ipv4Addr::new(a, b, 0, 0), length).into();
     let mut pools = vec![AddressPool {
         base: net(172, 17, 16),
         size: 16,
@@ -44,6 +44,33 @@ pub(super) fn default_pools() -> Vec<AddressPool> {
     pools
 }
 
+/// Returns the pool of unique local IPv6 addresses (RFC 4193) whose prefix has the last 40 bits of `seed`.
+pub(super) fn unique_local_pool(seed: u64) -> AddressPool {
+    let prefix = 0xfd << 40 | u128::from(seed) & ((1 << 40) - 1);
+    AddressPool {
+        base: Ipv6Net::new_assert(Ipv6Addr::from(prefix << 80), 48).into(),
+        size: 64,
+    }
+}
+
+/// Fails if the addresses of an IPv6 subnet have a special meaning.
+pub(super) fn check_usable(subnet: &IpNet) -> Result<(), Failure> {
+    let special = [
+        (0, 80, "loopback and IPv4"),
+        (0xfe80, 10, "link-local"),
+        (0xff00, 8, "multicast"),
+    ];
+    for (first, length, name) in special {
+        let range = Ipv6Net::new_assert(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0), length);
+        if overlap(subnet, &range) {
+            return Err(Failure::invalid(format!(
+                "invalid subnet {subnet}: it overlaps the {name} addresses {range}; choose a subnet of fd00::/8"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the subnet if it is one of IPv4.
 pub(super) fn v4_net(net: IpNet) -> Option<Ipv4Net> {
     match net {
@@ -53,7 +80,9 @@ pub(super) fn v4_net(net: IpNet) -> Option<Ipv4Net> {
 }
 
 /// Returns whether two subnets have an address in common.
-pub(super) fn overlap(one: &Ipv4Net, other: &Ipv4Net) -> bool {
+pub(super) fn overlap(one: &(impl Into<IpNet> + Copy), other: &(impl Into<IpNet> + Copy)) -> bool {
+    let one: IpNet = (*one).into();
+    let other: IpNet = (*other).into();
     one.contains(&other.network()) || other.contains(&one.network())
 }
 
@@ -72,102 +101,101 @@ pub fn routed_networks(socket: &mut NetlinkSocket) -> Result<Vec<Ipv4Net>, Netli
 
 /// Returns the prefix length of the subnets that a pool gives out.
 pub(super) fn subnet_size(pool: &AddressPool) -> u8 {
-    pool.size.min(30).max(pool.base.prefix_len())
+    pool.size
+        .min(pool.base.max_prefix_len() - 2)
+        .max(pool.base.prefix_len())
 }
 
-/// Returns the first subnet of the pools that overlaps with no `used` subnet. If all subnets are in
+/// Returns the first subnet of a version in the pools that overlaps with no `used` subnet. If all subnets are in
 /// use, fails with dockerd's error message.
-pub(super) fn pick_subnet(pools: &[AddressPool], used: &[Ipv4Net]) -> Result<Ipv4Net, Failure> {
-    let mut taken: Vec<_> = used.iter().map(bounds).collect();
+pub(super) fn pick_subnet(
+    version: IpVersion,
+    pools: &[AddressPool],
+    used: &[IpNet],
+) -> Result<IpNet, Failure> {
+    let used = used.iter().filter(|net| version.has(net.addr()));
+    let mut taken: Vec<_> = used.map(bounds).collect();
     taken.sort_unstable();
-    for pool in pools {
+    let first_free = |pool: &AddressPool| {
         let size = subnet_size(pool);
-        let length = 1u64 << (32 - size);
+        let host_bits = ip::number(version.hostmask(size));
         let (mut first, last) = bounds(&pool.base);
         for (low, high) in &taken {
-            if *low >= first + length {
+            if *low > first | host_bits {
                 break;
             }
-
             if *high >= first {
-                first = (high / length + 1) * length;
+                first = (high | host_bits).checked_add(1)?;
             }
         }
+        IpNet::new(version.address(first), size)
+            .ok()
+            .filter(|_| first <= last)
+    };
 
-        let addr = u32::try_from(first).ok().filter(|_| first <= last);
-        if let Some(found) = addr.and_then(|addr| Ipv4Net::new(addr.into(), size).ok()) {
-            return Ok(found);
-        }
-    }
-
-    Err(Failure::new(
-        ErrorKind::Internal,
-        "could not find an available, non-overlapping IPv4 address pool \
-         among the defaults to assign to the network",
-    ))
+    let mut pools = pools.iter().filter(|pool| version.has(pool.base.addr()));
+    pools.find_map(first_free).ok_or_else(|| {
+        let message = format!(
+            "could not find an available, non-overlapping {version} address pool \
+             among the defaults to assign to the network"
+        );
+        Failure::new(ErrorKind::Internal, message)
+    })
 }
 
-/// Returns the first and the last address of a subnet as numbers. They have 64 bits, so that the next
-/// number exists.
-fn bounds(net: &Ipv4Net) -> (u64, u64) {
-    (
-        u32::from(net.network()).into(),
-        u32::from(net.broadcast()).into(),
-    )
+/// Returns the first and the last address of a subnet as numbers.
+fn bounds(net: &IpNet) -> (u128, u128) {
+    (ip::number(net.network()), ip::number(net.broadcast()))
 }
 
 /// Returns the first host address of the subnet, which is the default address of the gateway.
-pub(super) fn first_host(subnet: &Ipv4Net) -> Ipv4Addr {
-    Ipv4Addr::from(hosts(subnet).0)
+pub(super) fn first_host(subnet: &IpNet) -> IpAddr {
+    IpVersion::of(subnet.addr()).address(hosts(subnet).0)
 }
 
-/// Returns the lowest free address of `range`. The network address and the broadcast address of
-/// `subnet` are never selected.
+/// Returns the lowest free address of `range` that a host of `subnet` can have.
 pub(super) fn pick_address(
-    subnet: &Ipv4Net,
-    range: &Ipv4Net,
-    used: &BTreeSet<Ipv4Addr>,
-) -> Result<Ipv4Addr, Failure> {
+    subnet: &IpNet,
+    range: &IpNet,
+    used: &BTreeSet<IpAddr>,
+) -> Option<IpAddr> {
+    let version = IpVersion::of(subnet.addr());
     let (low, high) = hosts(subnet);
-    let from = u32::from(range.network()).max(low);
-    let to = u32::from(range.broadcast()).min(high);
-    let mut candidate = from;
-    for taken in used
-        .range(Ipv4Addr::from(from)..)
-        .map(|addr| u32::from(*addr))
-    {
-        if taken > candidate {
+    let (first, last) = bounds(range);
+    let mut candidate = first.max(low);
+    for taken in used.range(version.address(candidate)..) {
+        if *taken != version.address(candidate) {
             break;
         }
-
-        candidate = candidate.saturating_add(1);
+        candidate = candidate.checked_add(1)?;
     }
 
-    if candidate <= to {
-        Ok(Ipv4Addr::from(candidate))
-    } else {
-        Err(Failure::new(
-            ErrorKind::Internal,
-            format!("no available IPv4 addresses on this network's address pool {range}"),
-        ))
-    }
+    (candidate <= last.min(high)).then(|| version.address(candidate))
 }
 
-fn hosts(subnet: &Ipv4Net) -> (u32, u32) {
-    let low = u32::from(subnet.network());
-    let high = u32::from(subnet.broadcast());
-    if subnet.prefix_len() >= 31 {
+/// Returns the lowest and the highest address of hosts. Only IPv4 has a broadcast address.
+fn hosts(subnet: &IpNet) -> (u128, u128) {
+    let (low, high) = bounds(subnet);
+    if high - low <= 1 {
         (low, high)
     } else {
-        (low + 1, high - 1)
+        (low + 1, high - u128::from(subnet.addr().is_ipv4()))
     }
 }
 
 /// Returns whether `addr` can be assigned to a host of the subnet. The network address and the
 /// broadcast address of the subnet cannot be assigned.
-pub(super) fn is_host(subnet: &Ipv4Net, addr: Ipv4Addr) -> bool {
-    let (low, high) = hosts(subnet);
-    (low..=high).contains(&u32::from(addr))
+pub(super) fn is_host(subnet: &(impl Into<IpNet> + Copy), addr: impl Into<IpAddr>) -> bool {
+    let subnet: IpNet = (*subnet).into();
+    let addr: IpAddr = addr.into();
+    let (low, high) = hosts(&subnet);
+    subnet.contains(&addr) && (low..=high).contains(&ip::number(addr))
+}
+
+/// Returns the last four bytes of an address, from which a MAC address can be derived.
+pub(super) fn last_bytes(addr: IpAddr) -> Ipv4Addr {
+    let [.., a, b, c, d] = ip::number(addr).to_be_bytes();
+    Ipv4Addr::new(a, b, c, d)
 }
 
 /// Derives the MAC address from the IPv4 address: 02:42 and the four bytes of the address, as
@@ -211,11 +239,11 @@ mod tests {
 
     use super::*;
 
-    fn net(text: &str) -> Ipv4Net {
+    fn net(text: &str) -> IpNet {
         text.parse().unwrap()
     }
 
-    fn ip(text: &str) -> Ipv4Addr {
+    fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
     }
 
@@ -224,7 +252,7 @@ mod tests {
         let pools = default_pools();
         let mut used = Vec::new();
         for _ in 0..31 {
-            used.push(pick_subnet(&pools, &used).unwrap());
+            used.push(pick_subnet(IpVersion::V4, &pools, &used).unwrap());
         }
 
         assert_eq!(used[0], net("172.17.0.0/16"));
@@ -233,7 +261,7 @@ mod tests {
         assert_eq!(used[15], net("192.168.0.0/20"));
         assert_eq!(used[30], net("192.168.240.0/20"));
         assert!(
-            pick_subnet(&pools, &used)
+            pick_subnet(IpVersion::V4, &pools, &used)
                 .unwrap_err()
                 .message
                 .contains("non-overlapping")
@@ -244,9 +272,22 @@ mod tests {
     fn used_routes_are_avoided_whatever_their_size() {
         let used = [net("172.16.0.0/12"), net("192.168.3.0/24")];
         assert_eq!(
-            pick_subnet(&default_pools(), &used).unwrap(),
+            pick_subnet(IpVersion::V4, &default_pools(), &used).unwrap(),
             net("192.168.16.0/20")
         );
+    }
+
+    #[test]
+    fn unique_local_subnets_follow_each_other_until_the_pool_is_full() {
+        let pools = [default_pools(), vec![unique_local_pool(0x7712_3456_789a)]].concat();
+        let pick = |used: &[IpNet]| pick_subnet(IpVersion::V6, &pools, used).ok();
+        assert_eq!(pick(&[net("0.0.0.0/0")]), Some(net("fd12:3456:789a::/64")));
+        assert_eq!(
+            pick(&[net("fd12:3456:789a::/63")]),
+            Some(net("fd12:3456:789a:2::/64"))
+        );
+        assert_eq!(pick(&[net("fd00::/8")]), None);
+        assert_eq!(pick(&[net("::/0")]), None);
     }
 
     #[test]
@@ -267,14 +308,20 @@ mod tests {
         let range = net("10.0.0.4/31");
         used.insert(ip("10.0.0.4"));
         used.insert(ip("10.0.0.5"));
-        assert!(pick_address(&subnet, &range, &used).is_err());
+        assert!(pick_address(&subnet, &range, &used).is_none());
     }
 
     #[test]
     fn hardware_addresses_are_read_and_written() {
-        assert_eq!(format_mac(mac_of(ip("172.17.0.2"))), "02:42:ac:11:00:02");
+        assert_eq!(
+            format_mac(mac_of(last_bytes(ip("172.17.0.2")))),
+            "02:42:ac:11:00:02"
+        );
         for text in ["02:42:AC:11:00:02", "0242.ac11.0002"] {
-            assert_eq!(parse_mac(text).unwrap(), mac_of(ip("172.17.0.2")));
+            assert_eq!(
+                parse_mac(text).unwrap(),
+                mac_of(last_bytes(ip("172.17.0.2")))
+            );
         }
 
         for text in [
@@ -297,14 +344,14 @@ mod tests {
         ) {
             let base = net("10.7.0.0/18");
             let nth = |(low, length): &(u16, u8)| {
-                let addr = Ipv4Addr::from(u32::from(base.network()) | u32::from(*low));
-                Ipv4Net::new(addr, *length).unwrap()
+                let addr = Ipv4Addr::from(0x0a07_0000 | u32::from(*low));
+                IpNet::new(addr.into(), *length).unwrap()
             };
 
             let used: Vec<_> = taken.iter().map(nth).collect();
-            let free = |candidate: &Ipv4Net| !used.iter().any(|other| overlap(candidate, other));
+            let free = |candidate: &IpNet| !used.iter().any(|other| overlap(candidate, other));
             let expected = base.subnets(size).unwrap().find(free);
-            let found = pick_subnet(&[AddressPool { base, size }], &used).ok();
+            let found = pick_subnet(IpVersion::V4, &[AddressPool { base, size }], &used).ok();
             prop_assert_eq!(found, expected);
         }
 
@@ -315,10 +362,10 @@ mod tests {
             taken in prop::collection::btree_set(0u32..600, 0..300),
         ) {
             let subnet = Ipv4Net::new(Ipv4Addr::from(base), length).unwrap().trunc();
-            let nth = |n: &u32| Ipv4Addr::from(u32::from(subnet.network()).saturating_add(*n));
+            let nth = |n: &u32| IpAddr::V4(u32::from(subnet.network()).saturating_add(*n).into());
             let used: BTreeSet<_> = taken.iter().map(nth).collect();
 
-            if let Ok(addr) = pick_address(&subnet, &subnet, &used) {
+            if let Some(addr) = pick_address(&subnet.into(), &subnet.into(), &used) {
                 prop_assert!(is_host(&subnet, addr) && !used.contains(&addr));
             } else {
                 let size = u32::from(subnet.broadcast()) - u32::from(subnet.network()) - 1;

@@ -1,29 +1,43 @@
 //! Creates and removes local networks, and keeps their bridges in the kernel.
 
+mod default;
+mod device;
+mod plan;
 mod subnets;
 
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use parking_lot::Mutex;
 use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::address::{self, Address};
-use shoal_engine_sys::netlink::link;
+use shoal_engine_sys::netlink::{NetlinkSocket, address, link};
+use shoal_model::network::{NetworkCreate, NetworkCreateResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 
-use super::addresses::{is_host, mac_of, overlap, v4_net};
+pub use self::default::check_default_bridge;
 use super::core::Core;
 use super::definition::{
-    Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, check_overlap,
-    default_bridge_options, gateway_options, read_request,
+    Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, gateway_options, read_request,
 };
 use super::error::Result;
+use super::host_settings::has_ipv6;
+use super::layout::RequestedSubnet;
 use super::state::State;
-use shoal_model::network::{NetworkCreate, NetworkCreateResponse};
-use shoal_model::options::{DefaultBridge, LocalNetworkOptions};
 
+/// Smallest MTU in bytes with which a link has IPv6.
+const SMALLEST_IPV6_MTU: u32 = 1280;
 const LARGEST_DEFAULT_MTU: u32 = 1500;
 /// Description of the links of bridges. Other daemons on the host recognise the bridges by it.
 const BRIDGE_ALIAS: &str = "shoal";
+
+/// The daemon's hold on the bridges of local networks.
+#[derive(Debug, Default)]
+pub(super) struct Bridges {
+    /// Held while a local network is created or removed. Otherwise two new networks could get the same
+    /// subnet, and the periodic comparison could mistake a bridge for a missing or forgotten one.
+    pub defining: Mutex<()>,
+    /// Socket whose port number shows other daemons that this one runs.
+    presence: Mutex<Option<NetlinkSocket>>,
+}
 
 impl Core {
     /// Loads the local networks, and creates the predefined networks and all bridges that are
@@ -56,7 +70,7 @@ impl Core {
         for (name, bridge) in self.named_bridges() {
             self.warn_of_rival(&name, &bridge);
             // The bridge may be older than the daemon's options. A missing one was reported above.
-            drop(self.route_loopback(&bridge.link, true));
+            drop(self.route_loopback_of(&bridge));
         }
         Ok(())
     }
@@ -93,158 +107,13 @@ impl Core {
         Ok(())
     }
 
-    /// Creates or updates the default network `bridge` from the daemon's options. If an option is
-    /// not given, its setting keeps the previous value.
-    fn ensure_default_bridge(&self) -> Result<()> {
-        let local = &self.options.local;
-        let known = self.state.lock().network("bridge").ok().cloned();
-        let mut network = known
-            .clone()
-            .unwrap_or_else(|| self.plain("bridge", Driver::Bridge));
-        if local.bridge == DefaultBridge::Absent {
-            // With `--bridge=none`, the network `bridge` stays in the list of networks, but
-            // containers on it have no connection.
-            (network.driver, network.options) = (Driver::Null, Default::default());
-            let before = network.bridge.take();
-            if self.has_to_stay(before.as_ref())? {
-                return Ok(());
-            }
-            if known.as_ref() != Some(&network) {
-                self.insert_network(network)?;
-            }
-
-            return before.map_or(Ok(()), |bridge| self.delete_link(&bridge.link));
-        }
-
-        let (link, given) = match &local.bridge {
-            DefaultBridge::Existing(name) => (name.clone(), Some(self.subnet_of_link(name)?)),
-            _ => (self.link_name("shoal0", "sh"), self.options.bip),
-        };
-
-        let before = network.bridge.as_ref().filter(|bridge| bridge.link == link);
-        let subnet = self.default_subnet(&link, given.or(local.fixed_cidr), before)?;
-        let requested = RequestedBridge {
-            gateway: given
-                .map(|given| given.addr())
-                .filter(|addr| *addr != subnet.network()),
-            // As in dockerd, a range that is wider than the subnet limits nothing.
-            range: local
-                .fixed_cidr
-                .map(|range| range.trunc())
-                .filter(|range| subnet.contains(range)),
-            icc: Some(local.icc),
-            masquerade: Some(local.masquerade),
-            binding: Some(local.binding),
-            ..RequestedBridge::default()
-        };
-
-        check_default_bridge(&subnet, local)?;
-        let mtu = match (local.mtu, before) {
-            (Some(mtu), _) => mtu,
-            (None, Some(before)) if !before.mtu_given => before.mtu,
-            (None, _) => self.default_mtu()?,
-        };
-
-        let mut bridge = Bridge {
-            route_via: local.default_gateway,
-            mtu_given: local.mtu.is_some(),
-            ..requested.bridge(subnet, link, mtu)
-        };
-
-        let place = |bridge: &Bridge| (bridge.link.clone(), bridge.subnet, bridge.gateway);
-        let former = network
-            .bridge
-            .as_ref()
-            .filter(|old| place(old) != place(&bridge));
-        if self.has_to_stay(former)?
-            && let Some(former) = former
-        {
-            (bridge.link, bridge.subnet, bridge.gateway) = place(former);
-            (bridge.range, bridge.route_via) = (former.range, former.route_via);
-        }
-
-        if let Some(former) = former.filter(|former| former.subnet != bridge.subnet) {
-            tracing::info!(former = %former.subnet, subnet = %bridge.subnet, "the default bridge has got a new subnet");
-        }
-
-        network.driver = Driver::Bridge;
-        network.options = default_bridge_options(&bridge);
-        network.bridge = Some(bridge);
-        if known.as_ref() == Some(&network) {
-            Ok(())
-        } else {
-            self.insert_network(network)
-        }
-    }
-
-    /// Returns the subnet for the default bridge `link`. `asked` is the one of the options.
-    fn default_subnet(
-        &self,
-        link: &str,
-        asked: Option<Ipv4Net>,
-        before: Option<&Bridge>,
-    ) -> Result<Ipv4Net> {
-        match (asked.map(|asked| asked.trunc()), before) {
-            (Some(asked), Some(before)) if asked == before.subnet => Ok(asked),
-            (Some(asked), _) => check_room(&self.state.lock(), &asked).map(|()| asked),
-            (None, Some(before)) if self.keeps_subnet(before)? => Ok(before.subnet),
-            // Without a free subnet, for example while a VPN routes all private ranges, the bridge keeps its own.
-            (None, Some(before)) => Ok(self.unrouted_subnet(Some(link)).unwrap_or(before.subnet)),
-            (None, None) => self.free_subnet(Some(link)),
-        }
-    }
-
-    /// Returns whether running containers use the former default bridge, and warns of this. They would lose
-    /// their gateway.
-    fn has_to_stay(&self, former: Option<&Bridge>) -> Result<bool> {
-        let Some(former) = former else {
-            return Ok(false);
-        };
-
-        let links = link::list(&mut self.route.lock())?;
-        let bridge = links.iter().find(|link| link.name == former.link);
-        let ports = links.iter().filter(|link| {
-            link.group == self.group && bridge.is_some_and(|bridge| link.master == bridge.index)
-        });
-        let containers = ports.count();
-        if containers > 0 {
-            tracing::warn!(
-                containers,
-                subnet = %former.subnet,
-                "the default bridge keeps its addresses while containers use it: stop them, and restart the daemon"
-            );
-        }
-
-        Ok(containers > 0)
-    }
-
-    /// Returns the address and subnet of an existing bridge that the user created (`--bridge`).
-    fn subnet_of_link(&self, name: &str) -> Result<Ipv4Net> {
-        let mut route = self.route.lock();
-        let Some(found) = link::find(&mut route, name)?.filter(|found| found.kind == "bridge")
-        else {
-            let message =
-                format!("bridge device with non default name {name} must be created manually");
-            return Err(Failure::invalid(message).into());
-        };
-
-        let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
-        let nets = addresses.iter().filter_map(|own| v4_net(own.net()));
-        // Among several addresses, the range for containers selects one.
-        let fixed = self.options.local.fixed_cidr;
-        let net = nets.min_by_key(|net| {
-            !fixed.is_some_and(|fixed| net.contains(&fixed) || fixed.contains(net))
-        });
-        Ok(net.ok_or_else(|| {
-            Failure::invalid(format!(
-                "bridge device {name} has no IPv4 address: assign one to it"
-            ))
-        })?)
-    }
-
     fn default_mtu(&self) -> Result<u32> {
         let mut route = self.route.lock();
-        let Some(default) = address::find_default_route(&mut route, IpVersion::V4)? else {
+        let mut default = address::find_default_route(&mut route, IpVersion::V4)?;
+        if default.is_none() && has_ipv6() {
+            default = address::find_default_route(&mut route, IpVersion::V6)?;
+        }
+        let Some(default) = default else {
             return Ok(LARGEST_DEFAULT_MTU);
         };
 
@@ -297,7 +166,7 @@ impl Core {
         ipam_options: Option<std::collections::BTreeMap<String, String>>,
         link: Option<String>,
     ) -> Result<String> {
-        let _defining = self.defining.lock();
+        let _defining = self.bridges.defining.lock();
         if self
             .state
             .lock()
@@ -311,16 +180,9 @@ impl Core {
 
         let link = link.unwrap_or_else(|| format!("br-{}", &network.id[..12]));
         self.check_link(requested.link.as_deref())?;
-        let subnet = match requested.subnet {
-            Some(subnet) => {
-                check_overlap(&subnet, self.state.lock().networks.values())?;
-                self.check_overlays(&subnet)?;
-                subnet
-            }
-            None => self.free_subnet(None)?,
-        };
-
-        let mut bridge = requested.bridge(subnet, link, self.default_mtu()?);
+        let layout = self.place_subnets(&requested.subnets)?;
+        let mut bridge = requested.bridge(layout, link, self.default_mtu()?);
+        check_ipv6(&bridge)?;
         bridge.ipam_options = ipam_options;
         if network.name == GATEWAY_NETWORK {
             network.options = gateway_options(&bridge);
@@ -330,10 +192,11 @@ impl Core {
         network.bridge = Some(bridge.clone());
         self.insert_network(network)?;
         if let Err(error) = self
-            .ensure_bridge(&bridge)
+            .ensure_needed_forwarding()
+            .and_then(|_| self.ensure_bridge(&bridge))
             .and_then(|_| self.sync_host_rules())
             // A bridge of the administrator may have needed no other change.
-            .and_then(|()| self.route_loopback(&bridge.link, true))
+            .and_then(|()| self.route_loopback_of(&bridge))
         {
             let _ = self.forget_network(&id, &bridge);
             return Err(error);
@@ -376,7 +239,14 @@ impl Core {
             return Ok(network.id.clone());
         }
 
+        // Without IPv6, the tasks of a node that has only IPv6 addresses would reach nothing.
+        let cluster = self.state.lock().cluster.clone();
+        let mut subnets = vec![RequestedSubnet::any(IpVersion::V4)];
+        if cluster.is_some_and(|cluster| cluster.data_path_addr.is_ipv6()) {
+            subnets.push(RequestedSubnet::any(IpVersion::V6));
+        }
         let requested = RequestedBridge {
+            subnets,
             icc: Some(false),
             ..RequestedBridge::default()
         };
@@ -400,74 +270,6 @@ impl Core {
         }
     }
 
-    /// Creates a bridge, or repairs its settings. Returns whether anything was changed.
-    pub(super) fn ensure_bridge(&self, bridge: &Bridge) -> Result<bool> {
-        let mut changed = self.ensure_forwarding()?;
-        let mut route = self.route.lock();
-        let found = match link::find(&mut route, &bridge.link)? {
-            Some(found) => found,
-            None => {
-                let mac = mac_of(bridge.gateway);
-                route.request(link::create_bridge(
-                    &bridge.link,
-                    Some(mac),
-                    bridge.mtu,
-                    self.group,
-                ))?;
-
-                changed = true;
-                let created = link::find(&mut route, &bridge.link)?
-                    .ok_or_else(|| super::overlay::device::vanished(&bridge.link))?;
-                route.request(link::set_alias(created.index, BRIDGE_ALIAS))?;
-                created
-            }
-        };
-
-        if found.kind != "bridge" {
-            let message = format!("link {} exists and is not a bridge", bridge.link);
-            return Err(Failure::conflict(message).into());
-        }
-
-        let mut requests = Vec::new();
-        if !found.up {
-            requests.push(link::set_up(found.index));
-        }
-
-        // A bridge of the administrator keeps its settings.
-        let is_own = found.group == self.group;
-        if found.mtu != bridge.mtu && (is_own || bridge.mtu_given) {
-            requests.push(link::set_mtu(found.index, bridge.mtu));
-        }
-
-        let own = Address {
-            link: found.index,
-            addr: bridge.gateway.into(),
-            prefix_len: bridge.subnet.prefix_len(),
-        };
-
-        let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
-        if !bridge.has_no_address && !addresses.contains(&own) {
-            // The link can still have the address of an earlier default bridge with another subnet.
-            // Remove such addresses, but only if the daemon created the link.
-            let stale = addresses.iter().filter(|_| is_own);
-            requests.extend(stale.map(|address| address::remove(*address)));
-            requests.push(address::add(own));
-        }
-
-        changed |= !requests.is_empty();
-        route
-            .batch(&requests)
-            .into_iter()
-            .collect::<Result<(), _>>()?;
-
-        drop(route);
-        if changed {
-            self.link_settings(&bridge.link, is_own)?;
-        }
-
-        Ok(changed)
-    }
-
     /// Tells the firewalls of other programs which bridges exist. An error is only logged, because the
     /// periodic comparison tries again, and reports an error that lasts.
     fn update_firewalls(&self) {
@@ -482,7 +284,10 @@ impl Core {
     /// Creates or repairs all bridges. Returns a message for each bridge that failed.
     pub(super) fn ensure_bridges(&self) -> Result<Vec<String>> {
         let mut problems = Vec::new();
-        let mut is_changed = false;
+        let mut is_changed = self.ensure_needed_forwarding().unwrap_or_else(|error| {
+            problems.push(Failure::from(error).message);
+            false
+        });
         for (name, bridge) in self.named_bridges() {
             match self.ensure_bridge(&bridge) {
                 Ok(changed) => is_changed |= changed,
@@ -502,7 +307,7 @@ impl Core {
     /// Removes a network, and returns its name and id. Predefined networks and networks in use
     /// cannot be removed.
     pub(super) fn remove_network(&self, wanted: &str) -> Result<(String, String)> {
-        let _defining = self.defining.lock();
+        let _defining = self.bridges.defining.lock();
         let (name, id, bridge) = {
             let state = self.state.lock();
             let network = state.network(wanted)?;
@@ -559,63 +364,25 @@ impl Core {
         self.update_firewalls();
         Ok(())
     }
-
-    /// Removes the bridge `name` if this daemon created it. Otherwise only ends its routing of loopback addresses.
-    fn delete_link(&self, name: &str) -> Result<()> {
-        let mut route = self.route.lock();
-        match link::find(&mut route, name)? {
-            Some(found) if found.group == self.group => {
-                match route.request(link::delete(found.index)) {
-                    Err(error) if !error.missing() => Err(error.into()),
-                    _ => Ok(()),
-                }
-            }
-            Some(found) if found.kind == "bridge" => self.route_loopback(name, false),
-            _ => Ok(()),
-        }
-    }
 }
 
-/// Fails if a new subnet of the default bridge overlaps that of another network.
-fn check_room(state: &State, subnet: &Ipv4Net) -> Result<()> {
-    let mut others = state
-        .bridges()
-        .filter(|(network, _)| !network.is_predefined());
-    match others.find(|(_, bridge)| overlap(&bridge.subnet, subnet)) {
-        Some((network, bridge)) => Err(Failure::invalid(format!(
-            "the subnet {subnet} of the default bridge overlaps {} of network {}: choose another one, or start \
-             with the former options and remove that network",
-            bridge.subnet, network.name
-        ))
-        .into()),
-        None => Ok(()),
+/// Fails if a new bridge with an IPv6 subnet cannot work.
+fn check_ipv6(bridge: &Bridge) -> Result<(), Failure> {
+    if !bridge.layout.has(IpVersion::V6) {
+        return Ok(());
     }
-}
-
-/// Checks that `fixed-cidr` and `default-gateway` suit the subnet of the default bridge.
-///
-/// # Errors
-/// One of them lies outside of the subnet.
-pub fn check_default_bridge(subnet: &Ipv4Net, local: &LocalNetworkOptions) -> Result<(), Failure> {
-    if let Some(fixed) = local
-        .fixed_cidr
-        .filter(|fixed| !subnet.contains(&fixed.trunc()) && !fixed.contains(subnet))
-    {
-        let text = format!(
-            "no matching subnet for range {fixed}: fixed-cidr must lie in {subnet}, which bip sets"
-        );
-        return Err(Failure::invalid(text));
+    if !has_ipv6() {
+        return Err(Failure::invalid(
+            "the kernel has no IPv6: leave out the option ipv6, or boot without ipv6.disable=1",
+        ));
     }
-
-    match local
-        .default_gateway
-        .filter(|gateway| !is_host(subnet, *gateway))
-    {
-        Some(gateway) => Err(Failure::invalid(format!(
-            "no matching subnet for gateway {gateway}"
-        ))),
-        None => Ok(()),
+    if bridge.mtu < SMALLEST_IPV6_MTU {
+        return Err(Failure::invalid(format!(
+            "invalid MTU {}: IPv6 needs at least {SMALLEST_IPV6_MTU}",
+            bridge.mtu
+        )));
     }
+    Ok(())
 }
 
 fn in_use(state: &State, network: &LocalNetwork) -> Failure {

@@ -490,7 +490,7 @@ impl Core {
             return;
         };
         for (local, bridge) in state.bridges() {
-            if overlap(&subnet, &bridge.subnet) {
+            if bridge.layout.nets().any(|own| overlap(&subnet, &own)) {
                 tracing::warn!(
                     network = %id,
                     %subnet,

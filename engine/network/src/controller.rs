@@ -154,13 +154,14 @@ impl NetworkController {
         let state = self.core.state.lock();
         state.network(network).is_ok_and(|network| {
             let mut bridge = network.bridge.iter();
-            !network.is_predefined() && bridge.any(|bridge| bridge.subnet_given)
+            !network.is_predefined()
+                && bridge.any(|bridge| bridge.layout.0.iter().any(|one| one.subnet_given))
         })
     }
 
     /// Checks that containers may choose the address `wanted` on a local network. Accepts every
     /// address on an unknown network.
-    pub fn check_address(&self, network: &str, wanted: Ipv4Addr) -> Result<(), Failure> {
+    pub fn check_address(&self, network: &str, wanted: IpAddr) -> Result<(), Failure> {
         let state = self.core.state.lock();
         match state.network(network) {
             Ok(network) => network.check_choice(wanted),
@@ -387,13 +388,20 @@ impl NetworkController {
             .map(|endpoint| endpoint.info.network_name.clone())
     }
 
-    /// Returns the address that `host-gateway` means; `None` without the default bridge and without the
-    /// daemon's option for it.
-    pub fn host_gateway(&self) -> Option<std::net::Ipv4Addr> {
-        self.core.options.local.host_gateway.or_else(|| {
-            let state = self.core.state.lock();
-            Some(state.network("bridge").ok()?.bridge.as_ref()?.gateway)
-        })
+    /// Returns the addresses that `host-gateway` means, beginning with that of IPv4. There are none without the default
+    /// bridge and without the daemon's option for them.
+    pub fn host_gateways(&self) -> Vec<IpAddr> {
+        let chosen = &self.core.options.local.host_gateways;
+        if !chosen.is_empty() {
+            return chosen.clone();
+        }
+        let state = self.core.state.lock();
+        let bridge = state
+            .network("bridge")
+            .ok()
+            .and_then(|network| network.bridge.as_ref());
+        let subnets = bridge.into_iter().flat_map(|bridge| &bridge.layout.0);
+        subnets.map(|subnet| subnet.gateway).collect()
     }
 
     /// Returns the contents of the container's `/etc/hosts`: the loopback names, `extra_hosts`, and
@@ -408,14 +416,14 @@ impl NetworkController {
         domain: &str,
         extra_hosts: &[String],
     ) -> String {
-        let gateway = self.host_gateway();
+        let gateways = self.host_gateways();
         let state = self.core.state.lock();
         files::hosts(
             &own_addresses(&state, id),
             hostname,
             domain,
             extra_hosts,
-            gateway,
+            &gateways,
         )
     }
 
@@ -574,7 +582,7 @@ fn refill(core: &Arc<Core>) {
 
 /// Returns the addresses that a container's `/etc/hosts` lists for its host name. Addresses on the
 /// gateway network and on the routing mesh are left out, unless the container has no other address.
-fn own_addresses(state: &super::state::State, id: &str) -> Vec<Ipv4Addr> {
+fn own_addresses(state: &super::state::State, id: &str) -> Vec<IpAddr> {
     let Some(record) = state.records.get(id) else {
         return Vec::new();
     };
@@ -593,14 +601,14 @@ fn own_addresses(state: &super::state::State, id: &str) -> Vec<Ipv4Addr> {
         .endpoints
         .iter()
         .filter(serves_itself)
-        .filter_map(|endpoint| endpoint.info.ip)
+        .flat_map(|endpoint| endpoint.info.addresses.ips())
         .collect();
 
     if own.is_empty() {
         record
             .endpoints
             .iter()
-            .filter_map(|endpoint| endpoint.info.ip)
+            .flat_map(|endpoint| endpoint.info.addresses.ips())
             .take(1)
             .collect()
     } else {

@@ -12,6 +12,7 @@ use shoal_engine_sys::netns::{self, Namespace};
 use shoal_engine_sys::nft::Table;
 use tokio::runtime::Handle;
 
+use super::bridge::Bridges;
 use super::companion::Companion;
 use super::disk::Disk;
 use super::error::{NetworkError, Result};
@@ -64,11 +65,7 @@ pub(super) struct Core {
     /// Held while the state of the cluster's networks is applied to the kernel, so that only one
     /// thread does so at a time.
     pub applying: Mutex<()>,
-    /// Held while a local network is created or removed. Otherwise two new networks could get the same
-    /// subnet, and the periodic comparison could mistake a bridge for a missing or forgotten one.
-    pub defining: Mutex<()>,
-    /// Socket whose port number shows that this daemon runs.
-    pub presence: Mutex<Option<NetlinkSocket>>,
+    pub bridges: Bridges,
     pub host_servers: ArcSwap<Vec<SocketAddr>>,
     /// Process that serves the containers' names and ports.
     pub companion: Mutex<Companion>,
@@ -141,8 +138,8 @@ impl Core {
             overlays: Overlays::default(),
             tunnel: Mutex::default(),
             applying: Mutex::default(),
-            defining: Mutex::default(),
-            presence: Mutex::default(),
+            bridges: Bridges::default(),
+
             host_servers: ArcSwap::default(),
             runtime: Handle::current(),
             folder_ready: AtomicBool::new(false),

@@ -1,15 +1,18 @@
 //! Definition of a local network, and the checks of a request to create one.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::boolean;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::time::Timestamp;
 
-use super::addresses::{first_host, is_host, overlap};
+use super::addresses::overlap;
+use super::gateway_mode::{GatewayMode, GatewayModes};
+use super::layout::{self, Layout, RequestedSubnet, read_subnets};
 use shoal_model::network::NetworkCreate;
 
 /// Name of the network through which containers on overlay networks reach addresses outside the
@@ -19,10 +22,7 @@ const OPTION_BRIDGE: &str = "com.docker.network.bridge.name";
 const OPTION_ICC: &str = "com.docker.network.bridge.enable_icc";
 const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
 const OPTION_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
-const OPTION_GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
 const OPTION_NO_ADDRESS: &str = "com.docker.network.bridge.inhibit_ipv4";
-/// Name of the auxiliary address that containers use as their default gateway.
-const AUXILIARY_GATEWAY: &str = "DefaultGatewayIPv4";
 const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
 /// Driver of a local network.
@@ -71,19 +71,9 @@ pub(super) struct LocalNetwork {
 pub(super) struct Bridge {
     /// Name of the bridge's link.
     pub link: String,
-    pub subnet: Ipv4Net,
-    /// Part of the subnet from which addresses are assigned.
-    pub range: Ipv4Net,
-    /// Whether the user set `range`.
-    pub range_given: bool,
-    /// Whether the user set `subnet`. Only then may containers request a fixed address.
-    pub subnet_given: bool,
-    /// Address of the bridge, which is the default gateway of the containers; `0.0.0.0` if there is no room for one.
-    pub gateway: Ipv4Addr,
-    /// Whether the user set `gateway`.
-    pub gateway_given: bool,
-    /// Addresses that are never assigned to containers. The keys are names that the user chose.
-    pub reserved: BTreeMap<String, Ipv4Addr>,
+    /// At most one subnet for each IP version. The gateways are the addresses of the bridge.
+    #[serde(flatten, with = "layout::stored")]
+    pub layout: Layout,
     /// Options of the IPAM driver. `docker network inspect` shows them, but they have no effect.
     pub ipam_options: Option<BTreeMap<String, String>>,
     /// MTU of the bridge in bytes.
@@ -97,17 +87,17 @@ pub(super) struct Bridge {
     /// Whether the user set `mtu`. Otherwise the bridge keeps the MTU that it was created with.
     #[serde(default)]
     pub mtu_given: bool,
-    /// Default gateway of the containers, if it differs from the bridge's address.
-    #[serde(default)]
-    pub route_via: Option<Ipv4Addr>,
-    /// Whether `gateway` is the address of another machine, so that the bridge gets none.
+    /// Whether the IPv4 gateway is the address of another machine, so that the bridge gets none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_address: bool,
+    /// Read them with [`LocalNetwork::gateway_mode`].
+    #[serde(default, skip_serializing_if = "GatewayModes::is_default")]
+    pub gateway_modes: GatewayModes,
 }
 
 impl Bridge {
     /// Returns the host address of published ports that name none. `None` means all addresses.
-    pub(super) fn port_address(&self) -> Option<std::net::IpAddr> {
+    pub(super) fn port_address(&self) -> Option<IpAddr> {
         (!self.binding.is_unspecified()).then(|| self.binding.into())
     }
 }
@@ -118,9 +108,20 @@ impl LocalNetwork {
         matches!(self.name.as_str(), "bridge" | "host" | "none")
     }
 
-    /// Returns whether the network is also cut off from the host.
-    pub(super) fn is_isolated(&self) -> bool {
-        self.internal && asks_for_isolation(&self.options)
+    /// Returns how the host treats the network's packets of one IP version.
+    pub(super) fn gateway_mode(&self, version: IpVersion) -> GatewayMode {
+        // Earlier releases stored only the options, and ignored all modes but this one.
+        let asked = self
+            .options
+            .get("com.docker.network.bridge.gateway_mode_ipv4");
+        if self.internal && version == IpVersion::V4 && asked.is_some_and(|mode| mode == "isolated")
+        {
+            return GatewayMode::Isolated;
+        }
+        self.bridge
+            .as_ref()
+            .map(|bridge| bridge.gateway_modes.get(version))
+            .unwrap_or_default()
     }
 
     /// Checks that containers may choose the address `wanted` on this network. Another container may
@@ -129,7 +130,7 @@ impl LocalNetwork {
     /// # Errors
     /// The network assigns all addresses itself, or `wanted` is outside of its subnet. The messages
     /// are dockerd's.
-    pub(super) fn check_choice(&self, wanted: Ipv4Addr) -> Result<(), Failure> {
+    pub(super) fn check_choice(&self, wanted: IpAddr) -> Result<(), Failure> {
         let Some(bridge) = &self.bridge else {
             return Ok(());
         };
@@ -138,18 +139,7 @@ impl LocalNetwork {
                 "user specified IP address is supported on user defined networks only",
             ));
         }
-        if !bridge.subnet_given {
-            return Err(Failure::invalid(
-                "user specified IP address is supported only when connecting to networks with user \
-                 configured subnets",
-            ));
-        }
-        if !is_host(&bridge.subnet, wanted) {
-            return Err(Failure::invalid(format!(
-                "no configured subnet or ip-range contain the IP address {wanted}"
-            )));
-        }
-        Ok(())
+        bridge.layout.check_choice(wanted)
     }
 
     /// Returns whether this is the network `bridge` of a daemon without a default bridge
@@ -168,14 +158,9 @@ impl LocalNetwork {
 /// Settings that a request contains. Missing settings are chosen later, when the bridge is created.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct RequestedBridge {
-    /// Subnet of the network; `None` selects a subnet from the address pools.
-    pub subnet: Option<Ipv4Net>,
-    /// Part of the subnet from which addresses are assigned.
-    pub range: Option<Ipv4Net>,
-    /// Address of the bridge.
-    pub gateway: Option<Ipv4Addr>,
-    /// Addresses that are never assigned to containers.
-    pub reserved: BTreeMap<String, Ipv4Addr>,
+    /// At most one subnet for each IP version.
+    pub subnets: Vec<RequestedSubnet>,
+    pub gateway_modes: GatewayModes,
     /// Name of the bridge's link.
     pub link: Option<String>,
     /// MTU of the bridge in bytes.
@@ -190,12 +175,6 @@ pub(super) struct RequestedBridge {
     pub has_no_address: bool,
 }
 
-fn asks_for_isolation(options: &BTreeMap<String, String>) -> bool {
-    options
-        .get(OPTION_GATEWAY_MODE)
-        .is_some_and(|mode| mode == "isolated")
-}
-
 fn invalid(message: impl Into<String>) -> Failure {
     Failure::invalid(message)
 }
@@ -203,17 +182,6 @@ fn invalid(message: impl Into<String>) -> Failure {
 fn parse<T: std::str::FromStr>(what: &str, text: &str) -> Result<T, Failure> {
     text.parse()
         .map_err(|_| invalid(format!("invalid {what}: {text}")))
-}
-
-/// Parses an address with or without a prefix length, such as `10.0.0.1` or `10.0.0.1/24`. Returns
-/// `None` for an empty text.
-fn parse_addr(what: &str, text: &str) -> Result<Option<Ipv4Addr>, Failure> {
-    let addr = text.split('/').next().unwrap_or(text);
-    if addr.is_empty() {
-        Ok(None)
-    } else {
-        parse(what, addr).map(Some)
-    }
 }
 
 /// Checks a request and returns its settings. Conflicts with other networks are checked later.
@@ -238,33 +206,44 @@ pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, F
         ));
     }
 
-    if request.enable_ipv6 == Some(true) || request.enable_ipv4 == Some(false) {
-        return Err(Failure::new(
-            ErrorKind::NotImplemented,
-            "networks with IPv6 or without IPv4 are not supported yet: use IPv4; published ports accept IPv6 clients",
-        ));
-    }
-
-    if !request.internal && request.options.as_ref().is_some_and(asks_for_isolation) {
-        return Err(invalid(
-            "gateway mode 'isolated' can only be used for an internal network",
-        ));
-    }
-
-    let mut requested = RequestedBridge::default();
-    read_ipam(request, &mut requested)?;
-    for (name, value) in request.options.iter().flatten() {
+    let options = request.options.clone().unwrap_or_default();
+    let mut requested = RequestedBridge {
+        subnets: read_subnets(request)?,
+        gateway_modes: GatewayModes::read(&options)?,
+        ..RequestedBridge::default()
+    };
+    for (name, value) in &options {
         read_option(name, value, &mut requested)?;
     }
 
+    for version in IpVersion::BOTH {
+        if requested
+            .subnets
+            .iter()
+            .filter(|one| one.version == version)
+            .count()
+            > 1
+        {
+            return Err(invalid(format!(
+                "bridge driver supports only one {version} subnet"
+            )));
+        }
+        if !request.internal && requested.gateway_modes.get(version) == GatewayMode::Isolated {
+            return Err(invalid(
+                "gateway mode 'isolated' can only be used for an internal network",
+            ));
+        }
+    }
+
     // As in dockerd, the containers get all addresses of a /31 or /32 if they cannot reach the host anyway.
-    let is_isolated = request.options.as_ref().is_some_and(asks_for_isolation);
-    let is_tiny = requested
-        .subnet
-        .is_some_and(|subnet| subnet.prefix_len() >= 31);
-    if is_tiny && request.internal && (is_isolated || requested.has_no_address) {
+    let is_isolated = requested.gateway_modes.get(IpVersion::V4) == GatewayMode::Isolated;
+    let is_tiny = |one: &&mut RequestedSubnet| matches!(one.net, Some(IpNet::V4(net)) if net.prefix_len() >= 31);
+    if request.internal
+        && (is_isolated || requested.has_no_address)
+        && let Some(tiny) = requested.subnets.iter_mut().find(is_tiny)
+    {
         requested.has_no_address = true;
-        requested.gateway.get_or_insert(Ipv4Addr::UNSPECIFIED);
+        tiny.gateway.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
     }
 
     Ok(requested)
@@ -289,95 +268,6 @@ fn check_name(name: &str) -> Result<(), Failure> {
     if matches!(name, "bridge" | "host" | "none" | "default" | "container") {
         let message = format!("operation is not permitted on predefined {name} network ");
         return Err(Failure::new(ErrorKind::PermissionDenied, message));
-    }
-
-    Ok(())
-}
-
-fn read_ipam(request: &NetworkCreate, requested: &mut RequestedBridge) -> Result<(), Failure> {
-    let Some(ipam) = &request.ipam else {
-        return Ok(());
-    };
-
-    if !matches!(ipam.driver.as_str(), "" | "default") {
-        return Err(Failure::not_found(format!(
-            "ipam driver {} not found: the only driver is default; choose addresses with --subnet",
-            ipam.driver
-        )));
-    }
-
-    // As in dockerd, the IPv6 subnets of a network without IPv6 do not count.
-    let pools = ipam.config.iter().flatten();
-    let pools: Vec<_> = pools
-        .filter(|pool| pool.subnet.parse::<ipnet::Ipv6Net>().is_err())
-        .collect();
-    let [pool] = pools[..] else {
-        return if pools.is_empty() {
-            Ok(())
-        } else {
-            Err(invalid("bridge driver supports only one IPv4 subnet"))
-        };
-    };
-
-    if !pool.subnet.is_empty() {
-        let subnet: Ipv4Net = parse("subnet", &pool.subnet)?;
-        if subnet.addr() != subnet.network() {
-            let message = format!("invalid subnet {subnet}: it should be {}", subnet.trunc());
-            return Err(invalid(message));
-        }
-
-        requested.subnet = Some(subnet);
-    }
-
-    if !pool.ip_range.is_empty() {
-        requested.range = Some(parse::<Ipv4Net>("ip-range", &pool.ip_range)?.trunc());
-    }
-
-    requested.gateway = parse_addr("gateway", &pool.gateway)?;
-    for (name, addr) in pool.auxiliary_addresses.iter().flatten() {
-        requested
-            .reserved
-            .extend(parse_addr("auxiliary address", addr)?.map(|addr| (name.clone(), addr)));
-    }
-
-    let Some(subnet) = requested.subnet else {
-        let alone = requested.range.is_some()
-            || requested.gateway.is_some()
-            || !requested.reserved.is_empty();
-        return if alone {
-            Err(invalid(
-                "ip-range, gateway and auxiliary addresses need a subnet: add one",
-            ))
-        } else {
-            Ok(())
-        };
-    };
-
-    if requested
-        .range
-        .is_some_and(|range| !subnet.contains(&range))
-    {
-        return Err(invalid(format!(
-            "no matching subnet for range {}",
-            pool.ip_range
-        )));
-    }
-
-    if let Some(gateway) = requested
-        .gateway
-        .filter(|gateway| !is_host(&subnet, *gateway))
-    {
-        return Err(invalid(format!("no matching subnet for gateway {gateway}")));
-    }
-
-    if let Some(addr) = requested
-        .reserved
-        .values()
-        .find(|addr| !subnet.contains(*addr))
-    {
-        return Err(invalid(format!(
-            "no matching subnet for aux-address {addr}"
-        )));
     }
 
     Ok(())
@@ -412,14 +302,8 @@ fn read_option(name: &str, value: &str, requested: &mut RequestedBridge) -> Resu
                 "{name} takes only IPv4 addresses: name the address with each port, as in -p [{value}]:8080:80"
             )));
         }
-        OPTION_GATEWAY_MODE
-            if !["nat", "nat-unprotected", "routed", "isolated"].contains(&value) =>
-        {
-            return Err(invalid(format!(
-                "failed to parse {name} value: {value} (unknown gateway mode {value})"
-            )));
-        }
-        OPTION_BINDING => requested.binding = parse_addr(name, value)?,
+        OPTION_BINDING if value.is_empty() => {}
+        OPTION_BINDING => requested.binding = Some(parse(name, value)?),
         OPTION_MTU => {
             let mtu: u32 = parse("MTU", value)?;
             if mtu != 0 && !(68..=65535).contains(&mtu) {
@@ -443,14 +327,14 @@ pub(super) const POOL_OVERLAPS: &str =
 /// Checks that a requested subnet overlaps with no other network. Fails with dockerd's error
 /// message.
 pub(super) fn check_overlap<'a>(
-    subnet: &Ipv4Net,
+    subnet: &IpNet,
     networks: impl IntoIterator<Item = &'a LocalNetwork>,
 ) -> Result<(), Failure> {
     let clash = networks.into_iter().any(|other| {
         other
             .bridge
             .as_ref()
-            .is_some_and(|b| overlap(&b.subnet, subnet))
+            .is_some_and(|b| b.layout.nets().any(|net| overlap(&net, subnet)))
     });
 
     if clash {
@@ -463,17 +347,11 @@ pub(super) fn check_overlap<'a>(
 impl RequestedBridge {
     /// Returns the settings of the bridge. The arguments `link` and `mtu` are used if the request
     /// does not contain these settings.
-    pub(super) fn bridge(self, subnet: Ipv4Net, link: String, mtu: u32) -> Bridge {
+    pub(super) fn bridge(self, layout: Layout, link: String, mtu: u32) -> Bridge {
         Bridge {
             link: self.link.unwrap_or(link),
-            subnet,
-            range: self.range.unwrap_or(subnet),
-            range_given: self.range.is_some(),
-            subnet_given: self.subnet.is_some(),
-            gateway: self.gateway.unwrap_or_else(|| first_host(&subnet)),
-            gateway_given: self.gateway.is_some(),
-            route_via: self.reserved.get(AUXILIARY_GATEWAY).copied(),
-            reserved: self.reserved,
+            layout,
+            gateway_modes: self.gateway_modes,
             ipam_options: None,
             mtu: self.mtu.unwrap_or(mtu),
             icc: self.icc.unwrap_or(true),
@@ -560,7 +438,10 @@ mod tests {
             &options,
         ))
         .unwrap();
-        let bridge = requested.bridge("10.9.0.0/16".parse().unwrap(), "br-x".to_owned(), 1500);
+        let subnet = requested.subnets[0]
+            .clone()
+            .place("10.9.0.0/16".parse().unwrap());
+        let bridge = requested.bridge(Layout(vec![subnet.clone()]), "br-x".to_owned(), 1500);
         assert_eq!(
             (
                 bridge.link.as_str(),
@@ -571,8 +452,8 @@ mod tests {
             ("lan0", false, 1400, true)
         );
 
-        assert_eq!(bridge.gateway, Ipv4Addr::new(10, 9, 0, 254));
-        assert_eq!(bridge.range, "10.9.8.0/24".parse().unwrap());
+        assert_eq!(subnet.gateway, Ipv4Addr::new(10, 9, 0, 254));
+        assert_eq!(subnet.range, "10.9.8.0/24".parse().unwrap());
     }
 
     #[test]
@@ -619,7 +500,10 @@ mod tests {
                 "-p [::1]:8080:80",
             ),
             (
-                request(pool("", "", ""), &[(OPTION_GATEWAY_MODE, "isolate")]),
+                request(
+                    pool("", "", ""),
+                    &[("com.docker.network.bridge.gateway_mode_ipv6", "isolate")],
+                ),
                 "unknown gateway mode",
             ),
             (NetworkCreate::default(), "name is empty"),

@@ -1,6 +1,6 @@
 //! Contents of a container's `/etc/hosts` and `/etc/resolv.conf`, as dockerd writes them.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 
 use shoal_proto::text::decode;
@@ -34,11 +34,11 @@ pub(super) fn without_stub(text: String) -> String {
 }
 
 pub(super) fn hosts(
-    addrs: &[Ipv4Addr],
+    addrs: &[IpAddr],
     hostname: &str,
     domain: &str,
     extra_hosts: &[String],
-    gateway: Option<Ipv4Addr>,
+    gateways: &[IpAddr],
 ) -> String {
     let mut text = String::from(
         "127.0.0.1\tlocalhost\n\
@@ -54,10 +54,14 @@ pub(super) fn hosts(
             continue;
         };
 
-        match (addr, gateway) {
-            ("host-gateway", Some(gateway)) => text.push_str(&format!("{gateway}\t{name}\n")),
-            ("host-gateway", None) => {}
-            (addr, _) => text.push_str(&format!("{}\t{name}\n", addr.trim_matches(['[', ']']))),
+        if addr == "host-gateway" {
+            text.extend(
+                gateways
+                    .iter()
+                    .map(|gateway| format!("{gateway}\t{name}\n")),
+            );
+        } else {
+            text.push_str(&format!("{}\t{name}\n", addr.trim_matches(['[', ']'])));
         }
     }
 
@@ -197,9 +201,9 @@ mod tests {
             "six:[::1]".to_owned(),
         ];
 
-        let gateway = Some(Ipv4Addr::new(172, 17, 0, 1));
+        let gateway = &["172.17.0.1", "fd00::1"].map(|text| text.parse().unwrap());
         let text = hosts(
-            &[Ipv4Addr::new(172, 17, 0, 2)],
+            &[IpAddr::from([172, 17, 0, 2])],
             "box",
             "example.com",
             &extra,
@@ -207,11 +211,11 @@ mod tests {
         );
 
         let whole = hosts(
-            &[Ipv4Addr::new(172, 17, 0, 2)],
+            &[IpAddr::from([172, 17, 0, 2])],
             "web.example.com",
             "",
             &[],
-            None,
+            &[],
         );
         assert!(
             whole.ends_with("172.17.0.2\tweb.example.com web\n"),
@@ -222,7 +226,7 @@ mod tests {
         );
         assert!(
             text.ends_with(
-                "10.9.9.9\tdb\n172.17.0.1\tme\n::1\tsix\n172.17.0.2\tbox.example.com box\n"
+                "10.9.9.9\tdb\n172.17.0.1\tme\nfd00::1\tme\n::1\tsix\n172.17.0.2\tbox.example.com box\n"
             ),
             "{text}"
         );

@@ -41,6 +41,8 @@ pub(super) struct Firewalls {
     firewalld: Mutex<Firewalld>,
     /// Whether this daemon has updated the firewalls before.
     were_updated: AtomicBool,
+    /// Whether the last update was for a host with IPv6 networks.
+    has_ipv6_rules: AtomicBool,
     /// Chains of other programs that the log has named as opened for containers.
     opened_chains: Mutex<BTreeSet<String>>,
     /// Whether the chain `DOCKER-USER` leaves out the routing mesh.
@@ -114,8 +116,9 @@ impl Core {
             links.insert(self.ingress_link());
         }
 
+        let ipv6_links = self.ipv6_links();
         if !self.options.local.rules {
-            links.clear();
+            links.clone_from(&ipv6_links);
         }
 
         // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
@@ -126,31 +129,67 @@ impl Core {
             _ => "",
         };
 
-        let changed = foreign::accept_forwarding(
-            &mut self.rules.lock().table,
-            &links,
-            &BTreeSet::new(),
-            skipped,
-        );
+        let changed =
+            foreign::accept_forwarding(&mut self.rules.lock().table, &links, &ipv6_links, skipped);
         self.name_opened_chains();
         let is_first = !self.firewalls.were_updated.swap(true, Ordering::Relaxed);
+        let mut in_iptables = self.update_iptables(IpVersion::V4, &links, is_first);
+        // A host without IPv6 networks needs one more call, which removes the rules of the last one.
+        let had_ipv6 = self
+            .firewalls
+            .has_ipv6_rules
+            .swap(!ipv6_links.is_empty(), Ordering::Relaxed);
+        if !ipv6_links.is_empty() {
+            let more = self.update_iptables(IpVersion::V6, &ipv6_links, !had_ipv6);
+            in_iptables = in_iptables.and_then(|count| Ok(count + more?));
+        } else if had_ipv6 {
+            in_iptables = self.clear_iptables(IpVersion::V6).and(in_iptables);
+        }
+        Ok(zone?.unwrap_or(0) + changed? + in_iptables?)
+    }
+
+    /// Returns the links whose IPv6 packets have to pass the firewalls.
+    fn ipv6_links(&self) -> BTreeSet<String> {
+        let state = self.state.lock();
+        let bridges = state.bridges().map(|(_, bridge)| bridge);
+        let bridges = bridges
+            .filter(|bridge| bridge.layout.has(IpVersion::V6) && self.writes_rules(IpVersion::V6));
+        bridges.map(|bridge| bridge.link.clone()).collect()
+    }
+
+    /// Updates the legacy rules of an IP version, and the jumps to its chain `DOCKER-USER`.
+    fn update_iptables(
+        &self,
+        version: IpVersion,
+        links: &BTreeSet<String>,
+        is_first: bool,
+    ) -> Result<usize> {
+        let in_legacy = self.change_legacy_rules(version, |owner| {
+            legacy::accept_forwarding(version, owner, links, is_first)
+        });
+        let connected = self.connect_user_chain(version, is_first);
+        Ok(in_legacy? + connected?)
+    }
+
+    /// Undoes [`Self::update_iptables`].
+    fn clear_iptables(&self, version: IpVersion) -> Result<()> {
         let in_legacy =
-            self.change_legacy_rules(|owner| legacy::accept_forwarding(owner, &links, is_first));
-        let connected = self.connect_user_chain(is_first);
-        Ok(zone?.unwrap_or(0) + changed? + in_legacy? + connected?)
+            self.change_legacy_rules(version, |owner| legacy::clear(version, owner).map(|()| 0));
+        user_chain::remove_if_unused(&mut self.rules.lock().table, version)?;
+        in_legacy.map(drop)
     }
 
     /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
     /// nftables need an empty one.
-    fn connect_user_chain(&self, is_first: bool) -> Result<usize> {
-        if !self.options.local.rules {
+    fn connect_user_chain(&self, version: IpVersion, is_first: bool) -> Result<usize> {
+        if !self.writes_rules(version) {
             return Ok(0);
         }
 
         let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
         Ok(user_chain::connect(
             &mut self.rules.lock().table,
-            IpVersion::V4,
+            version,
             creates,
             is_first,
         )?)
@@ -159,9 +198,10 @@ impl Core {
     /// Runs `change` on the host with the name of this daemon's rules.
     fn change_legacy_rules(
         &self,
+        version: IpVersion,
         change: impl FnOnce(&str) -> io::Result<usize> + Send,
     ) -> Result<usize> {
-        if !self.options.local.rules {
+        if !self.writes_rules(version) {
             return Ok(0);
         }
 
@@ -208,10 +248,8 @@ impl Core {
             "",
         ));
         errors.note(self.sync_firewalld(&mut self.firewalls.firewalld.lock(), &BTreeSet::new()));
-        errors.note(self.change_legacy_rules(|owner| legacy::clear(owner).map(|()| 0)));
-        errors.note(user_chain::remove_if_unused(
-            &mut self.rules.lock().table,
-            IpVersion::V4,
-        ));
+        for version in IpVersion::BOTH {
+            errors.note(self.clear_iptables(version));
+        }
     }
 }

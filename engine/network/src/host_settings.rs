@@ -1,5 +1,9 @@
 //! Changes the kernel settings of the host that containers need.
 
+use std::io;
+use std::path::Path;
+use std::sync::LazyLock;
+
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::foreign;
@@ -8,44 +12,115 @@ use super::core::{Core, SETTING_FORWARD};
 use super::error::{NetworkError, Result};
 use super::rules::legacy;
 
+const IPV6_LINKS: &str = "/proc/sys/net/ipv6/conf";
+
+/// Returns whether the kernel has IPv6. It may still be switched off on all links.
+pub(super) fn has_ipv6() -> bool {
+    static FOUND: LazyLock<bool> = LazyLock::new(|| Path::new(IPV6_LINKS).exists());
+    *FOUND
+}
+
+/// Lets the links that accept router advertisements go on with it when the thread's namespace forwards IPv6. The kernel
+/// would otherwise remove the default routes that it has learned from them. The entry `default` covers future links.
+fn keep_router_advertisements() -> io::Result<()> {
+    for entry in std::fs::read_dir(IPV6_LINKS)? {
+        let link = entry?.file_name();
+        let setting = |name| format!("ipv6/conf/{}/{name}", link.display());
+        let is =
+            |name, value| netns::read_setting(&setting(name)).is_ok_and(|found| found == value);
+        if is("accept_ra", "1") && is("forwarding", "0") {
+            match netns::write_setting(&setting("accept_ra"), "2") {
+                // The link has just been removed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Core {
-    /// Enables IPv4 forwarding on the host. Returns whether that changed the setting.
+    /// Returns whether the daemon writes packet filter rules for an IP version.
+    pub(super) fn writes_rules(&self, version: IpVersion) -> bool {
+        match version {
+            IpVersion::V4 => self.options.local.rules,
+            IpVersion::V6 => self.options.local.ipv6_rules && has_ipv6(),
+        }
+    }
+
+    /// Enables the forwarding that the bridges need. Returns whether that changed a setting.
+    pub(super) fn ensure_needed_forwarding(&self) -> Result<bool> {
+        let mut is_changed = false;
+        for version in IpVersion::BOTH {
+            let is_needed = self.state.lock().bridges().any(|(network, bridge)| {
+                bridge.layout.has(version)
+                    && (version == IpVersion::V4 || !network.internal && has_ipv6())
+            });
+            is_changed |= is_needed && self.ensure_forwarding(version)?;
+        }
+        Ok(is_changed)
+    }
+
+    /// Enables forwarding on the host. Returns whether that changed the setting.
     ///
     /// The host must not become a router for everyone. Therefore forwarded packets are first dropped by
     /// default, as dockerd does.
-    pub(super) fn ensure_forwarding(&self) -> Result<bool> {
+    pub(super) fn ensure_forwarding(&self, version: IpVersion) -> Result<bool> {
         if !self.options.local.forwarding {
             return Ok(false);
         }
 
-        let is_on = self
-            .in_host_namespace(|| netns::read_setting(SETTING_FORWARD))?
-            .map_err(NetworkError::io("read net.ipv4.ip_forward"))?
-            == "1";
-        if is_on {
+        let setting = match version {
+            IpVersion::V4 => SETTING_FORWARD,
+            IpVersion::V6 => "ipv6/conf/all/forwarding",
+        };
+        let failed =
+            |verb: &str| NetworkError::io(format!("{verb} net.{}", setting.replace('/', ".")));
+        if self
+            .in_host_namespace(|| netns::read_setting(setting))?
+            .map_err(failed("read"))?
+            != "0"
+        {
             return Ok(false);
         }
-        if self.options.local.rules && self.options.local.drop_strangers {
+        if self.writes_rules(version) && self.options.local.drop_strangers {
             if legacy::is_selected() {
-                self.in_host_namespace(legacy::drop_forwarded)?
+                self.in_host_namespace(|| legacy::drop_forwarded(version))?
                     .map_err(NetworkError::io("set the policy of chain FORWARD"))?;
             } else {
-                foreign::drop_forwarded(self.rules.lock().table.socket(), IpVersion::V4)?;
+                foreign::drop_forwarded(self.rules.lock().table.socket(), version)?;
             }
         }
-        self.in_host_namespace(|| netns::write_setting(SETTING_FORWARD, "1"))?
-            .map_err(NetworkError::io("enable net.ipv4.ip_forward"))?;
+        if version == IpVersion::V6 {
+            self.in_host_namespace(keep_router_advertisements)?
+                .map_err(NetworkError::io("set net.ipv6.conf.*.accept_ra"))?;
+        }
+        self.in_host_namespace(|| netns::write_setting(setting, "1"))?
+            .map_err(failed("enable"))?;
         Ok(true)
     }
 
     /// Prepares a link of the host for containers. Disables IPv6 on the link if the daemon has created it.
     pub(super) fn link_settings(&self, name: &str, is_own: bool) -> Result<()> {
         if is_own {
-            // Ignore the error, because kernels without IPv6 do not have this setting.
-            let disable = || netns::write_setting(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
-            drop(self.in_host_namespace(disable)?);
+            self.disable_ipv6(name)?;
         }
         self.route_loopback(name, true)
+    }
+
+    pub(super) fn disable_ipv6(&self, link: &str) -> Result<()> {
+        // Ignore the error, because kernels without IPv6 do not have this setting.
+        let disable = || netns::write_setting(&format!("ipv6/conf/{link}/disable_ipv6"), "1");
+        self.in_host_namespace(disable).map(drop)
+    }
+
+    /// Enables IPv6 on a link of the host. On a link of the daemon, containers cannot announce themselves as the host's
+    /// routers, and the link-local address is usable at once.
+    pub(super) fn enable_ipv6(&self, link: &str, is_own: bool) -> Result<()> {
+        let own = ["accept_ra", "accept_dad"].into_iter().filter(|_| is_own);
+        let clear = |name| netns::write_setting(&format!("ipv6/conf/{link}/{name}"), "0");
+        self.in_host_namespace(|| own.chain(["disable_ipv6"]).try_for_each(clear))?
+            .map_err(NetworkError::io(format!("enable IPv6 on link {link}")))
     }
 
     /// Switches the routing of loopback addresses on a link of the host. Rules for ports that are published on

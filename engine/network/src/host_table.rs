@@ -1,13 +1,14 @@
 //! Applies the wanted rules to the daemon's nftables table in the host's namespace.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::conntrack;
-use shoal_engine_sys::nft::{Ruleset, Table};
+use shoal_engine_sys::nft::Table;
 use shoal_proto::spec::Protocol;
 
 use super::core::Core;
+use super::definition::{Bridge, LocalNetwork};
 use super::error::Result;
 use super::rules::bridge_sets::BridgeSets;
 use super::rules::host::{BridgeRules, HostRules};
@@ -19,7 +20,8 @@ use super::types::PublishedPort;
 #[derive(Debug)]
 pub(super) struct HostTable {
     pub table: Table,
-    bridge_sets: BridgeSets,
+    /// The elements for IPv4 and for IPv6.
+    bridge_sets: [BridgeSets; 2],
     mesh: Vec<MeshPort>,
 }
 
@@ -27,39 +29,58 @@ impl HostTable {
     pub(super) fn new(table: Table) -> Self {
         Self {
             table,
-            bridge_sets: BridgeSets::default(),
+            bridge_sets: Default::default(),
             mesh: Vec::new(),
         }
     }
 }
 
+/// Returns the settings of a bridge for the rules of one IP version; `None` if it needs no such rules.
+fn bridge_rules(
+    network: &LocalNetwork,
+    bridge: &Bridge,
+    version: IpVersion,
+) -> Option<BridgeRules> {
+    let subnet = bridge.layout.first(version).map(|subnet| subnet.net);
+    // A link cannot refuse IPv4, so a container could leave an internal network with packets that it builds itself.
+    let is_guarded = version == IpVersion::V4 && network.internal;
+    (subnet.is_some() || is_guarded).then(|| BridgeRules {
+        link: bridge.link.clone(),
+        subnet,
+        internal: network.internal,
+        mode: network.gateway_mode(if subnet.is_some() {
+            version
+        } else {
+            IpVersion::V6
+        }),
+        icc: bridge.icc,
+        masquerade: bridge.masquerade,
+    })
+}
+
 impl Core {
     /// Collects the networks and ports from which the host's rules are built.
-    fn host_rules(&self, state: &State) -> HostRules {
-        let bridges = state.bridges().map(|(network, bridge)| BridgeRules {
-            link: bridge.link.clone(),
-            subnet: bridge.subnet,
-            internal: network.internal,
-            isolated: network.is_isolated(),
-            icc: bridge.icc,
-            masquerade: bridge.masquerade,
-        });
-
+    fn host_rules(&self, state: &State, version: IpVersion) -> HostRules {
+        let bridges = state
+            .bridges()
+            .filter_map(|(network, bridge)| bridge_rules(network, bridge, version));
         let endpoints = state.records.values().flat_map(|record| &record.endpoints);
+        // The companion relays a port whose container has no address of the same version.
         let published = endpoints.flat_map(|endpoint| {
-            let addr = endpoint.info.ip;
-            endpoint
+            let addr = endpoint.info.addresses.ip(version);
+            let ports = endpoint
                 .info
                 .ports
                 .iter()
-                .filter_map(move |port| Some((port.clone(), addr?)))
+                .filter(move |port| version.has(port.host_ip));
+            ports.filter_map(move |port| Some((port.clone(), addr?)))
         });
 
         let mut rules = HostRules {
+            version,
             bridges: bridges.collect(),
             published: published.collect(),
             proxy: self.options.local.proxy,
-            mesh: self.mesh_ports(state, IpVersion::V4),
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             has_docker_rules: self.firewalls.had_docker_rules,
@@ -67,7 +88,10 @@ impl Core {
             ..HostRules::default()
         };
 
-        if let Some((cluster, ingress)) = state.joined_ingress() {
+        if version == IpVersion::V4
+            && let Some((cluster, ingress)) = state.joined_ingress()
+        {
+            rules.mesh = self.mesh_ports(state, version);
             let node = rotation(&cluster.node_id.to_string());
             rules.ingress = ingress
                 .record
@@ -86,17 +110,27 @@ impl Core {
             bridge_sets,
             mesh,
         } = &mut *host;
-        let wanted = self.host_rules(&self.state.lock());
-        if !self.options.local.rules {
-            // The daemon may have written rules before its options changed.
-            table.apply(&Ruleset::default())?;
-            return Ok(());
+        let [ipv4, ipv6] = {
+            let state = self.state.lock();
+            // The daemon may have written rules before its options changed, so it still applies empty ones.
+            IpVersion::BOTH.map(|version| match self.writes_rules(version) {
+                true => self.host_rules(&state, version),
+                false => HostRules {
+                    version,
+                    ..HostRules::default()
+                },
+            })
+        };
+        let mut rulesets = vec![
+            ipv4.ruleset(&mut bridge_sets[0]),
+            ipv6.ruleset(&mut bridge_sets[1]),
+        ];
+        if self.options.local.rules {
+            self.overlays.member_rules.lock().add_to(&mut rulesets);
         }
-        let mut rulesets = vec![wanted.ruleset(bridge_sets)];
-        self.overlays.member_rules.lock().add_to(&mut rulesets);
         table.apply_all(&rulesets)?;
-        let lost = lost_backends(mesh, &wanted.mesh);
-        *mesh = wanted.mesh;
+        let lost = lost_backends(mesh, &ipv4.mesh);
+        *mesh = ipv4.mesh;
         if lost.is_empty() {
             return Ok(());
         }
@@ -121,7 +155,7 @@ impl Core {
     /// Removes tracked UDP connections to the given ports. The kernel would otherwise continue to
     /// send packets of these connections to the previous container. The same holds for connections
     /// that a container at one of the `former` addresses has begun.
-    pub(super) fn forget_connections(&self, ports: &[PublishedPort], former: &[Ipv4Addr]) {
+    pub(super) fn forget_connections(&self, ports: &[PublishedPort], former: &[IpAddr]) {
         let udp: Vec<_> = ports
             .iter()
             .filter(|port| port.protocol == Protocol::Udp)
@@ -136,7 +170,7 @@ impl Core {
         let forgotten = conntrack::forget(table.socket(), |connection| {
             connection.protocol == 17
                 && (udp.contains(&connection.destination_port)
-                    || former.iter().any(|addr| *addr == connection.source))
+                    || former.contains(&connection.source))
         });
         if let Err(error) = forgotten {
             tracing::warn!(

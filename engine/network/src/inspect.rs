@@ -2,41 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::Failure;
 use shoal_proto::time::Timestamp;
 
 use super::addresses::{format_mac, mac_of};
 use super::definition::{GATEWAY_NETWORK, LocalNetwork};
+use super::layout::Layout;
 use super::state::{State, Target, rotation};
 use shoal_model::Filters;
-use shoal_model::network::{Ipam, IpamPool, NetworkContainer, NetworkInspect};
+use shoal_model::network::{Ipam, NetworkContainer, NetworkInspect};
 
 impl LocalNetwork {
     /// Returns the API's description of the network, without its containers.
     pub(super) fn inspect(&self) -> NetworkInspect {
-        let pool = self.bridge.as_ref().map(|bridge| IpamPool {
-            subnet: bridge.subnet.to_string(),
-            ip_range: if bridge.range_given {
-                bridge.range.to_string()
-            } else {
-                String::new()
-            },
-            gateway: if bridge.gateway.is_unspecified() {
-                String::new()
-            } else {
-                bridge.gateway.to_string()
-            },
-            auxiliary_addresses: Some(&bridge.reserved)
-                .filter(|reserved| !reserved.is_empty())
-                .map(|reserved| {
-                    reserved
-                        .iter()
-                        .map(|(name, addr)| (name.clone(), addr.to_string()))
-                        .collect()
-                }),
-        });
-
+        let layout = self.bridge.as_ref().map(|bridge| &bridge.layout);
         let ipam_options = match &self.bridge {
             Some(bridge) if !self.is_predefined() => bridge.ipam_options.clone(),
             _ => None,
@@ -48,11 +29,12 @@ impl LocalNetwork {
             created: self.created.to_string(),
             scope: "local".to_owned(),
             driver: self.driver.as_str().to_owned(),
-            enable_ipv4: true,
+            enable_ipv4: layout.is_none_or(|layout| layout.has(IpVersion::V4)),
+            enable_ipv6: layout.is_some_and(|layout| layout.has(IpVersion::V6)),
             ipam: Ipam {
                 driver: "default".to_owned(),
                 options: ipam_options,
-                config: pool.map(|pool| vec![pool]),
+                config: layout.map(Layout::inspect),
             },
             internal: self.internal,
             attachable: self.attachable,
@@ -67,15 +49,13 @@ impl LocalNetwork {
 pub(super) fn containers(state: &State, network_id: &str) -> BTreeMap<String, NetworkContainer> {
     let show = |id: &str, name: &str, endpoint: &super::state::Endpoint| {
         let info = &endpoint.info;
+        let text = |version| info.addresses.get(version).map(|own| own.net.to_string());
         let container = NetworkContainer {
             name: name.to_owned(),
             endpoint_id: info.endpoint_id.clone(),
             mac_address: info.mac.clone(),
-            ipv4_address: info
-                .ip
-                .map(|addr| format!("{addr}/{}", info.prefix_len))
-                .unwrap_or_default(),
-            ipv6_address: String::new(),
+            ipv4_address: text(IpVersion::V4).unwrap_or_default(),
+            ipv6_address: text(IpVersion::V6).unwrap_or_default(),
         };
 
         (id.to_owned(), container)

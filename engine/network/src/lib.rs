@@ -37,14 +37,17 @@ mod definition;
 mod disk;
 pub mod dns;
 mod ended;
+mod endpoint_addresses;
 mod error;
 mod files;
 mod firewalls;
+mod gateway_mode;
 #[cfg(test)]
 mod golden;
 mod host_settings;
 mod host_table;
 mod inspect;
+mod layout;
 mod mesh;
 mod neighbours;
 pub mod overlay;
@@ -68,6 +71,7 @@ pub use addresses::routed_networks;
 pub use bridge::check_default_bridge;
 pub use controller::NetworkController;
 pub use data_path::PathProbes;
+pub use endpoint_addresses::{EndpointAddress, EndpointAddresses};
 pub use types::{
     ClusterNetwork, ClusterNetworkState, EndpointInfo, EndpointOptions, NetworkOptions,
     NetworkStatus, OverlayAttachment, PortPublish, PublishedPort, Sandbox, SandboxOptions,

@@ -268,7 +268,7 @@ impl Core {
     }
 
     fn connect(&self, wanted: Ingress) -> Result<()> {
-        self.ensure_forwarding()?;
+        self.ensure_forwarding(IpVersion::V4)?;
         self.warn_of_hidden_network(wanted.addr.trunc());
         let name = self.ingress_link();
         {
@@ -310,7 +310,7 @@ impl Core {
         let Ok(routed) = routed_networks(&mut self.route.lock()) else {
             return;
         };
-        if let Some(network) = routed.iter().find(|network| overlap(network, &mesh)) {
+        if let Some(network) = routed.iter().find(|network| overlap(*network, &mesh)) {
             tracing::warn!(
                 %mesh,
                 %network,

@@ -1,4 +1,4 @@
-//! Raises the limits of the kernel's neighbour (ARP) table.
+//! Raises the limits of the kernel's neighbour tables, of IPv4 and of IPv6.
 //!
 //! All network namespaces share one table, so N containers that call each other need N * N entries. By default the
 //! kernel allows 1,024, and drops the packets for further neighbours.
@@ -9,15 +9,17 @@ use shoal_engine_sys::netns;
 
 /// The limits of dockerd, in entries. The highest comes first, so that the limits are in order after each step.
 const LIMITS: [(&str, u64); 3] = [
-    ("ipv4/neigh/default/gc_thresh3", 65_536),
-    ("ipv4/neigh/default/gc_thresh2", 49_152),
-    ("ipv4/neigh/default/gc_thresh1", 8_192),
+    ("gc_thresh3", 65_536),
+    ("gc_thresh2", 49_152),
+    ("gc_thresh1", 8_192),
 ];
 
 /// Raises each limit that is too low. A failure is only logged, because small hosts work with the defaults.
 pub(super) fn raise_limits() {
-    for (name, wanted) in LIMITS {
-        match raise(name, wanted) {
+    let of =
+        |family| LIMITS.map(|(name, wanted)| (format!("{family}/neigh/default/{name}"), wanted));
+    for (name, wanted) in ["ipv4", "ipv6"].into_iter().flat_map(of) {
+        match raise(&name, wanted) {
             // Only the machine's first network namespace has these settings.
             Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
                 %error,

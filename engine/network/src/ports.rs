@@ -34,6 +34,35 @@ impl From<&PublishedPort> for PortKey {
     }
 }
 
+/// The way in which the network of a container publishes ports.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct PortPlace {
+    /// Host address of ports that name none; `None` means all addresses.
+    pub address: Option<IpAddr>,
+    /// Whether clients of this IP version connect to the container's own address.
+    pub routes_ipv4: bool,
+    pub routes_ipv6: bool,
+}
+
+impl PortPlace {
+    pub(super) fn routes(self, host_ip: IpAddr) -> bool {
+        if host_ip.is_ipv4() {
+            self.routes_ipv4
+        } else {
+            self.routes_ipv6
+        }
+    }
+}
+
+impl From<Option<IpAddr>> for PortPlace {
+    fn from(address: Option<IpAddr>) -> Self {
+        Self {
+            address,
+            ..Self::default()
+        }
+    }
+}
+
 /// The way in which a host port is reserved.
 #[derive(Debug)]
 enum Held {
@@ -124,16 +153,16 @@ impl PortTable {
     }
 
     /// Reserves a host port for each request. If one port cannot be reserved, releases the other
-    /// ports and returns an error with dockerd's message. Requests without an address get `default`, or
-    /// all addresses.
+    /// ports and returns an error with dockerd's message.
     pub(super) fn reserve(
         &mut self,
         requests: &[PortPublish],
-        default: Option<IpAddr>,
+        place: impl Into<PortPlace>,
     ) -> Result<Vec<PublishedPort>, Failure> {
+        let place = place.into();
         let mut taken = Vec::with_capacity(requests.len());
         for request in requests {
-            match self.reserve_request(request, default) {
+            match self.reserve_request(request, place) {
                 Ok(ports) => taken.extend(ports),
                 Err(failure) => {
                     self.release(&taken);
@@ -167,6 +196,7 @@ impl PortTable {
                     container_port: request.container_port,
                     protocol: request.protocol,
                     follows_network: request.host_ip.is_none(),
+                    is_routed: false,
                 }),
                 Err(ReserveError::Bind(error)) if !taken.is_empty() && has_no_version(&error) => {}
                 Err(why) => {
@@ -182,15 +212,41 @@ impl PortTable {
     fn reserve_request(
         &mut self,
         request: &PortPublish,
-        default: Option<IpAddr>,
+        place: PortPlace,
     ) -> Result<Vec<PublishedPort>, Failure> {
         const ALL: [IpAddr; 2] = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         ];
 
-        let one = request.host_ip.or(default).map(|addr| [addr]);
+        let one = request.host_ip.or(place.address).map(|addr| [addr]);
         let addrs = one.as_ref().map_or(&ALL[..], |one| &one[..]);
+        let (routed, translated): (Vec<_>, Vec<_>) =
+            addrs.iter().partition(|addr| place.routes(**addr));
+        let mut ports = Vec::new();
+        if !translated.is_empty() {
+            ports = self.reserve_on(request, &translated)?;
+        }
+
+        let host_port = ports
+            .first()
+            .map_or(request.host_port, |port| port.host_port);
+        ports.extend(routed.into_iter().map(|host_ip| PublishedPort {
+            host_ip,
+            host_port,
+            container_port: request.container_port,
+            protocol: request.protocol,
+            follows_network: request.host_ip.is_none(),
+            is_routed: true,
+        }));
+        Ok(ports)
+    }
+
+    fn reserve_on(
+        &mut self,
+        request: &PortPublish,
+        addrs: &[IpAddr],
+    ) -> Result<Vec<PublishedPort>, Failure> {
         if request.host_port == 0 {
             return self.choose(request, addrs);
         }
@@ -266,7 +322,7 @@ impl PortTable {
     /// Records the ports of a container that kept running while the daemon restarted. The companion has
     /// their sockets.
     pub(super) fn record(&mut self, ports: &[PublishedPort]) {
-        for port in ports {
+        for port in ports.iter().filter(|port| !port.is_routed) {
             self.held.entry(port.into()).or_insert(Held::Recorded);
         }
     }
@@ -333,7 +389,7 @@ impl PortTable {
 
     /// Releases ports.
     pub(super) fn release(&mut self, ports: &[PublishedPort]) {
-        for port in ports {
+        for port in ports.iter().filter(|port| !port.is_routed) {
             self.held.remove(&PortKey::from(port));
         }
     }

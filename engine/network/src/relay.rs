@@ -1,14 +1,14 @@
 //! Relays connections and datagrams that reach the socket of a published port to the container.
 //!
 //! ## Design notes
-//! - The kernel translates the usual traffic of ports on IPv4 addresses. It cannot translate between
-//!   IPv6 and IPv4, and containers have no IPv6 address, so all traffic of IPv6 addresses is relayed.
-//!   So is the traffic of loopback addresses, which the host's firewall expects to stay on `lo`.
+//! - The kernel translates the usual traffic of ports. It cannot translate between IPv6 and IPv4, so a port is
+//!   relayed if its container has no address of the same version. So is the traffic of link-local clients, and that of
+//!   loopback addresses, which the host's firewall expects to stay on `lo`.
 //! - The [`Relay`] owns the socket. Its task holds only a weak reference to the socket. Dropping the
 //!   relay therefore frees the port at once.
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,24 +35,24 @@ struct Targets(Arc<Mutex<Turns>>);
 
 #[derive(Debug, Default)]
 struct Turns {
-    sorted: Vec<SocketAddrV4>,
+    sorted: Vec<SocketAddr>,
     next: usize,
 }
 
 impl Targets {
-    fn new(targets: &[SocketAddrV4]) -> Self {
+    fn new(targets: &[SocketAddr]) -> Self {
         let new = Self(Arc::default());
         new.set(targets);
         new
     }
 
-    fn set(&self, targets: &[SocketAddrV4]) {
+    fn set(&self, targets: &[SocketAddr]) {
         let mut turns = self.0.lock();
         turns.sorted = targets.to_vec();
         turns.sorted.sort_unstable();
     }
 
-    fn next(&self) -> io::Result<SocketAddrV4> {
+    fn next(&self) -> io::Result<SocketAddr> {
         let mut turns = self.0.lock();
         let place = turns.next.checked_rem(turns.sorted.len());
         let place = place.ok_or(io::ErrorKind::NotConnected)?;
@@ -60,7 +60,7 @@ impl Targets {
         Ok(turns.sorted[place])
     }
 
-    fn contains(&self, target: SocketAddrV4) -> bool {
+    fn contains(&self, target: SocketAddr) -> bool {
         self.0.lock().sorted.binary_search(&target).is_ok()
     }
 }
@@ -104,7 +104,7 @@ impl Relay {
     pub(super) fn start(
         socket: OwnedFd,
         protocol: Protocol,
-        targets: &[SocketAddrV4],
+        targets: &[SocketAddr],
     ) -> io::Result<Self> {
         let targets = Targets::new(targets);
         let leave = Arc::new(Notify::new());
@@ -136,7 +136,7 @@ impl Relay {
     }
 
     /// Replaces the containers that get new clients. Open TCP connections continue.
-    pub(super) fn set_targets(&self, targets: &[SocketAddrV4]) {
+    pub(super) fn set_targets(&self, targets: &[SocketAddr]) {
         self.targets.set(targets);
     }
 

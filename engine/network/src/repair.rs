@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::nft::Verified;
 use shoal_proto::error::Failure;
@@ -82,7 +80,10 @@ impl Core {
             is_first: !self.repairs.lock().has_compared,
             ..Findings::default()
         };
-        findings.note("forwarding", self.ensure_forwarding_if_needed());
+        findings.note(
+            "forwarding",
+            self.ensure_needed_forwarding().map(usize::from),
+        );
         findings.note("bridges", self.resync_links());
         findings.note("cluster networks", self.sync_overlays(Scope::Kernel));
         findings.note("routing mesh", self.sync_ingress().map(usize::from));
@@ -118,43 +119,16 @@ impl Core {
         self.state.lock().relays_names = files::needs_relay(&files::without_stub(text));
     }
 
-    fn ensure_forwarding_if_needed(&self) -> Result<usize> {
-        let needed = self.state.lock().bridges().next().is_some();
-        if needed {
-            self.ensure_forwarding().map(usize::from)
-        } else {
-            Ok(0)
-        }
-    }
-
     /// Creates missing bridges and their addresses, attaches links to them again, and removes links that belong to no
     /// endpoint.
     fn resync_links(&self) -> Result<usize> {
-        let _defining = self.defining.lock();
+        let _defining = self.bridges.defining.lock();
         // List the links before reading the state. Endpoints and networks are stored before their
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
         let links = link::list(&mut self.route.lock())?;
-        let addresses = address::list(&mut self.route.lock(), IpVersion::V4)?;
-        let addresses = BTreeSet::from_iter(addresses.iter().map(|one| (one.link, one.addr)));
+        let missing = self.broken_bridges(&links)?;
         let mut count = 0;
-        let missing: Vec<_> = {
-            let state = self.state.lock();
-            let up = links.iter().filter(|link| link.up);
-            let present = BTreeMap::from_iter(up.map(|link| (link.name.as_str(), link)));
-            let missing = state.bridges().map(|(_, bridge)| bridge).filter(|bridge| {
-                // The address of an administrator's bridge may have changed on purpose.
-                let is_whole = |link: &&Link| {
-                    link.group != self.group
-                        || bridge.has_no_address
-                        || addresses.contains(&(link.index, bridge.gateway.into()))
-                };
-                !present.get(bridge.link.as_str()).is_some_and(is_whole)
-            });
-
-            missing.cloned().collect()
-        };
-
         for bridge in &missing {
             count += usize::from(self.ensure_bridge(bridge)?);
         }

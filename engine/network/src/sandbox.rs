@@ -4,6 +4,7 @@
 //! endpoint in the [`State`] and a veth pair in the kernel. The endpoint is stored first, which
 //! reserves its address and its ports.
 
+mod addressing;
 mod cluster;
 mod endpoint;
 mod mac;
@@ -306,60 +307,6 @@ impl Core {
         Ok(())
     }
 
-    /// Configures the link in the sandbox. Sets the address, and also the default route if the
-    /// route uses this endpoint.
-    fn configure(&self, id: &str, live: &LiveSandbox, endpoint: &Endpoint) -> Result<()> {
-        // The link is still down, so no packet escapes the limit.
-        self.sync_shaper(id)?;
-
-        let gateway = {
-            let state = self.state.lock();
-            let chosen = state
-                .record(id)
-                .ok()
-                .and_then(|record| state.gateway(record));
-
-            chosen
-                .filter(|chosen| chosen.info.endpoint_id == endpoint.info.endpoint_id)
-                .and_then(|e| e.info.gateway)
-        };
-
-        let name = &endpoint.info.interface;
-        let creates_links = self
-            .state
-            .lock()
-            .record(id)
-            .is_ok_and(|record| record.options.creates_links);
-        if creates_links && let Ok(namespace) = live.namespace() {
-            set_ipv6(&namespace, name, false);
-        }
-
-        let mut kernel = live.kernel.lock();
-        let index = link::find(&mut kernel.route, name)?
-            .ok_or_else(|| vanished(name))?
-            .index;
-        let mut requests = vec![link::set_up(index)];
-        let prefix_len = endpoint.info.prefix_len;
-        requests.extend(endpoint.info.ip.map(|addr| {
-            address::add(Address {
-                link: index,
-                addr: addr.into(),
-                prefix_len,
-            })
-        }));
-
-        requests.extend(
-            gateway.map(|gateway| address::put_route(address::default_route(gateway, index))),
-        );
-        kernel
-            .route
-            .batch(&requests)
-            .into_iter()
-            .collect::<Result<(), _>>()?;
-
-        Ok(())
-    }
-
     /// Applies the link-local addresses and kernel settings that the user requested for the link.
     fn apply_link_options(
         &self,
@@ -373,6 +320,9 @@ impl Core {
 
         let live = self.live(id)?;
         let name = &endpoint.info.interface;
+        if options.link_local.iter().any(|addr| addr.is_ipv6()) {
+            addressing::enable_ipv6(&live, name)?;
+        }
         {
             let mut kernel = live.kernel.lock();
             let index = link::find(&mut kernel.route, name)?
@@ -381,8 +331,8 @@ impl Core {
             for addr in &options.link_local {
                 kernel.route.request(address::add(Address {
                     link: index,
-                    addr: (*addr).into(),
-                    prefix_len: 16,
+                    addr: *addr,
+                    prefix_len: if addr.is_ipv4() { 16 } else { 64 },
                 }))?;
             }
         }
@@ -498,13 +448,9 @@ impl Core {
             self.forget_neighbour(&endpoint);
         }
 
-        let was_gateway = {
+        let lost_routes = {
             let mut state = self.state.lock();
-            let gateway = state
-                .records
-                .get(id)
-                .and_then(|record| state.gateway(record));
-            let was_gateway = gateway.is_some_and(|one| one.info.endpoint_id == endpoint_id);
+            let lost_routes = state.versions_through(id, endpoint_id);
             if let Some(record) = state.records.get_mut(id) {
                 record
                     .endpoints
@@ -512,13 +458,13 @@ impl Core {
             }
 
             state.rebuild_zone(&endpoint.info.network_id);
-            was_gateway
+            lost_routes
         };
 
         errors.note(self.sync_shaper(id));
-        // Otherwise the route stays, which the container may have set itself, for example into a VPN.
-        if was_gateway {
-            errors.note(self.restore_default_route(id));
+        // Any other route stays, which the container may have set itself, for example into a VPN.
+        for version in lost_routes {
+            errors.note(self.restore_default_route(id, version));
         }
         errors.note(self.sync_sandbox(id));
         // The companion has closed the ports by now, so that another container can open them.
@@ -546,32 +492,6 @@ impl Core {
             Err(error) if !error.missing() => Err(error.into()),
             _ => Ok(()),
         }
-    }
-
-    /// Sets a new default route after the endpoint of the previous one was removed.
-    fn restore_default_route(&self, id: &str) -> Result<()> {
-        let chosen = {
-            let state = self.state.lock();
-            let Some(record) = state.records.get(id).filter(|record| record.own_namespace) else {
-                return Ok(());
-            };
-
-            state
-                .gateway(record)
-                .map(|endpoint| (endpoint.info.gateway, endpoint.info.interface.clone()))
-        };
-
-        let (Some((Some(gateway), name)), Ok(live)) = (chosen, self.live(id)) else {
-            return Ok(());
-        };
-
-        let mut kernel = live.kernel.lock();
-        let index = link::find(&mut kernel.route, &name)?
-            .ok_or_else(|| vanished(&name))?
-            .index;
-        Ok(kernel
-            .route
-            .request(address::put_route(address::default_route(gateway, index)))?)
     }
 
     /// Disconnects a sandbox from all networks and removes its namespace.
@@ -629,7 +549,7 @@ impl Core {
             errors.note(self.sync_host_rules());
             let publishing = record.endpoints.iter().map(|endpoint| &endpoint.info);
             let publishing = publishing.filter(|info| !info.ports.is_empty());
-            let former: Vec<_> = publishing.filter_map(|info| info.ip).collect();
+            let former: Vec<_> = publishing.flat_map(|info| info.addresses.ips()).collect();
             self.forget_connections(&ports, &former);
         }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::NetlinkSocket;
 use shoal_engine_sys::netns::Namespace;
 use shoal_engine_sys::nft::Table;
@@ -250,22 +251,18 @@ impl State {
 
         let mut zone = Zone::new(name);
         for (_, endpoint) in self.on_network(id) {
-            let Some(addr) = endpoint.info.ip else {
-                continue;
-            };
-
             // Leave out aliases on an overlay network. They belong to the service and resolve to
             // all its backends, and the cluster's zone already contains them.
             let own = |name: &&String| is_local || !endpoint.info.aliases.contains(name);
-            endpoint
-                .info
-                .dns_names
-                .iter()
-                .filter(own)
-                .for_each(|name| zone.add(name, addr));
-
-            if let Some(name) = endpoint.info.dns_names.first() {
-                zone.own(addr, name);
+            let names = &endpoint.info.dns_names;
+            for addr in endpoint.info.addresses.ips() {
+                names
+                    .iter()
+                    .filter(own)
+                    .for_each(|name| zone.add(name, addr));
+                if let Some(name) = names.first() {
+                    zone.own(addr, name);
+                }
             }
         }
 
@@ -349,9 +346,21 @@ impl State {
         }
     }
 
-    /// Returns the endpoint that the default route of a sandbox uses.
-    pub(super) fn gateway<'a>(&'a self, record: &'a SandboxRecord) -> Option<&'a Endpoint> {
-        let usable = |endpoint: &&Endpoint| endpoint.info.gateway.is_some();
+    /// Returns the endpoint that has the published ports of a sandbox: that of the default route for IPv4, or else
+    /// for IPv6.
+    pub(super) fn gateway<'a>(&self, record: &'a SandboxRecord) -> Option<&'a Endpoint> {
+        IpVersion::BOTH
+            .into_iter()
+            .find_map(|version| self.gateway_of(record, version))
+    }
+
+    /// Returns the endpoint that a default route of a sandbox uses. As in dockerd, one with both versions is preferred.
+    pub(super) fn gateway_of<'a>(
+        &self,
+        record: &'a SandboxRecord,
+        version: IpVersion,
+    ) -> Option<&'a Endpoint> {
+        let usable = |endpoint: &&Endpoint| endpoint.info.addresses.gateway(version).is_some();
         record
             .endpoints
             .iter()
@@ -361,6 +370,7 @@ impl State {
                 (
                     std::cmp::Reverse(endpoint.gateway_priority),
                     last_resort,
+                    std::cmp::Reverse(endpoint.info.addresses.iter().count()),
                     endpoint.info.network_name.clone(),
                 )
             })
@@ -411,7 +421,7 @@ impl State {
     ) -> Vec<(String, String)> {
         let is_lost = |record: &SandboxRecord, endpoint: &Endpoint| match (
             &endpoint.target,
-            endpoint.info.ip,
+            endpoint.info.addresses.ipv4(),
         ) {
             (
                 Target::Cluster {

@@ -21,6 +21,8 @@ use shoal_proto::spec::Protocol;
 use shoal_model::options::LocalNetworkOptions;
 use shoal_model::remap::IdMap;
 
+use crate::endpoint_addresses::EndpointAddresses;
+
 /// Configuration of a [`NetworkController`](crate::NetworkController).
 #[derive(Debug, Clone)]
 pub struct NetworkOptions {
@@ -123,17 +125,19 @@ pub struct SandboxOptions {
     /// Limit for the traffic on all networks together. `None` means that the sandbox has never had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<Bandwidth>,
+    /// Whether the container switches IPv6 off. It then gets no IPv6 addresses on local networks.
+    pub without_ipv6: bool,
 }
 
 /// Settings for the connection of a container to a local network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EndpointOptions {
-    /// Requested IPv4 address. `None` selects the lowest free address.
-    pub ip: Option<Ipv4Addr>,
+    /// Requested addresses. An IP version without one gets the lowest free address.
+    pub ips: Vec<IpAddr>,
     /// Addresses that other containers will request when they start. They are selected only if no other
     /// address is free.
-    pub spared: Vec<Ipv4Addr>,
+    pub spared: Vec<IpAddr>,
     /// Requested MAC address, such as `02:42:ac:11:00:02`. `None` selects an address that is
     /// derived from the IPv4 address.
     pub mac: Option<String>,
@@ -150,8 +154,8 @@ pub struct EndpointOptions {
     pub gateway_priority: i64,
     /// Name of the network interface in the container. `None` selects the next free `eth<n>`.
     pub interface: Option<String>,
-    /// Additional link-local addresses (169.254.0.0/16) of the interface.
-    pub link_local: Vec<Ipv4Addr>,
+    /// Additional link-local addresses (169.254.0.0/16, fe80::/64) of the interface.
+    pub link_local: Vec<IpAddr>,
     /// Kernel settings of the interface: paths below `/proc/sys` and their values. `IFNAME` in a
     /// path is replaced with the name of the interface.
     pub sysctls: Vec<(String, String)>,
@@ -206,6 +210,10 @@ pub struct PublishedPort {
     /// Whether the request named no address. The address then changes with the container's networks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_network: bool,
+    /// Whether clients connect to the container's own address, as in the gateway mode `routed`. The host port is then
+    /// not reserved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_routed: bool,
 }
 
 /// Connection between a container and a network.
@@ -218,12 +226,8 @@ pub struct EndpointInfo {
     /// Name of the network interface in the container, such as `eth0`; empty on the networks `host`
     /// and `none`.
     pub interface: String,
-    /// IPv4 address; `None` on the networks `host` and `none`.
-    pub ip: Option<Ipv4Addr>,
-    /// Prefix length of the network's subnet.
-    pub prefix_len: u8,
-    /// Default gateway; `None` on internal networks and on overlay networks.
-    pub gateway: Option<Ipv4Addr>,
+    #[serde(flatten)]
+    pub addresses: EndpointAddresses,
     /// MAC address, such as `02:42:ac:11:00:02`; empty on the networks `host` and `none`.
     pub mac: String,
     /// Additional DNS names that the user requested.

@@ -53,7 +53,7 @@ impl Core {
             .state
             .lock()
             .bridges()
-            .map(|(_, bridge)| bridge.subnet)
+            .flat_map(|(_, bridge)| bridge.layout.nets().filter_map(v4_net))
             .collect();
         routed.retain(|network| !bridges.contains(network) && !ALIASES.contains(network));
 

@@ -1,7 +1,8 @@
 //! Converts and checks the settings that a user gives for a container's endpoint on one network.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::error::Failure;
 
 use shoal_model::{EndpointIpamConfig, EndpointSettings};
@@ -90,12 +91,6 @@ pub(super) fn options(
     check_mac(&settings.mac_address)?;
     let none = EndpointIpamConfig::default();
     let ipam = settings.ipam_config.as_ref().unwrap_or(&none);
-    if !ipam.ipv6_address.is_empty() {
-        return Err(Failure::invalid(format!(
-            "cannot use the address {}: networks have no IPv6 addresses",
-            ipam.ipv6_address
-        )));
-    }
 
     let mut aliases: Vec<String> = settings.aliases.clone().unwrap_or_default();
     aliases.extend(
@@ -106,7 +101,7 @@ pub(super) fn options(
     );
 
     let mut options = EndpointOptions {
-        ip: address(&ipam.ipv4_address)?,
+        ips: addresses(ipam)?,
         mac: (!settings.mac_address.is_empty()).then(|| settings.mac_address.clone()),
         aliases,
         gateway_priority: settings.gw_priority,
@@ -154,23 +149,35 @@ pub(super) fn link_options<'a>(
     Ok(options)
 }
 
-fn address(text: &str) -> Result<Option<Ipv4Addr>, Failure> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    text.parse()
-        .map(Some)
-        .map_err(|_| Failure::invalid(format!("invalid IPv4 address: {text}")))
+/// Returns the addresses that an endpoint with valid settings asks for.
+pub(super) fn fixed_addresses(settings: &EndpointSettings) -> Vec<IpAddr> {
+    let parsed = settings.ipam_config.iter().flat_map(addresses);
+    parsed.flatten().collect()
 }
 
-fn link_local(ipam: &EndpointIpamConfig) -> Result<Vec<Ipv4Addr>, Failure> {
+fn addresses(ipam: &EndpointIpamConfig) -> Result<Vec<IpAddr>, Failure> {
+    let parse = |(version, text): (IpVersion, &String)| {
+        let address = text
+            .parse::<IpAddr>()
+            .ok()
+            .filter(|address| version.has(*address));
+        address.ok_or_else(|| Failure::invalid(format!("invalid {version} address: {text}")))
+    };
+    let texts = IpVersion::BOTH
+        .into_iter()
+        .zip([&ipam.ipv4_address, &ipam.ipv6_address]);
+    texts
+        .filter(|(_, text)| !text.is_empty())
+        .map(parse)
+        .collect()
+}
+
+fn link_local(ipam: &EndpointIpamConfig) -> Result<Vec<IpAddr>, Failure> {
     let one = |text: &String| match text.parse() {
-        Ok(IpAddr::V4(address)) if address.is_link_local() => Ok(address),
-        Ok(IpAddr::V6(_)) => Err(Failure::invalid(format!(
-            "cannot use {text}: networks have no IPv6 addresses"
-        ))),
+        Ok(IpAddr::V4(address)) if address.is_link_local() => Ok(address.into()),
+        Ok(IpAddr::V6(address)) if address.is_unicast_link_local() => Ok(address.into()),
         Ok(_) => Err(Failure::invalid(format!(
-            "{text} is not a link-local address: use an address that begins with 169.254."
+            "{text} is not a link-local address: use an address that begins with 169.254. or fe80:"
         ))),
         Err(_) => Err(Failure::invalid(format!(
             "invalid link-local IP address: {text}"
@@ -289,7 +296,7 @@ mod tests {
         assert!(check("bridge", &v4).is_err() && check("lan", &v4).is_ok());
 
         let v6 = ipam(EndpointIpamConfig {
-            ipv6_address: "fd00::1".to_owned(),
+            ipv6_address: "10.0.0.9".to_owned(),
             ..Default::default()
         });
         assert!(check("lan", &v6).unwrap_err().message.contains("IPv6"));
@@ -297,7 +304,8 @@ mod tests {
         for (address, good) in [
             ("169.254.7.7", true),
             ("10.0.0.1", false),
-            ("fe80::1", false),
+            ("fe80::1", true),
+            ("fd00::1", false),
             ("x", false),
         ] {
             let list = ipam(EndpointIpamConfig {

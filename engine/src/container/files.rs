@@ -144,13 +144,24 @@ fn hosts(inner: &Inner, record: &Record, mode: &Mode) -> String {
     }
     for entry in extra {
         if let Some((name, address)) = entry.split_once([':', '=']) {
-            let address = if address == "host-gateway" {
-                let gateway = inner.networks.host_gateway();
-                &gateway.map_or_else(|| "127.0.0.1".to_owned(), |found| found.to_string())
-            } else {
-                address
-            };
-            text.push_str(&format!("{address}\t{name}\n"));
+            let mut addresses = vec![address.to_owned()];
+            if address == "host-gateway" {
+                addresses = Vec::from_iter(
+                    inner
+                        .networks
+                        .host_gateways()
+                        .iter()
+                        .map(ToString::to_string),
+                );
+            }
+            if addresses.is_empty() {
+                addresses.push("127.0.0.1".to_owned());
+            }
+            text.extend(
+                addresses
+                    .iter()
+                    .map(|address| format!("{address}\t{name}\n")),
+            );
         }
     }
 
@@ -162,7 +173,7 @@ pub(crate) fn check_hosts(inner: &Inner, host: &HostConfig) -> Result<(), Failur
     let mut entries = host.extra_hosts.iter().flatten();
     if entries.any(|entry| entry.ends_with("host-gateway"))
         && host.network_mode != "host"
-        && inner.networks.host_gateway().is_none()
+        && inner.networks.host_gateways().is_empty()
     {
         return Err(Failure::invalid(
             "unable to derive the IP value for host-gateway: the daemon has no default bridge; \

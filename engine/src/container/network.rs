@@ -8,7 +8,7 @@ pub(crate) mod host;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -140,15 +140,12 @@ pub(crate) fn check_addresses(
     networks: &BTreeMap<String, EndpointSettings>,
 ) -> Result<(), Failure> {
     for (name, settings) in networks {
-        let asked = settings.ipam_config.as_ref();
-        let Some(address) = asked.and_then(|ipam| ipam.ipv4_address.parse().ok()) else {
-            continue;
-        };
-        if attachment::is_doubtful(inner, name) {
-            continue;
+        for address in endpoint::fixed_addresses(settings) {
+            if !attachment::is_doubtful(inner, name) {
+                let checked = inner.networks.check_address(name, address);
+                checked.map_err(|failure| endpoint::invalid(name, &failure.message))?;
+            }
         }
-        let checked = inner.networks.check_address(name, address);
-        checked.map_err(|failure| endpoint::invalid(name, &failure.message))?;
     }
     Ok(())
 }
@@ -171,6 +168,7 @@ pub(crate) fn sandbox_options(inner: &Inner, record: &Record) -> SandboxOptions 
         dns_search: or(&host.dns_search, &defaults.dns_search),
         dns_options: or(&host.dns_options, &defaults.dns_options),
         links: links::names(record),
+        without_ipv6: ipv6_switches(&record.host_config).any(|value| value == "1"),
         creates_links: creates_links(host),
         bandwidth: super::bandwidth::limit(host),
     }
@@ -200,11 +198,18 @@ pub(super) fn sysctls_order(host: &HostConfig) -> Option<Sysctls> {
     order
 }
 
-/// Returns whether a container's sysctls say if new links have IPv6.
+/// Returns the values of the container's sysctls that say if new links have IPv6.
+fn ipv6_switches(host: &HostConfig) -> impl Iterator<Item = &String> {
+    let value = move |link| {
+        host.sysctls
+            .as_ref()?
+            .get(&format!("net.ipv6.conf.{link}.disable_ipv6"))
+    };
+    ["all", "default"].into_iter().filter_map(value)
+}
+
 fn decides_on_ipv6(host: &HostConfig) -> bool {
-    let sysctls = host.sysctls.as_ref();
-    let names = ["all", "default"].map(|link| format!("net.ipv6.conf.{link}.disable_ipv6"));
-    sysctls.is_some_and(|sysctls| names.iter().any(|name| sysctls.contains_key(name)))
+    ipv6_switches(host).next().is_some()
 }
 
 fn creates_links(host: &HostConfig) -> bool {
@@ -449,24 +454,24 @@ pub(crate) async fn attach_one(
     }
     options.hostname.clone_from(&record.config.hostname);
     options.ports = publish;
-    if options.ip.is_none() && inner.networks.takes_fixed_addresses(name) {
+    if inner.networks.takes_fixed_addresses(name) {
         options.spared = fixed_addresses(inner, name);
     }
     inner.networks.attach(&record.id, name, options).await
 }
 
-/// Returns the addresses that containers have been given on a network (`--ip`), whether they run or not.
-fn fixed_addresses(inner: &Inner, network: &str) -> Vec<Ipv4Addr> {
+/// Returns the addresses that containers have been given on a network (`--ip`, `--ip6`), whether they run or not.
+fn fixed_addresses(inner: &Inner, network: &str) -> Vec<IpAddr> {
     let of_one = |container: Arc<Container>| {
         let record = container.record();
-        let asked = record.networks.get(network)?.ipam_config.as_ref()?;
-        asked.ipv4_address.parse().ok()
+        record.networks.get(network).map(endpoint::fixed_addresses)
     };
     inner
         .containers
         .all()
         .into_iter()
         .filter_map(of_one)
+        .flatten()
         .collect()
 }
 

@@ -170,7 +170,12 @@ pub fn published_map<'a>(
         let key = format!("{}/{}", port.container_port, protocol_name(port.protocol));
         let binding = PortBinding {
             host_ip: port.host_ip.to_string(),
-            host_port: port.host_port.to_string(),
+            // As in dockerd, a port that is reached at the container's own address has no host port.
+            host_port: if port.is_routed {
+                String::new()
+            } else {
+                port.host_port.to_string()
+            },
         };
         map.entry(key)
             .or_default()
@@ -360,6 +365,7 @@ mod tests {
             container_port: 80,
             protocol: Protocol::Tcp,
             follows_network: true,
+            is_routed: false,
         };
         let published = [at("0.0.0.0"), at("::")];
         let map = published_map(&config, &published);

@@ -45,10 +45,10 @@ fn options_are_checked_as_dockerd_checks_them() -> anyhow::Result<()> {
         unknown.contains("don't match any configuration option: lables"),
         "{unknown}"
     );
-    let two = host.write("two.json", r#"{"ipv6": true, "selinux-enabled": true}"#)?;
+    let two = host.write("two.json", r#"{"rootless": true, "selinux-enabled": true}"#)?;
     let said = refused(&["--validate", "--config-file", &two])?;
     ensure!(
-        said.contains("ipv6 is") && said.contains("selinux-enabled is"),
+        said.contains("rootless is") && said.contains("selinux-enabled is"),
         "{said}"
     );
     let both = refused(&["--validate", "--config-file", &good, "-D"])?;

@@ -1,7 +1,7 @@
 //! `POST /build`, the route for build contexts in an archive, and `POST /build/cancel`.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -66,7 +66,7 @@ fn json_of<T: DeserializeOwned + Default>(query: &Query, name: &str) -> Result<T
 }
 
 /// Translates the parameters into the options of the frontend.
-fn options(query: &Query, gateway: Option<Ipv4Addr>) -> Result<BTreeMap<String, String>, ApiError> {
+fn options(query: &Query, gateway: Option<IpAddr>) -> Result<BTreeMap<String, String>, ApiError> {
     if query.flag("squash") {
         return Err(ApiError::invalid(
             "squash is not supported: use a stage and COPY --from",
@@ -170,8 +170,8 @@ fn is_address(remote: &str) -> bool {
 
 pub(super) async fn classic(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;
-    let gateway = context.engine.networks().controller().host_gateway();
-    let mut options = options(query, gateway)?;
+    let gateways = context.engine.networks().controller().host_gateways();
+    let mut options = options(query, gateways.first().copied())?;
     let wants_trace = match query.text("version") {
         "" | "1" => false,
         "2" => true,
@@ -250,7 +250,7 @@ mod tests {
              extrahosts=up:host-gateway&\
              ulimits=%5B%7B%22Name%22%3A%22core%22%2C%22Soft%22%3A0%2C%22Hard%22%3A1%7D%5D",
         );
-        let options = options(&query, Some(Ipv4Addr::new(172, 17, 0, 1))).unwrap();
+        let options = options(&query, Some(IpAddr::from([172, 17, 0, 1]))).unwrap();
         let shown: Vec<_> = options
             .iter()
             .map(|(name, value)| format!("{name}={value}"))

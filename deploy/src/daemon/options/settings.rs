@@ -2,12 +2,12 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::IpNet;
 use serde_json::{Map, Value};
 use shoal_engine::EngineOptions;
 use shoal_engine::builder::cache::collect::CacheRules;
@@ -15,11 +15,11 @@ use shoal_engine::builder::history::HistoryLimits;
 use shoal_engine::model::{LogConfig, Ulimit};
 use shoal_engine::options::AddressPool;
 use shoal_engine::options::{
-    ContainerDefaults, DefaultBridge, LocalNetworkOptions, MapDockerPaths, SeccompDefault,
+    ContainerDefaults, DefaultBridge, DefaultIpv6, LocalNetworkOptions, MapDockerPaths,
+    SeccompDefault,
 };
 use shoal_engine::registry::RegistryOptions;
 use shoal_engine::remap::{self, IdMap};
-use shoal_proto::boolean;
 
 use super::backups::BackupOptions;
 use super::host::{self, Guard, Listen};
@@ -396,8 +396,12 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         }
         Some(name) => DefaultBridge::Existing(name.to_owned()),
     };
-    if bridge != DefaultBridge::Own && reader.text("bip").is_some() {
-        bail!("you specified -b & --bip, mutually exclusive options. Please specify only one");
+    for key in ["bip", "bip6"] {
+        if bridge != DefaultBridge::Own && reader.text(key).is_some() {
+            bail!(
+                "you specified -b & --{key}, mutually exclusive options. Please specify only one"
+            );
+        }
     }
     let rules = reader.switch("iptables").unwrap_or(true);
     let icc = reader.switch("icc").unwrap_or(true);
@@ -412,18 +416,6 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         Some(mtu) if (68..=65535).contains(&mtu) => u32::try_from(mtu).ok(),
         Some(mtu) => bail!("invalid default MTU: {mtu}"),
     };
-    let mut gateways = reader.list("host-gateway-ips");
-    gateways.extend(reader.text("host-gateway-ip"));
-    // No network has IPv6, so such addresses and pools are never needed.
-    gateways.retain(|address| address.parse::<Ipv6Addr>().is_err());
-    let host_gateway = match gateways.as_slice() {
-        [] => None,
-        [one] => Some(
-            one.parse()
-                .map_err(|_| anyhow::anyhow!("host-gateway-ip {one:?} is not an IPv4 address"))?,
-        ),
-        _ => bail!("only one IPv4 host gateway IP address can be specified"),
-    };
     let driver_options: BTreeMap<String, BTreeMap<String, String>> = reader
         .entries("default-network-opts")
         .map(|(driver, options)| (driver.clone(), texts(options)))
@@ -433,12 +425,6 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
             "default-network-opts of driver {driver:?} are not supported: only the driver bridge \
              has defaults"
         );
-    }
-    let ipv6 = driver_options
-        .values()
-        .find_map(|options| options.get("com.docker.network.enable_ipv6"));
-    if ipv6.is_some_and(boolean::is_true) {
-        reader.warn("ignoring enable_ipv6 in default-network-opts: networks have only IPv4");
     }
     Ok(LocalNetworkOptions {
         bridge,
@@ -458,8 +444,7 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
         proxy: reader.switch("userland-proxy").unwrap_or(true),
         userland_wireguard: reader.switch("userland-wireguard").unwrap_or(false),
         pools: pools(reader)?,
-        driver_options,
-        host_gateway,
+        driver_options, host_gateways: host_gateways(reader)?, ipv6: default_ipv6(reader)?, ipv6_rules: reader.switch("ip6tables").unwrap_or(true),
     })
 }
 
@@ -470,6 +455,42 @@ fn overlay_sources(reader: &Reader<'_>) -> anyhow::Result<Vec<ipnet::IpNet>> {
         })
     };
     reader.list("overlay-sources").iter().map(parse).collect()
+}
+
+/// Reads the IPv6 options of the default bridge. As in dockerd, they have no effect without `ipv6`.
+fn default_ipv6(reader: &Reader<'_>) -> anyhow::Result<Option<DefaultIpv6>> {
+    let options = DefaultIpv6 {
+        bip: reader.parsed("bip6")?,
+        fixed_cidr: reader.parsed("fixed-cidr-v6")?,
+        default_gateway: reader.parsed("default-gateway-v6")?,
+    };
+    let is_on = reader.switch("ipv6").unwrap_or(false);
+    if !is_on && options != DefaultIpv6::default() {
+        reader
+            .warn("ignoring bip6, fixed-cidr-v6 and default-gateway-v6: they need the option ipv6");
+    }
+    Ok(is_on.then_some(options))
+}
+
+fn host_gateways(reader: &Reader<'_>) -> anyhow::Result<Vec<IpAddr>> {
+    let mut texts = reader.list("host-gateway-ips");
+    texts.extend(reader.text("host-gateway-ip"));
+    let mut gateways: Vec<IpAddr> = Vec::new();
+    for text in texts {
+        let Ok(address) = text.parse::<IpAddr>() else {
+            bail!("host-gateway-ip {text:?} is not an IP address");
+        };
+        if gateways
+            .iter()
+            .any(|other| other.is_ipv4() == address.is_ipv4())
+        {
+            let version = if address.is_ipv4() { "IPv4" } else { "IPv6" };
+            bail!("only one {version} host gateway IP address can be specified");
+        }
+        gateways.push(address);
+    }
+    gateways.sort();
+    Ok(gateways)
 }
 
 fn texts(map: &Value) -> BTreeMap<String, String> {
@@ -486,22 +507,19 @@ fn pools(reader: &Reader<'_>) -> anyhow::Result<Vec<AddressPool>> {
         .into_iter()
         .flatten();
     items
-        .filter(|pool| {
-            pool["base"]
-                .as_str()
-                .is_none_or(|base| base.parse::<Ipv6Net>().is_err())
-        })
         .map(|pool| {
             let base = pool["base"].as_str().unwrap_or_default();
             let size = pool["size"].as_i64().unwrap_or_default();
-            let net: Ipv4Net = base.parse().map_err(|_| {
-                anyhow::anyhow!("invalid base pool {base:?}: expected an IPv4 subnet")
-            })?;
+            let net: IpNet = base
+                .parse()
+                .map_err(|_| anyhow::anyhow!("invalid base pool {base:?}: expected a subnet"))?;
             match u8::try_from(size) {
-                Ok(size) if (net.prefix_len()..=30).contains(&size) => Ok(AddressPool {
-                    base: net.trunc(),
-                    size,
-                }),
+                Ok(size) if (net.prefix_len()..=net.max_prefix_len() - 2).contains(&size) => {
+                    Ok(AddressPool {
+                        base: net.trunc(),
+                        size,
+                    })
+                }
                 _ => bail!("invalid pools provided: a subnet of size {size} does not fit {base}"),
             }
         })

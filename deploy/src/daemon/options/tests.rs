@@ -161,7 +161,21 @@ fn errors_name_the_invalid_option() {
             &["--cgroup-parent", "../../x"],
             "invalid cgroup-parent \"../../x\"",
         ),
-        ("{}", &["--ipv6"], "--ipv6 is not supported"),
+        (
+            "{}",
+            &["--ipv6", "--fixed-cidr-v6", "10.0.0.0/8"],
+            "fixed-cidr-v6",
+        ),
+        (
+            "{}",
+            &["--ipv6", "--bip6", "fd00::1/64", "-b", "br0"],
+            "you specified -b & --bip6",
+        ),
+        (
+            r#"{"host-gateway-ips": ["fd00::1", "10.0.0.1", "fd00::2"]}"#,
+            &[],
+            "only one IPv6 host gateway",
+        ),
         (
             "{}",
             &["--authorization-plugin", "x"],
@@ -246,7 +260,7 @@ fn unsupported_options_may_be_switched_off() {
         "exec-opts": ["native.cgroupDriver = systemd"], "builder": {"gc": {"enabled": true}}}"#;
     let options = with_file(file, &["--ip6tables=false", "--rootless=false"]).expect("options");
     let idle: Vec<_> = options.idle().into_iter().map(|(key, _)| key).collect();
-    assert_eq!(idle, ["containerd", "ip6tables"]);
+    assert_eq!(idle, ["containerd"]);
 }
 
 #[test]
@@ -344,7 +358,7 @@ fn the_help_explains_options_without_effect() {
     let words = help.split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in [
         "--rootless[=<BOOL>] Not supported: the daemon runs as root",
-        "--ipv6[=<BOOL>] Not supported: ",
+        "--selinux-enabled[=<BOOL>] Not supported: ",
         "--raw-logs[=<BOOL>] No effect: ",
         "Folder for data that must survive a reboot",
     ] {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::address;
 use shoal_engine_sys::netlink::link::{self, Link};
@@ -14,25 +14,66 @@ use shoal_model::options::AddressPool;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::BRIDGE_ALIAS;
-use crate::addresses::{default_pools, first_host, overlap, pick_subnet, subnet_size, v4_net};
+use crate::addresses::{
+    default_pools, first_host, overlap, pick_address, pick_subnet, subnet_size, unique_local_pool,
+};
 use crate::core::Core;
-use crate::definition::{Bridge, POOL_OVERLAPS};
+use crate::definition::{Bridge, POOL_OVERLAPS, check_overlap};
 use crate::error::{NetworkError, Result};
+use crate::layout::{Layout, RequestedSubnet, Subnet};
+use crate::state::rotation;
 
 impl Core {
-    fn pools(&self) -> Vec<AddressPool> {
-        let pools = &self.options.local.pools;
-        if pools.is_empty() {
-            default_pools()
-        } else {
-            pools.clone()
+    /// Returns the pools that the administrator has set for a version.
+    fn chosen_pools(&self, version: IpVersion) -> Vec<AddressPool> {
+        let pools = self.options.local.pools.iter().copied();
+        pools.filter(|pool| version.has(pool.base.addr())).collect()
+    }
+
+    fn pools(&self, version: IpVersion) -> Vec<AddressPool> {
+        let chosen = self.chosen_pools(version);
+        match version {
+            _ if !chosen.is_empty() => chosen,
+            IpVersion::V4 => default_pools(),
+            IpVersion::V6 => {
+                // The id of the network `host` is random, and lasts as long as the daemon's data.
+                let seed = self
+                    .state
+                    .lock()
+                    .network("host")
+                    .map_or(0, |host| rotation(&host.id));
+                vec![unique_local_pool(seed)]
+            }
         }
+    }
+
+    /// Checks the subnets that a new network asks for, and selects those that it leaves open. The caller holds
+    /// the lock `defining`.
+    pub(crate) fn place_subnets(&self, requested: &[RequestedSubnet]) -> Result<Layout> {
+        let mut layout = Layout::default();
+        for subnet in requested {
+            let net = match subnet.net {
+                Some(net) => {
+                    check_overlap(&net, self.state.lock().networks.values())?;
+                    self.check_overlays(&net)?;
+                    net
+                }
+                None => self.free_subnet(subnet.version, None)?,
+            };
+            layout.0.push(subnet.clone().place(net));
+        }
+        Ok(layout)
     }
 
     /// Returns the subnets that a new network must not overlap: the subnets of other networks and
     /// the destinations of the host's routes. Routes of the link `except_link` are ignored, because
     /// the new network takes over that link. Routes through a gateway count only if `distant` is true.
-    fn used_subnets(&self, except_link: Option<&str>, distant: bool) -> Result<Vec<Ipv4Net>> {
+    fn used_subnets(
+        &self,
+        version: IpVersion,
+        except_link: Option<&str>,
+        distant: bool,
+    ) -> Result<Vec<IpNet>> {
         let (routes, except) = {
             let mut route = self.route.lock();
             let except = match except_link {
@@ -40,35 +81,36 @@ impl Core {
                 None => None,
             };
 
-            (address::list_routes(&mut route, IpVersion::V4)?, except)
+            (address::list_routes(&mut route, version)?, except)
         };
 
-        let net = |route: &address::Route| v4_net(route.net());
         let routed = routes
             .iter()
             // VPNs split the default route into two halves.
             .filter(|route| route.prefix_len > 1 && Some(route.link) != except)
             .filter(|route| distant || route.gateway.is_none())
-            .filter_map(net);
+            .map(address::Route::net);
 
         let state = self.state.lock();
         let local = state
             .bridges()
             .filter(|(_, b)| Some(b.link.as_str()) != except_link)
-            .map(|(_, b)| b.subnet);
+            .flat_map(|(_, b)| b.layout.nets());
 
         let cluster = state
             .cluster
             .iter()
             .flat_map(|cluster| cluster.networks.values());
 
-        let cluster = cluster.filter_map(|network| network.record.subnet);
+        let cluster = cluster
+            .filter_map(|network| network.record.subnet)
+            .map(IpNet::V4);
         Ok(routed.chain(local).chain(cluster).collect())
     }
 
     /// Fails if a subnet overlaps an overlay network that this node uses: a container could reach
     /// only one of the two. The routing mesh does not count, because users cannot join it.
-    pub(super) fn check_overlays(&self, subnet: &Ipv4Net) -> Result<()> {
+    pub(super) fn check_overlays(&self, subnet: &IpNet) -> Result<()> {
         let state = self.state.lock();
         let all = state
             .cluster
@@ -86,31 +128,37 @@ impl Core {
 
     /// Returns whether the default bridge can keep its subnet. While the bridge did not exist, another
     /// program may have taken the subnet. Administrators also set address pools to move the bridge.
-    pub(super) fn keeps_subnet(&self, bridge: &Bridge) -> Result<bool> {
-        let pools = &self.options.local.pools;
+    pub(super) fn keeps_subnet(&self, link: &str, subnet: IpNet) -> Result<bool> {
+        let version = IpVersion::of(subnet.addr());
+        let pools = self.chosen_pools(version);
         let is_from = |pool: &AddressPool| {
-            pool.base.contains(&bridge.subnet) && bridge.subnet.prefix_len() == subnet_size(pool)
+            pool.base.contains(&subnet) && subnet.prefix_len() == subnet_size(pool)
         };
         if !pools.is_empty() && !pools.iter().any(is_from) {
             return Ok(false);
         }
-        if link::find(&mut self.route.lock(), &bridge.link)?.is_some() {
+        if link::find(&mut self.route.lock(), link)?.is_some() {
             return Ok(true);
         }
 
-        let used = self.used_subnets(Some(&bridge.link), true)?;
-        Ok(!used.iter().any(|other| overlap(other, &bridge.subnet)))
+        let used = self.used_subnets(version, Some(link), true)?;
+        Ok(!used.iter().any(|other| overlap(other, &subnet)))
     }
 
     /// Returns the first subnet of the pools that no network and no route uses. `except_link` is explained at
     /// [`Self::used_subnets`].
     ///
     /// If there is none, the bridges of daemons that were killed are removed.
-    pub(super) fn unrouted_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
+    pub(super) fn unrouted_subnet(
+        &self,
+        version: IpVersion,
+        except_link: Option<&str>,
+    ) -> Result<IpNet> {
         let pick = || {
             Ok(pick_subnet(
-                &self.pools(),
-                &self.used_subnets(except_link, true)?,
+                version,
+                &self.pools(version),
+                &self.used_subnets(version, except_link, true)?,
             )?)
         };
         match pick() {
@@ -121,11 +169,16 @@ impl Core {
 
     /// Returns a subnet for a new network. If routes through gateways cover all pools, as those of a company's
     /// VPN do, they are ignored, as in dockerd.
-    pub(super) fn free_subnet(&self, except_link: Option<&str>) -> Result<Ipv4Net> {
-        self.unrouted_subnet(except_link).or_else(|_| {
+    pub(super) fn free_subnet(
+        &self,
+        version: IpVersion,
+        except_link: Option<&str>,
+    ) -> Result<IpNet> {
+        self.unrouted_subnet(version, except_link).or_else(|_| {
             Ok(pick_subnet(
-                &self.pools(),
-                &self.used_subnets(except_link, false)?,
+                version,
+                &self.pools(version),
+                &self.used_subnets(version, except_link, false)?,
             )?)
         })
     }
@@ -138,31 +191,40 @@ impl Core {
         let taken: Vec<_> = routes
             .iter()
             .filter(|route| route.prefix_len > 1 && route.gateway.is_none())
-            .filter_map(|route| v4_net(route.net()))
+            .map(address::Route::net)
             .collect();
         let networks: Vec<_> = self.state.lock().networks.values().cloned().collect();
         for mut network in networks.into_iter().filter(|one| !one.is_predefined()) {
             let Some(bridge) = &mut network.bridge else {
                 continue;
             };
-            if bridge.subnet_given
+            // No other program takes the random prefix of IPv6.
+            let Some(own) = bridge
+                .layout
+                .0
+                .iter_mut()
+                .find(|one| one.net.addr().is_ipv4())
+            else {
+                continue;
+            };
+            if own.subnet_given
                 || link::find(&mut self.route.lock(), &bridge.link)?.is_some()
-                || !taken.iter().any(|other| bridge.subnet.contains(other))
+                || !taken.iter().any(|other| own.net.contains(other))
             {
                 continue;
             }
-            let Ok(subnet) = self.free_subnet(None) else {
+            let Ok(subnet) = self.free_subnet(IpVersion::V4, None) else {
                 continue;
             };
 
             tracing::warn!(
                 network = network.name,
-                former = %bridge.subnet,
+                former = %own.net,
                 %subnet,
                 "a network has got a new subnet, because another link of the host has taken its own"
             );
-            (bridge.subnet, bridge.range) = (subnet, subnet);
-            bridge.gateway = first_host(&subnet);
+            (own.net, own.range) = (subnet, subnet);
+            own.gateway = first_host(&subnet);
             self.insert_network(network)?;
         }
         Ok(())
@@ -170,13 +232,18 @@ impl Core {
 
     /// Logs and returns a warning if the host sends the packets for a network to another link.
     pub(super) fn warn_of_rival(&self, network: &str, bridge: &Bridge) -> Option<String> {
-        let addr = bridge.range.hosts().find(|addr| *addr != bridge.gateway)?;
+        let mut subnets = bridge.layout.0.iter();
+        subnets.find_map(|subnet| self.warn_of_rival_in(network, bridge, subnet))
+    }
+
+    fn warn_of_rival_in(&self, network: &str, bridge: &Bridge, subnet: &Subnet) -> Option<String> {
+        let addr = pick_address(&subnet.net, &subnet.range, &[subnet.gateway].into())?;
         let mut socket = self.route.lock();
         let route = address::route_to(&mut socket, addr).ok()??;
         let rival = link::find_index(&mut socket, route.link).ok()??.name;
         if bridge.has_no_address
             || rival == bridge.link
-            || route.prefix_len < bridge.subnet.prefix_len()
+            || route.prefix_len < subnet.net.prefix_len()
         {
             return None;
         }
@@ -184,7 +251,7 @@ impl Core {
         let warning = format!(
             "the host sends packets for {} to {rival}, so published ports of network {network} lead there: \
              remove that link or its network, or choose another subnet",
-            bridge.subnet
+            subnet.net
         );
         tracing::warn!("{warning}");
         Some(warning)
@@ -197,7 +264,7 @@ impl Core {
             .map_err(NetworkError::io(
                 "open the socket that protects this daemon's bridges",
             ))?;
-        *self.presence.lock() = Some(bound);
+        *self.bridges.presence.lock() = Some(bound);
         Ok(())
     }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
@@ -149,7 +149,7 @@ pub(crate) struct ContainerTable {
     pub(crate) names: Option<Resolver>,
     /// Published ports, each with the addresses in containers to which it leads. A port without addresses is
     /// only reserved.
-    pub(crate) ports: BTreeMap<PortKey, Vec<SocketAddrV4>>,
+    pub(crate) ports: BTreeMap<PortKey, Vec<SocketAddr>>,
 }
 
 impl ContainerTable {
@@ -299,9 +299,9 @@ mod tests {
             port: 80,
             host_ip: [0; 4].into(),
         };
-        let target = SocketAddrV4::new([172, 17, 0, 2].into(), 8080);
+        let target = SocketAddr::new([172, 17, 0, 2].into(), 8080);
         let mut zone = Zone::new("lan");
-        zone.add("web", [10, 0, 0, 1].into());
+        zone.add("web", [10, 0, 0, 1]);
         let table = ContainerTable {
             namespace: "/run/netns/1".into(),
             names: Some(Resolver::default()),

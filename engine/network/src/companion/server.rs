@@ -305,9 +305,7 @@ mod tests {
                 .block_on(serve(theirs, listener, namespaces, || false))
         });
 
-        let SocketAddr::V4(target) = container() else {
-            panic!("the container has an IPv4 address");
-        };
+        let target = container();
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let addr = socket.local_addr().unwrap();

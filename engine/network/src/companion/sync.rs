@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -95,17 +95,7 @@ impl Core {
                     .get(&(key.protocol, key.port))
                     .filter(|_| self.listens(key));
                 let backends = relayed.into_iter().flat_map(|port| &port.backends);
-                ports.insert(
-                    key,
-                    backends
-                        .filter_map(|one| {
-                            Some(SocketAddrV4::new(
-                                shoal_engine_sys::ip::v4(one.ip())?,
-                                one.port(),
-                            ))
-                        })
-                        .collect(),
-                );
+                ports.insert(key, backends.copied().collect());
             }
             (ports, state.zones.clone())
         };
@@ -171,11 +161,22 @@ impl Core {
         live: &LiveSandbox,
     ) -> ContainerTable {
         let ports = record.endpoints.iter().flat_map(|endpoint| {
-            let addr = endpoint.info.ip;
-            endpoint.info.ports.iter().map(move |port| {
+            let on_host = endpoint.info.ports.iter().filter(|port| !port.is_routed);
+            on_host.map(move |port| {
                 let key = PortKey::from(port);
-                let target = addr.map(|addr| SocketAddrV4::new(addr, port.container_port));
-                (key, Vec::from_iter(target.filter(|_| self.listens(key))))
+                let is_relayed = |addr: &IpAddr| {
+                    self.listens(key)
+                        || addr.is_ipv4() != key.host_ip.is_ipv4() && key.protocol != Protocol::Sctp
+                };
+                let addr = endpoint
+                    .info
+                    .addresses
+                    .behind(key.host_ip)
+                    .filter(is_relayed);
+                (
+                    key,
+                    Vec::from_iter(addr.map(|addr| SocketAddr::new(addr, port.container_port))),
+                )
             })
         });
 

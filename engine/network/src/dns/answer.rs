@@ -1,10 +1,10 @@
 //! Computes answers to DNS queries. The functions are pure: the known names and the order of
 //! addresses are arguments.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::zone::View;
@@ -98,26 +98,32 @@ fn own_records(query: &Query, view: &View, rotation: u64) -> Option<Vec<Record>>
     }
 
     let mut addrs = view.resolve(name)?;
-    if !matches!(query.query_type, RecordType::A | RecordType::ANY) {
-        // The name exists but has no records of this type. Forwarding the query would return "no
-        // such name", and clients would then ignore the name's other records too.
-        return Some(Vec::new());
-    }
+    // A name without records of this type gets an empty answer. Forwarding the query would return "no
+    // such name", and clients would then ignore the name's other records too.
+    addrs.retain(|addr| match query.query_type {
+        RecordType::A => addr.is_ipv4(),
+        RecordType::AAAA => addr.is_ipv6(),
+        other => other == RecordType::ANY,
+    });
 
     if !addrs.is_empty() {
         let start = usize::try_from(rotation % addrs.len() as u64).unwrap_or(0);
         addrs.rotate_left(start);
     }
 
-    let record = |addr| Record::from_rdata(query.name.clone(), TTL_SECONDS, RData::A(A(addr)));
+    let data = |addr| match addr {
+        IpAddr::V4(addr) => RData::A(A(addr)),
+        IpAddr::V6(addr) => RData::AAAA(AAAA(addr)),
+    };
+    let record = |addr| Record::from_rdata(query.name.clone(), TTL_SECONDS, data(addr));
     Some(addrs.into_iter().map(record).collect())
 }
 
-fn reverse(name: &Name) -> Option<Ipv4Addr> {
-    match name.parse_arpa_name().ok()?.addr() {
-        IpAddr::V4(addr) if name.num_labels() == 6 => Some(addr),
-        _ => None,
-    }
+/// Returns the address that a name below `in-addr.arpa` or `ip6.arpa` stands for, unless it is a whole subnet.
+fn reverse(name: &Name) -> Option<IpAddr> {
+    let net = name.parse_arpa_name().ok()?;
+    let labels = if net.addr().is_ipv4() { 6 } else { 34 };
+    (name.num_labels() == labels).then(|| net.addr())
 }
 
 fn respond(
@@ -159,9 +165,13 @@ fn fit(mut response: Message, limit: usize) -> Vec<u8> {
     let mut bytes = response.to_vec().unwrap_or_default();
     while bytes.len() > limit && !response.answers.is_empty() {
         response.metadata.truncation = true;
-        // An address record takes 16 bytes, since its name is compressed.
+        // An address record takes 12 bytes besides its address, since its name is compressed.
+        let has_ipv6 = response
+            .answers
+            .iter()
+            .any(|one| matches!(one.data, RData::AAAA(_)));
         let surplus = (bytes.len() - limit)
-            .div_ceil(16)
+            .div_ceil(if has_ipv6 { 28 } else { 16 })
             .min(response.answers.len());
         response.answers.truncate(response.answers.len() - surplus);
         bytes = response.to_vec().unwrap_or_default();
@@ -186,6 +196,7 @@ fn malformed(bytes: &[u8]) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
     use std::sync::Arc;
 
     use arc_swap::ArcSwap;
@@ -203,6 +214,9 @@ mod tests {
         zone.own(ip(2), "web");
         (1..=100).for_each(|last| zone.add("tasks.web", ip(last)));
         zone.announce("lonely");
+        zone.add("both", ip(3));
+        (1..=100).for_each(|last| zone.add("both", [0xfd00, 0, 0, 0, 0, 0, 0, last]));
+        zone.own([0xfd00, 0, 0, 0, 0, 0, 0, 1], "both");
         let mut other = Zone::new("wan");
         other.add("web", Ipv4Addr::new(10, 0, 2, 2));
         other.add("my_db.1.x", ip(200));
@@ -284,6 +298,25 @@ mod tests {
         assert_eq!(
             (response.metadata.response_code, response.answers.len()),
             (ResponseCode::NoError, 0)
+        );
+    }
+
+    #[test]
+    fn each_version_has_its_own_records() {
+        let records = |name: &str, kind| ask(&query(name, kind), 0, Transport::Datagram).answers;
+        assert_eq!(records("both.", RecordType::A).len(), 1);
+        let six = records("both.", RecordType::AAAA);
+        assert_eq!(
+            (six.len(), six[0].data.to_string()),
+            (17, "fd00::1".to_owned())
+        );
+        let name = format!("1.{}d.f.ip6.arpa.", "0.".repeat(29));
+        assert_eq!(
+            records(&name, RecordType::PTR)[0]
+                .data
+                .to_string()
+                .to_lowercase(),
+            "both.lan."
         );
     }
 

@@ -342,7 +342,7 @@ mod tests {
         let sockets = Sockets::open(None).unwrap();
         let (udp, tcp) = sockets.ports().unwrap();
         let mut zone = Zone::new("lan");
-        zone.add("web", [10, 0, 0, 5].into());
+        zone.add("web", [10, 0, 0, 5]);
         let resolver = Resolver {
             forward: true,
             servers: vec![upstream().await],

@@ -1,7 +1,7 @@
 //! DNS names of networks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ use crate::types::ClusterNetwork;
 pub struct Zone {
     /// Name of the network. Queries may append this name as a suffix, as in `web.mynet`.
     pub network: String,
-    names: BTreeMap<String, BTreeSet<Ipv4Addr>>,
-    owners: BTreeMap<Ipv4Addr, String>,
+    names: BTreeMap<String, BTreeSet<IpAddr>>,
+    owners: BTreeMap<IpAddr, String>,
     /// Virtual addresses of services that have no running task on this network.
     #[serde(default)]
-    idle: BTreeSet<Ipv4Addr>,
+    idle: BTreeSet<IpAddr>,
 }
 
 /// A zone that can be replaced while DNS servers use it.
@@ -36,12 +36,12 @@ impl Zone {
     }
 
     /// Adds an address to a name. A name can have several addresses.
-    pub fn add(&mut self, name: &str, addr: Ipv4Addr) {
+    pub fn add(&mut self, name: &str, addr: impl Into<IpAddr>) {
         if !name.is_empty() {
             self.names
                 .entry(name.to_ascii_lowercase())
                 .or_default()
-                .insert(addr);
+                .insert(addr.into());
         }
     }
 
@@ -55,15 +55,17 @@ impl Zone {
 
     /// Sets the name that a reverse lookup of the address returns. If the address already has a
     /// name, that name is kept.
-    pub fn own(&mut self, addr: Ipv4Addr, name: &str) {
+    pub fn own(&mut self, addr: impl Into<IpAddr>, name: &str) {
         if !name.is_empty() {
-            self.owners.entry(addr).or_insert_with(|| name.to_owned());
+            self.owners
+                .entry(addr.into())
+                .or_insert_with(|| name.to_owned());
         }
     }
 
     /// Returns the addresses of a name, which may end with the name of the network. Returns `None`
     /// if the zone does not contain the name.
-    pub fn resolve(&self, name: &str) -> Option<&BTreeSet<Ipv4Addr>> {
+    pub fn resolve(&self, name: &str) -> Option<&BTreeSet<IpAddr>> {
         self.names.get(name).or_else(|| {
             let suffix = self.network.to_ascii_lowercase();
             self.names
@@ -73,7 +75,7 @@ impl Zone {
 
     /// Returns the name for the reverse lookup of an address, with the name of the network as
     /// suffix.
-    pub fn owner(&self, addr: Ipv4Addr) -> Option<String> {
+    pub fn owner(&self, addr: IpAddr) -> Option<String> {
         self.owners
             .get(&addr)
             .map(|name| format!("{name}.{}", self.network))
@@ -91,10 +93,13 @@ impl Zone {
             .values()
             .filter(|endpoint| endpoint.serving);
 
-        let mut backends: BTreeMap<_, Vec<Ipv4Addr>> = BTreeMap::new();
+        let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
         for endpoint in serving {
             if let Some(service) = endpoint.service {
-                backends.entry(service).or_default().push(endpoint.addr);
+                backends
+                    .entry(service)
+                    .or_default()
+                    .push(endpoint.addr.into());
             }
         }
 
@@ -115,7 +120,8 @@ impl Zone {
 
             if let Some(addr) = service.virtual_ip {
                 zone.own(addr, &service.name);
-                zone.idle.extend(tasks.is_empty().then_some(addr));
+                zone.idle
+                    .extend(tasks.is_empty().then_some(IpAddr::from(addr)));
             }
         }
 
@@ -165,8 +171,8 @@ pub struct View {
 }
 
 impl View {
-    /// Returns the addresses of a name. Returns `None` if no zone contains the name.
-    pub fn resolve(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
+    /// Returns the addresses of a name, of both IP versions and from one network. Returns `None` if no zone contains the name.
+    pub fn resolve(&self, name: &str) -> Option<Vec<IpAddr>> {
         let target = self.resolver.links.get(name);
         let linked = target.and_then(|target| self.resolve_in_zones(target));
         linked.or_else(|| self.resolve_in_zones(name))
@@ -174,8 +180,8 @@ impl View {
 
     /// A virtual address without tasks refuses connections, so it counts only if the name has no other address.
     /// Services may share an alias, and the tasks of a service get a new network only as they are replaced.
-    fn resolve_in_zones(&self, name: &str) -> Option<Vec<Ipv4Addr>> {
-        let mut fallback: Option<Vec<Ipv4Addr>> = None;
+    fn resolve_in_zones(&self, name: &str) -> Option<Vec<IpAddr>> {
+        let mut fallback: Option<Vec<IpAddr>> = None;
         for zone in &self.zones {
             let zone = zone.load();
             let Some(addrs) = zone.resolve(name) else {
@@ -194,13 +200,15 @@ impl View {
     }
 
     /// Returns the name for the reverse lookup of an address.
-    pub fn owner(&self, addr: Ipv4Addr) -> Option<String> {
+    pub fn owner(&self, addr: IpAddr) -> Option<String> {
         self.zones.iter().find_map(|zone| zone.load().owner(addr))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use shoal_proto::assignment::{EndpointRecord, NetworkRecord, ServiceRecord};
     use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 
@@ -269,7 +277,11 @@ mod tests {
                 ..View::default()
             };
             let addrs = view.resolve("app").expect("a known name");
-            Vec::from_iter(addrs.iter().map(|addr| addr.octets()[3]))
+            Vec::from_iter(
+                addrs
+                    .iter()
+                    .map(|addr| crate::addresses::last_bytes(*addr).octets()[3]),
+            )
         };
         assert_eq!(app(&[&[(1, false), (2, true), (3, true)]]), [2, 3]);
         assert_eq!(app(&[&[(1, false)], &[(2, true)]]), [2]);

@@ -6,9 +6,11 @@
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::foreign::{self, user_chain};
 
 use super::refusals::{self, Refusal};
+use crate::addresses::v4_net;
 use crate::core::Core;
 use crate::error::{NetworkError, Result};
 use crate::rules::legacy;
@@ -42,14 +44,16 @@ impl Core {
 
         self.read_refusals_of_nftables()?;
         let saved = self
-            .in_host_namespace(|| legacy::read(false))?
+            .in_host_namespace(|| legacy::read(IpVersion::V4, false))?
             .map_err(NetworkError::io("read the rules of iptables-legacy"))?;
         let in_legacy = saved.as_deref().map_or_else(Vec::new, refusals::parse);
         let bridges: Vec<_> = self
             .state
             .lock()
             .bridges()
-            .map(|(_, bridge)| (bridge.link.clone(), bridge.subnet))
+            .filter_map(|(_, bridge)| {
+                Some((bridge.link.clone(), bridge.layout.nets().find_map(v4_net)?))
+            })
             .collect();
 
         let mut guard = self.firewalls.mesh_guard.lock();

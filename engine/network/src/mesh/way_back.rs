@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::policy::{self, Entry};
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
 use shoal_proto::assignment::EndpointOwner;
@@ -32,11 +33,8 @@ impl State {
 
     /// Returns the address on the link of a sandbox's default route, in the IP version of `like`.
     fn default_source(&self, record: &SandboxRecord, like: IpAddr) -> Option<IpAddr> {
-        self.gateway(record)?
-            .info
-            .ip
-            .filter(|_| like.is_ipv4())
-            .map(IpAddr::from)
+        let version = IpVersion::of(like);
+        self.gateway_of(record, version)?.info.addresses.ip(version)
     }
 
     /// Returns the ways back of a task with this endpoint on the routing mesh, one for each IP version.
@@ -46,9 +44,11 @@ impl State {
         endpoint: &Endpoint,
         mesh: &ClusterNetwork,
     ) -> Vec<WayBack> {
-        let (true, Some(addr), Some(subnets)) =
-            (record.sees_clients, endpoint.info.ip, mesh.record.subnets())
-        else {
+        let (true, Some(addr), Some(subnets)) = (
+            record.sees_clients,
+            endpoint.info.addresses.ipv4(),
+            mesh.record.subnets(),
+        ) else {
             return Vec::new();
         };
 

@@ -8,7 +8,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, LazyLock, Weak};
 use std::task::Poll;
@@ -119,7 +119,7 @@ fn reset(stream: &TcpStream) {
 }
 
 /// Connects to the container, and relays both directions until they have ended. Fails if it cannot connect.
-async fn serve(client: &mut TcpStream, target: io::Result<SocketAddrV4>) -> io::Result<()> {
+async fn serve(client: &mut TcpStream, target: io::Result<SocketAddr>) -> io::Result<()> {
     let mut server = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target?)).await??;
     tune(client);
     tune(&server);
@@ -244,7 +244,10 @@ mod tests {
     /// Returns a relay, and the client's and the container's end of a connection through it.
     async fn connection() -> (Relay, TcpStream, TcpStream) {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = SocketAddrV4::new(Ipv4Addr::LOCALHOST, server.local_addr().unwrap().port());
+        let target = SocketAddr::new(
+            Ipv4Addr::LOCALHOST.into(),
+            server.local_addr().unwrap().port(),
+        );
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = port.local_addr().unwrap();
         let relay = Relay::start(port.into_std().unwrap().into(), Protocol::Tcp, &[target]);

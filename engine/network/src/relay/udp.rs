@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use rustix::net::SendFlags;
 use shoal_engine_sys::datagram::{self, Flow};
+use shoal_engine_sys::ip::IpVersion;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::task::{AbortHandle, JoinSet};
@@ -30,7 +31,7 @@ thread_local! {
 
 /// Client of a relayed UDP port.
 struct Sender {
-    target: SocketAddrV4,
+    target: SocketAddr,
     server: Arc<UdpSocket>,
     last: Instant,
     answers: AbortHandle,
@@ -59,7 +60,7 @@ impl Senders {
         if !self.known.contains_key(&from) {
             self.make_room();
             let target = self.targets.next()?;
-            let server = std::net::UdpSocket::bind("0.0.0.0:0")?;
+            let server = std::net::UdpSocket::bind((IpVersion::of(target.ip()).unspecified(), 0))?;
             server.connect(target)?;
             server.set_nonblocking(true)?;
             let server = Arc::new(UdpSocket::from_std(server)?);
@@ -193,7 +194,7 @@ mod tests {
         let ports = servers
             .each_ref()
             .map(|one| one.local_addr().unwrap().port());
-        let targets = ports.map(|port| SocketAddrV4::new([127, 0, 0, 1].into(), port));
+        let targets = ports.map(|port| SocketAddr::new([127, 0, 0, 1].into(), port));
         let socket = bind().await.into_std().unwrap();
         let client = bind().await;
         client.connect(socket.local_addr().unwrap()).await.unwrap();
@@ -218,7 +219,7 @@ mod tests {
     #[tokio::test]
     async fn answers_come_from_the_address_that_the_client_has_written_to() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let target = SocketAddrV4::new([127, 0, 0, 1].into(), server.local_addr().unwrap().port());
+        let target = SocketAddr::new([127, 0, 0, 1].into(), server.local_addr().unwrap().port());
         // The kernel would answer a client at 127.0.0.1 from that address. Some hosts lack IPv6.
         for (all, client, asked) in [
             ("0.0.0.0:0", "127.0.0.1:0", "127.0.0.2"),

@@ -7,6 +7,7 @@ use shoal_engine_sys::nft::{Datum, Elements, Kind, Set, Value, Values, Verdict};
 
 use super::host::BridgeRules;
 use super::names;
+use crate::gateway_mode::GatewayMode;
 
 #[derive(Debug, Default)]
 pub struct BridgeSets {
@@ -63,30 +64,43 @@ impl BridgeSets {
 /// Returns the elements of a bridge, each with the name of its set.
 fn elements_of(bridge: &BridgeRules) -> Vec<(String, Vec<Datum>, Value)> {
     let link = || Datum::Interface(bridge.link.clone());
-    let address = || Datum::Address(bridge.subnet.network().into());
     let jump = |chain: &str| Value::Verdict(Verdict::Jump(chain.to_owned()));
-    let length = bridge.subnet.prefix_len();
 
     let mut elements = Vec::new();
     let mut add = |name: &str, key, value| elements.push((name.to_owned(), key, value));
     add(names::BRIDGES, vec![link()], Value::None);
-    let subnets = names::subnets(length);
-    add(&subnets, vec![address(), link()], Value::None);
+    if let Some(subnet) = bridge.subnet {
+        let address = || Datum::Address(subnet.network());
+        add(
+            &names::subnets(subnet.prefix_len()),
+            vec![address(), link()],
+            Value::None,
+        );
+        if bridge.masquerade && !bridge.internal && bridge.mode != GatewayMode::Routed {
+            add(
+                &names::masquerade(subnet.prefix_len()),
+                vec![address()],
+                Value::None,
+            );
+        }
+    }
     if bridge.internal {
         add(names::INWARD, vec![link()], jump(names::TO_INTERNAL));
         add(names::OUTWARD, vec![link()], jump(names::FROM_INTERNAL));
         add(names::INTERNAL, vec![link(), link()], Value::None);
+    } else if bridge.mode == GatewayMode::Routed {
+        add(names::INWARD, vec![link()], jump(names::TO_ROUTED));
+        add(names::ROUTED, vec![link(), link()], Value::None);
+    } else if bridge.mode == GatewayMode::NatUnprotected {
+        add(names::INWARD, vec![link()], jump(names::TO_UNPROTECTED));
+        add(names::UNPROTECTED, vec![link()], Value::None);
     } else {
         add(names::INWARD, vec![link()], jump(names::TO_NETWORK));
-    }
-    if bridge.masquerade && !bridge.internal {
-        let hidden = names::masquerade(length);
-        add(&hidden, vec![address()], Value::None);
     }
     if bridge.icc {
         add(names::NEIGHBOURS, vec![link(), link()], Value::None);
     }
-    if bridge.isolated {
+    if bridge.mode == GatewayMode::Isolated {
         add(names::ISOLATED, vec![link()], Value::None);
     }
     elements
@@ -103,9 +117,14 @@ mod tests {
             link: format!("br-{number}"),
             subnet: format!("10.{}.0.0/{}", number % 3, 16 + number % 3)
                 .parse()
-                .unwrap(),
+                .ok(),
             internal: flags & 1 != 0,
-            isolated: flags & 2 != 0,
+            mode: [
+                GatewayMode::Nat,
+                GatewayMode::Routed,
+                GatewayMode::Isolated,
+                GatewayMode::NatUnprotected,
+            ][flags as usize / 2 % 4],
             icc: flags & 4 != 0,
             masquerade: flags & 8 != 0,
         };

@@ -4,9 +4,10 @@
 //! therefore do not depend on the number of networks.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Value, Verdict,
 };
@@ -19,14 +20,16 @@ use super::{
     PRIORITY_DESTINATION, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE, accept, discard, names,
     service_key,
 };
+use crate::gateway_mode::GatewayMode;
 use crate::types::PublishedPort;
 
-/// Data from which the host's rules are built.
+/// Data from which the host's rules for one IP version are built.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostRules {
+    pub version: IpVersion,
     pub bridges: Vec<BridgeRules>,
-    /// Published ports, each with the address of its container.
-    pub published: Vec<(PublishedPort, Ipv4Addr)>,
+    /// Published ports, each with the address of its container. All addresses have the version of the rules.
+    pub published: Vec<(PublishedPort, IpAddr)>,
     /// Whether the companion listens on the published IPv4 ports.
     pub proxy: bool,
     /// Name of the host's link to the routing mesh, and the mesh's subnet; `None` if the host is not connected.
@@ -47,11 +50,11 @@ pub struct HostRules {
 pub struct BridgeRules {
     /// Name of the bridge's link.
     pub link: String,
-    pub subnet: Ipv4Net,
+    /// `None` if the network has only addresses of the other IP version.
+    pub subnet: Option<IpNet>,
     /// Whether the network is cut off from the outside.
     pub internal: bool,
-    /// Whether the network is cut off from the host.
-    pub isolated: bool,
+    pub mode: GatewayMode,
     /// Whether containers on the network can reach each other.
     pub icc: bool,
     /// Whether packets that leave the network carry the host's address instead of the container's.
@@ -66,8 +69,21 @@ fn link(name: &str) -> Datum {
     Datum::Interface(name.to_owned())
 }
 
-fn loopback(field: Field) -> Match {
-    Match::Subnet(field, Ipv4Addr::new(127, 0, 0, 0).into(), 8)
+fn loopback(version: IpVersion, field: Field) -> Match {
+    match version {
+        IpVersion::V4 => Match::Subnet(field, Ipv4Addr::new(127, 0, 0, 0).into(), 8),
+        IpVersion::V6 => Match::Subnet(field, Ipv6Addr::LOCALHOST.into(), 128),
+    }
+}
+
+/// Returns the rules that leave IPv6 connections to the companion if the kernel cannot forward them: those to the
+/// loopback address, and those from a link-local address.
+fn unforwardable() -> [Rule; 2] {
+    let link_local = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
+    [
+        accept([loopback(IpVersion::V6, Field::Destination)]),
+        accept([Match::Subnet(Field::Source, link_local.into(), 10)]),
+    ]
 }
 
 fn jump(chain: &str) -> Action {
@@ -79,7 +95,7 @@ impl HostRules {
     /// elements of the call before.
     pub fn ruleset(&self, sets: &mut BridgeSets) -> Ruleset {
         sets.update(&self.bridges);
-        let mut ruleset = Ruleset::default();
+        let mut ruleset = Ruleset::new(self.version);
         if self.bridges.is_empty() && self.mesh.is_empty() && self.ingress.is_none() {
             return ruleset;
         }
@@ -107,21 +123,19 @@ impl HostRules {
         );
     }
 
+    /// Returns the published ports that have a port of the host.
+    fn translated(&self) -> impl Iterator<Item = &(PublishedPort, IpAddr)> {
+        self.published.iter().filter(|(port, _)| !port.is_routed)
+    }
+
     fn ports(&self, ruleset: &mut Ruleset) {
-        let backend = |port: &PublishedPort, addr: Ipv4Addr| {
-            vec![
-                Datum::Address(addr.into()),
-                Datum::Port(port.container_port),
-            ]
+        let backend = |port: &PublishedPort, addr: IpAddr| {
+            vec![Datum::Address(addr), Datum::Port(port.container_port)]
         };
 
-        // Ports on IPv6 addresses need no rules. The companion relays them.
-        let published_on_ipv4 = self
-            .published
-            .iter()
-            .filter(|(port, _)| port.host_ip.is_ipv4());
-        let (everywhere, somewhere): (Vec<_>, Vec<_>) =
-            published_on_ipv4.partition(|(port, _)| port.host_ip.is_unspecified());
+        let (everywhere, somewhere): (Vec<_>, Vec<_>) = self
+            .translated()
+            .partition(|(port, _)| port.host_ip.is_unspecified());
 
         let everywhere = everywhere.into_iter().map(|(port, addr)| {
             (
@@ -135,21 +149,20 @@ impl HostRules {
             Set::map(&SERVICE_KIND, &ENDPOINT_KIND, everywhere),
         );
 
-        let somewhere = somewhere.into_iter().filter_map(|(port, addr)| {
-            let IpAddr::V4(host_ip) = port.host_ip else {
-                return None;
-            };
-
-            let mut key = vec![Datum::Address(host_ip.into())];
+        let somewhere = somewhere.into_iter().map(|(port, addr)| {
+            let mut key = vec![Datum::Address(port.host_ip)];
             key.extend(service_key(port.protocol, port.host_port));
-            Some((key, backend(port, *addr)))
+            (key, backend(port, *addr))
         });
 
         let key = [Kind::Address, Kind::Protocol, Kind::Port];
         ruleset.set("published_at", Set::map(&key, &ENDPOINT_KIND, somewhere));
         let at = vec![Field::Destination, Field::Protocol, Field::Port];
         let mut rules = Vec::from_iter(self.relayed(ruleset));
-        rules.extend(self.proxy.then(|| self.relayed_loopback(ruleset)));
+        match self.version {
+            IpVersion::V4 => rules.extend(self.proxy.then(|| self.relayed_loopback(ruleset))),
+            IpVersion::V6 => rules.extend(unforwardable()),
+        }
         rules.extend([
             Rule::new([], Action::RedirectBy(at, "published_at".to_owned())),
             Rule::new(
@@ -165,16 +178,18 @@ impl HostRules {
     /// proxy. Translated packets would not use `lo`, so the host's firewall would refuse or overlook them.
     fn relayed_loopback(&self, ruleset: &mut Ruleset) -> Rule {
         let keys = self
-            .published
-            .iter()
-            .filter(|(port, _)| port.host_ip.is_ipv4() && port.protocol != Protocol::Sctp)
+            .translated()
+            .filter(|(port, _)| port.protocol != Protocol::Sctp)
             .filter(|(port, _)| port.host_ip.is_unspecified() || port.host_ip.is_loopback())
             .map(|(port, _)| service_key(port.protocol, port.host_port));
         ruleset.set("on_loopback", Set::of(&SERVICE_KIND, keys));
         let published = Match::In(SERVICE.to_vec(), "on_loopback".to_owned());
         // Unlike `accept`, a translation that changes nothing keeps the packet from Docker's saved rules.
         let keep = Action::RedirectInto(Ipv4Addr::new(127, 0, 0, 0).into(), 8);
-        Rule::new([loopback(Field::Destination), published], keep)
+        Rule::new(
+            [loopback(self.version, Field::Destination), published],
+            keep,
+        )
     }
 
     /// Returns the rule that leaves a connection to the companion if it comes from the network of the
@@ -187,8 +202,8 @@ impl HostRules {
 
         let mut keys = Vec::new();
         for bridge in self.bridges.iter().filter(|bridge| !bridge.icc) {
-            for (port, addr) in &self.published {
-                if port.host_ip.is_ipv4() && bridge.subnet.contains(addr) {
+            for (port, addr) in self.translated() {
+                if bridge.subnet.is_some_and(|subnet| subnet.contains(addr)) {
                     let mut key = vec![link(&bridge.link)];
                     key.extend(service_key(port.protocol, port.host_port));
                     keys.push(key);
@@ -211,7 +226,7 @@ impl HostRules {
         // before address translation, which would otherwise forward such packets to the container.
         let guard = discard([
             Match::NotInterface(Field::Input, "lo".to_owned()),
-            loopback(Field::Destination),
+            loopback(self.version, Field::Destination),
         ]);
 
         ruleset.chain(
@@ -231,12 +246,16 @@ impl HostRules {
         let mut rules = vec![Rule::new(
             [
                 Match::In(vec![Field::Output], names::BRIDGES.to_owned()),
-                loopback(Field::Source),
+                loopback(self.version, Field::Source),
             ],
             Action::Masquerade,
         )];
 
-        let lengths: BTreeSet<u8> = self.bridges.iter().map(|b| b.subnet.prefix_len()).collect();
+        let lengths: BTreeSet<u8> = self
+            .bridges
+            .iter()
+            .filter_map(|b| Some(b.subnet?.prefix_len()))
+            .collect();
         for length in lengths {
             rules.extend(Self::masquerade(length, sets, ruleset));
         }
@@ -325,6 +344,57 @@ impl HostRules {
         );
     }
 
+    /// Adds the chains of the gateway modes that accept more packets than the `usual` rules, if a network has them.
+    fn open_networks(&self, sets: &BridgeSets, usual: &[Rule], ruleset: &mut Ruleset) {
+        let is_in = |fields: &[Field], set: &str| Match::In(fields.to_vec(), set.to_owned());
+        if !sets
+            .set(names::UNPROTECTED, &[Kind::Interface])
+            .elements
+            .is_empty()
+        {
+            let more = [
+                discard([is_in(&[Field::Input], names::BRIDGES)]),
+                accept([]),
+            ];
+            ruleset.chain(
+                names::TO_UNPROTECTED,
+                Chain::regular([usual, &more].concat()),
+            );
+        }
+
+        let routed = sets.set(names::ROUTED, &[Kind::Interface, Kind::Interface]);
+        if routed.elements.is_empty() {
+            return;
+        }
+        ruleset.set(names::ROUTED, routed);
+        let ports = self.published.iter().filter(|(port, _)| port.is_routed);
+        let keys = ports.map(|(port, addr)| {
+            [
+                vec![Datum::Address(*addr)],
+                service_key(port.protocol, port.container_port),
+            ]
+            .concat()
+        });
+        ruleset.set(
+            "routed_ports",
+            Set::of(&[Kind::Address, Kind::Protocol, Kind::Port], keys),
+        );
+        let icmp = match self.version {
+            IpVersion::V4 => 1,
+            IpVersion::V6 => 58,
+        };
+        let more = [
+            discard([is_in(&[Field::Input, Field::Output], names::ROUTED)]),
+            accept([Match::Protocol(icmp)]),
+            accept([is_in(
+                &[Field::Destination, Field::Protocol, Field::Port],
+                "routed_ports",
+            )]),
+            discard([]),
+        ];
+        ruleset.chain(names::TO_ROUTED, Chain::regular([usual, &more].concat()));
+    }
+
     /// Adds the chains for packets from and to bridges.
     fn networks(&self, sets: &BridgeSets, ruleset: &mut Ruleset) {
         for name in [names::NEIGHBOURS, names::INTERNAL] {
@@ -336,6 +406,7 @@ impl HostRules {
         let marked = |PacketMark { value, mask }| accept([Match::Mark { value, mask }]);
         let mut rules = vec![established(), accept([Match::Translated]), neighbours()];
         rules.extend(self.accepted_mark.map(marked));
+        self.open_networks(sets, &rules, ruleset);
         rules.push(discard([]));
         ruleset.chain(names::TO_NETWORK, Chain::regular(rules));
 
@@ -354,12 +425,12 @@ mod tests {
     use super::*;
 
     fn bridge(link: &str, subnet: &str) -> BridgeRules {
-        let subnet = subnet.parse().unwrap();
+        let subnet = Some(subnet.parse().unwrap());
         BridgeRules {
             link: link.to_owned(),
             subnet,
             internal: false,
-            isolated: false,
+            mode: GatewayMode::Nat,
             icc: true,
             masquerade: true,
         }
@@ -400,24 +471,25 @@ mod tests {
             container_port: 80,
             protocol,
             follows_network: false,
+            is_routed: false,
         };
 
         let published = vec![
             (
                 port([0; 4], 8080, Protocol::Tcp),
-                Ipv4Addr::new(172, 17, 0, 2),
+                Ipv4Addr::new(172, 17, 0, 2).into(),
             ),
             (
                 port([0; 4], 8080, Protocol::Udp),
-                Ipv4Addr::new(172, 17, 0, 2),
+                Ipv4Addr::new(172, 17, 0, 2).into(),
             ),
             (
                 port([127, 0, 0, 1], 8081, Protocol::Tcp),
-                Ipv4Addr::new(172, 17, 0, 3),
+                Ipv4Addr::new(172, 17, 0, 3).into(),
             ),
             (
                 port([0; 4], 9000, Protocol::Sctp),
-                Ipv4Addr::new(172, 17, 0, 3),
+                Ipv4Addr::new(172, 17, 0, 3).into(),
             ),
         ];
 
@@ -456,6 +528,38 @@ mod tests {
                 ..HostRules::default()
             },
         );
+    }
+
+    #[test]
+    fn ipv6_with_all_gateway_modes() {
+        let with_mode = |link, subnet, mode| BridgeRules {
+            mode,
+            internal: mode == GatewayMode::Isolated,
+            ..bridge(link, subnet)
+        };
+        let port = |addr: &str, is_routed| {
+            let port = PublishedPort {
+                host_ip: Ipv6Addr::UNSPECIFIED.into(),
+                host_port: 8080,
+                container_port: 80,
+                protocol: Protocol::Tcp,
+                follows_network: true,
+                is_routed,
+            };
+            (port, addr.parse().unwrap())
+        };
+        let rules = HostRules {
+            version: IpVersion::V6,
+            bridges: vec![
+                bridge("br-nat", "fd00:1::/64"),
+                with_mode("br-open", "fd00:2::/64", GatewayMode::NatUnprotected),
+                with_mode("br-routed", "2001:db8::/80", GatewayMode::Routed),
+                with_mode("br-isolated", "fd00:4::/64", GatewayMode::Isolated),
+            ],
+            published: vec![port("fd00:1::2", false), port("2001:db8::2", true)],
+            ..HostRules::default()
+        };
+        golden("ipv6", &rules);
     }
 
     #[test]

@@ -9,38 +9,51 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Once;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::foreign::ending::{self, Effect, is_comment_of_shoal};
 use shoal_engine_sys::nft::foreign::user_chain;
 use shoal_engine_sys::process;
 
-/// Lists the tables of this thread's network namespace.
-const TABLES: &str = "/proc/thread-self/net/ip_tables_names";
-const PROGRAM: &str = "iptables-legacy";
-/// Reads without the lock, for which the scripts of the host may not wait.
-const READER: &str = "iptables-legacy-save";
+/// Returns the name of the host's program for an IP version.
+fn iptables(version: IpVersion) -> &'static str {
+    match version {
+        IpVersion::V4 => "iptables",
+        IpVersion::V6 => "ip6tables",
+    }
+}
+
+fn program(version: IpVersion) -> String {
+    format!("{}-legacy", iptables(version))
+}
+
+/// Returns the program that reads without the lock, for which the scripts of the host may not wait.
+fn reader(version: IpVersion) -> String {
+    format!("{}-save", program(version))
+}
 
 /// Updates the rules of `owner` that accept the packets of `links`, and the jump to the chain `DOCKER-USER`.
 /// Returns the number of changes.
 pub(crate) fn accept_forwarding(
+    version: IpVersion,
     owner: &str,
     links: &BTreeSet<String>,
     is_first: bool,
 ) -> io::Result<usize> {
     let creates = is_selected();
-    let Some(saved) = read(creates)? else {
+    let Some(saved) = read(version, creates)? else {
         return Ok(0);
     };
     let mut changes = changes(&saved, owner, links);
     changes.extend(user_chain_changes(&saved, owner, creates, is_first));
     for change in &changes {
-        run(PROGRAM, change)?;
+        run(&program(version), change)?;
     }
     Ok(changes.len())
 }
 
 /// Removes the rules of `owner`, and the chain `DOCKER-USER` if it is empty and only Shoal jumps to it.
-pub(crate) fn clear(owner: &str) -> io::Result<()> {
-    let Some(saved) = read(false)? else {
+pub(crate) fn clear(version: IpVersion, owner: &str) -> io::Result<()> {
+    let Some(saved) = read(version, false)? else {
         return Ok(());
     };
     let mut changes = changes(&saved, owner, &BTreeSet::new());
@@ -54,32 +67,36 @@ pub(crate) fn clear(owner: &str) -> io::Result<()> {
     }
     changes
         .iter()
-        .try_for_each(|change| run(PROGRAM, change).map(drop))
+        .try_for_each(|change| run(&program(version), change).map(drop))
 }
 
 /// Returns the rules of the table `filter`. A missing table is created only if `creates` is set.
-pub(crate) fn read(creates: bool) -> io::Result<Option<String>> {
-    if !creates && !has_table("filter") {
+pub(crate) fn read(version: IpVersion, creates: bool) -> io::Result<Option<String>> {
+    if !creates && !has_table(version, "filter") {
         return Ok(None);
     }
 
     // A container may have created an empty table on a host that never had these programs.
-    if process::find_program(READER).is_none() {
+    if process::find_program(reader(version)).is_none() {
         static TOLD: Once = Once::new();
-        TOLD.call_once(|| tracing::warn!("cannot read the host's rules of {PROGRAM}: if containers have no connection, install that program"));
+        TOLD.call_once(|| tracing::warn!("cannot read the host's rules of {}: if containers have no connection, install that program", program(version)));
         return Ok(None);
     }
-    run(READER, &["--table", "filter"]).map(Some)
+    run(&reader(version), &["--table", "filter"]).map(Some)
 }
 
-fn has_table(name: &str) -> bool {
-    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
+fn has_table(version: IpVersion, name: &str) -> bool {
+    let family = iptables(version).trim_end_matches("tables");
+    let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{family}_tables_names"))
+        .unwrap_or_default();
     tables.lines().any(|table| table == name)
 }
 
 /// Returns whether a table is known to have this chain.
 pub(crate) fn has_chain(table: &str, chain: &str) -> bool {
-    has_table(table) && run(READER, &["--table", table]).is_ok_and(|saved| declares(&saved, chain))
+    has_table(IpVersion::V4, table)
+        && run(&reader(IpVersion::V4), &["--table", table])
+            .is_ok_and(|saved| declares(&saved, chain))
 }
 
 fn declares(saved: &str, chain: &str) -> bool {
@@ -93,11 +110,15 @@ pub(crate) fn is_selected() -> bool {
 }
 
 /// Drops forwarded packets that no rule accepts.
-pub(crate) fn drop_forwarded() -> io::Result<()> {
-    run("iptables", &["--wait", "5", "--policy", "FORWARD", "DROP"]).map(drop)
+pub(crate) fn drop_forwarded(version: IpVersion) -> io::Result<()> {
+    run(
+        iptables(version),
+        &["--wait", "5", "--policy", "FORWARD", "DROP"],
+    )
+    .map(drop)
 }
 
-/// Returns the arguments of the commands that correct the rules in the output of [`READER`].
+/// Returns the arguments of the commands that correct the rules in the output of [`reader`].
 fn changes(saved: &str, owner: &str, links: &BTreeSet<String>) -> Vec<Vec<String>> {
     let rules: Vec<&str> = rules_in(saved, "FORWARD").collect();
     let effects =
@@ -185,7 +206,7 @@ fn user_chain_changes(saved: &str, owner: &str, creates: bool, is_first: bool) -
         .collect()
 }
 
-/// Returns Shoal's jump as [`READER`] prints it.
+/// Returns Shoal's jump as [`reader`] prints it.
 fn own_jump() -> String {
     format!(
         "-m comment --comment \"{}\" -j {}",

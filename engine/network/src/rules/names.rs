@@ -13,6 +13,13 @@ pub(super) const NEIGHBOURS: &str = "neighbours";
 /// Links of networks that are cut off from the host.
 pub(super) const ISOLATED: &str = "isolated";
 
+/// Pairs of links for packets that stay in a network with the gateway mode `routed`.
+pub(super) const ROUTED: &str = "routed";
+/// Links of networks with the gateway mode `nat-unprotected`.
+pub(super) const UNPROTECTED: &str = "unprotected";
+
+pub(super) const TO_ROUTED: &str = "to_routed";
+pub(super) const TO_UNPROTECTED: &str = "to_unprotected";
 pub(super) const TO_NETWORK: &str = "to_network";
 pub(super) const TO_INTERNAL: &str = "to_internal";
 pub(super) const FROM_INTERNAL: &str = "from_internal";

@@ -10,6 +10,7 @@ use super::veth;
 use crate::addresses::{format_mac, is_host, mac_of, parse_mac};
 use crate::core::Core;
 use crate::definition::GATEWAY_NETWORK;
+use crate::endpoint_addresses::EndpointAddress;
 use crate::error::{NetworkError, Result};
 use crate::overlay::device::vanished;
 use crate::state::{Endpoint, State, Target};
@@ -195,7 +196,7 @@ fn add_overlay_endpoint(
 
     if state
         .on_network(&network_id)
-        .any(|(_, other)| other.info.ip == Some(attachment.addr))
+        .any(|(_, other)| other.info.addresses.ipv4() == Some(attachment.addr))
     {
         let message = format!(
             "Address {} already in use on network {name}",
@@ -240,9 +241,9 @@ fn add_overlay_endpoint(
             network_name: name,
             endpoint_id,
             interface: interface_name(record, attachment.interface.as_ref())?,
-            ip: Some(attachment.addr),
-            prefix_len: subnet.prefix_len(),
-            gateway: None,
+            addresses: [EndpointAddress::new(attachment.addr, subnet)]
+                .into_iter()
+                .collect(),
             mac: format_mac(mac_of(attachment.addr)),
             aliases: attachment.aliases.clone(),
             dns_names: if ingress {

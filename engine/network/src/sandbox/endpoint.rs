@@ -2,14 +2,16 @@
 //! links in the kernel are created later.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::check_id;
-use crate::addresses::{format_mac, pick_address};
-use crate::definition::{Bridge, LocalNetwork};
+use crate::addresses::format_mac;
+use crate::definition::LocalNetwork;
+use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
+use crate::host_settings::has_ipv6;
+use crate::layout::{AddressRequest, Layout};
 use crate::state::{Endpoint, SandboxRecord, State, Target};
 use crate::types::{EndpointInfo, EndpointOptions, SandboxOptions};
 
@@ -26,9 +28,7 @@ pub(super) fn add_plain_endpoint(
         network_name: network.name.clone(),
         endpoint_id,
         interface: String::new(),
-        ip: None,
-        prefix_len: 0,
-        gateway: None,
+        addresses: EndpointAddresses::default(),
         mac: String::new(),
         aliases: Vec::new(),
         dns_names: Vec::new(),
@@ -111,38 +111,31 @@ pub(super) fn dns_names(record: &SandboxRecord, options: &EndpointOptions) -> Ve
     names
 }
 
-fn choose_address(
+/// Selects the addresses of a new endpoint of the sandbox `record`.
+fn choose_addresses(
     state: &State,
+    record: &SandboxRecord,
     network: &LocalNetwork,
-    bridge: &Bridge,
+    layout: &Layout,
     options: &EndpointOptions,
-) -> Result<Ipv4Addr> {
-    let mut used: BTreeSet<Ipv4Addr> = state
-        .on_network(&network.id)
-        .filter_map(|(_, e)| e.info.ip)
-        .collect();
-
-    used.insert(bridge.gateway);
-    used.extend(bridge.route_via);
-    used.extend(bridge.reserved.values());
-    let Some(wanted) = options.ip else {
-        let pick = |taken: &BTreeSet<_>| pick_address(&bridge.subnet, &bridge.range, taken);
-        let lowest = pick(&used)?;
-        used.extend(&options.spared);
-        return Ok(pick(&used).unwrap_or(lowest));
-    };
-
-    network.check_choice(wanted)?;
-    if used.contains(&wanted) {
-        let message = format!(
-            "Address {wanted} already in use on network {}",
-            network.name
-        );
-
-        return Err(Failure::new(ErrorKind::PermissionDenied, message).into());
+) -> Result<EndpointAddresses> {
+    for wanted in &options.ips {
+        network.check_choice(*wanted)?;
     }
 
-    Ok(wanted)
+    let is_off = |(path, value): &(String, String)| path.ends_with("/disable_ipv6") && value == "1";
+    let request = AddressRequest {
+        fixed: &options.ips,
+        spared: &options.spared,
+        without_ipv6: record.options.without_ipv6
+            || options.sysctls.iter().any(is_off)
+            || !has_ipv6(),
+        internal: network.internal,
+    };
+    let used = state
+        .on_network(&network.id)
+        .flat_map(|(_, other)| other.info.addresses.ips());
+    Ok(layout.assign(&network.name, request, used.collect())?)
 }
 
 pub(super) fn add_endpoint(
@@ -174,9 +167,9 @@ pub(super) fn add_endpoint(
     }
 
     let interface = interface_name(record, options.interface.as_ref())?;
-    let addr = choose_address(state, network, bridge, options)?;
+    let addresses = choose_addresses(state, record, network, &bridge.layout, options)?;
     let others = state.on_network(&network.id).map(|(_, other)| &other.info);
-    let mac = super::mac::choose(others, addr, options.mac.as_deref())?;
+    let mac = super::mac::choose(others, &addresses, options.mac.as_deref())?;
 
     let dns_names = if network.has_names() {
         dns_names(record, options)
@@ -187,7 +180,8 @@ pub(super) fn add_endpoint(
     let ports = if network.internal {
         Vec::new()
     } else {
-        state.ports.reserve(&options.ports, bridge.port_address())?
+        let place = super::publish::port_place(network, &addresses, bridge.port_address());
+        state.ports.reserve(&options.ports, place)?
     };
     let endpoint = Endpoint {
         target: Target::Local(network.id.clone()),
@@ -196,9 +190,7 @@ pub(super) fn add_endpoint(
             network_name: network.name.clone(),
             endpoint_id,
             interface,
-            ip: Some(addr),
-            prefix_len: bridge.subnet.prefix_len(),
-            gateway: (!network.internal).then(|| bridge.route_via.unwrap_or(bridge.gateway)),
+            addresses,
             mac: format_mac(mac),
             aliases: options.aliases.clone(),
             dns_names,

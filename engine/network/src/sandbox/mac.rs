@@ -4,31 +4,47 @@
 //! An endpoint's MAC address usually follows from its IP address, so the neighbour tables of the other containers
 //! stay valid when the IP address changes hands. Users may choose another one. Tools that recreate a container
 //! do so, too: they copy the MAC address that followed from its former IP address.
+//!
+//! An IPv6 address is assigned independently, so it may come back with another MAC address.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use shoal_engine_sys::netlink::link::{self, Mac};
 use shoal_engine_sys::netlink::{NetlinkSocket, neighbour};
 
-use crate::addresses::{format_mac, mac_of, parse_mac};
+use crate::addresses::{format_mac, last_bytes, mac_of, parse_mac};
 use crate::core::Core;
+use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
 use crate::state::{Endpoint, State};
 use crate::types::EndpointInfo;
 
-/// Returns whether the endpoint has the MAC address that follows from its IP address.
+/// Returns whether the endpoint has the MAC address that follows from its IPv4 address.
 fn is_derived(info: &EndpointInfo) -> bool {
-    let derived = info.ip.map(|addr| format_mac(mac_of(addr)));
-    derived.is_none_or(|derived| derived == info.mac)
+    info.addresses
+        .ipv4()
+        .is_some_and(|addr| format_mac(mac_of(addr)) == info.mac)
 }
 
-/// Returns the MAC address of a new endpoint with the IP address `addr`, beside the `others` on its network.
+/// Returns the addresses of an endpoint whose next owner may have another MAC address.
+fn unsteady_addresses(info: &EndpointInfo) -> Vec<IpAddr> {
+    info.addresses
+        .ips()
+        .filter(|addr| addr.is_ipv6() || !is_derived(info))
+        .collect()
+}
+
+/// Returns the MAC address of a new endpoint with these `addresses`, beside the `others` on its network.
 /// Two endpoints get the same one only if both have asked for it, and it does not look like a copied one.
 pub(super) fn choose<'a>(
     others: impl Iterator<Item = &'a EndpointInfo>,
-    addr: Ipv4Addr,
+    addresses: &EndpointAddresses,
     wanted: Option<&str>,
 ) -> Result<Mac> {
+    let addr = addresses
+        .ips()
+        .next()
+        .map_or(Ipv4Addr::UNSPECIFIED, last_bytes);
     let others: Vec<_> = others.collect();
     // `derived` selects whether the owner has the address because of its IP address, or has asked for it.
     let is_taken = |mac: Mac, derived: bool| {
@@ -61,7 +77,7 @@ pub(super) fn choose<'a>(
 impl Core {
     /// Ends the use of an unusual MAC address whose link stays until the kernel has removed its namespace.
     pub(super) fn retire_mac(&self, endpoint: &Endpoint) {
-        if !is_derived(&endpoint.info) {
+        if !unsteady_addresses(&endpoint.info).is_empty() {
             // The link may be gone already.
             let _ = self.route.lock().request(link::take_off(&endpoint.link));
             self.forget_neighbour(endpoint);
@@ -81,13 +97,16 @@ impl Core {
     /// the usual one. Has to be called when the endpoint comes and when it goes.
     pub(super) fn forget_neighbour(&self, endpoint: &Endpoint) {
         let info = &endpoint.info;
-        let Some(addr) = info.ip.filter(|_| !is_derived(info)) else {
+        let addresses = unsteady_addresses(info);
+        if addresses.is_empty() {
             return;
-        };
+        }
         // Most tables have no such entry. One that cannot be removed expires within a minute.
         let forget = |route: &mut NetlinkSocket, name: &str| {
             if let Ok(Some(found)) = link::find(route, name) {
-                let _ = route.request(neighbour::remove(found.index, addr));
+                for addr in &addresses {
+                    let _ = route.request(neighbour::remove(found.index, *addr));
+                }
             }
         };
 
@@ -122,14 +141,17 @@ mod tests {
 
     #[test]
     fn two_copies_of_an_address_do_not_meet() {
-        let addr = Ipv4Addr::new(172, 30, 1, 5);
+        let addresses = |last| {
+            let addr = IpAddr::from([172, 30, 1, last]);
+            EndpointAddresses::from_iter([crate::EndpointAddress::new(addr, addr)])
+        };
         let beside_holder = |mac: &str| {
             let holder = EndpointInfo {
-                ip: Some(Ipv4Addr::new(172, 30, 1, 4)),
+                addresses: addresses(4),
                 mac: mac.to_owned(),
                 ..EndpointInfo::default()
             };
-            format_mac(choose([&holder].into_iter(), addr, Some(mac)).unwrap())
+            format_mac(choose([&holder].into_iter(), &addresses(5), Some(mac)).unwrap())
         };
         assert_eq!(beside_holder("02:42:ac:1e:01:03"), "02:42:ac:1e:01:05");
         assert_eq!(beside_holder("00:00:5e:00:01:01"), "00:00:5e:00:01:01");

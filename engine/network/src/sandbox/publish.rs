@@ -3,13 +3,17 @@
 
 use std::net::IpAddr;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::link;
 use shoal_proto::error::Failure;
 
 use crate::core::Core;
-use crate::definition::Bridge;
+use crate::definition::{Bridge, LocalNetwork};
+use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
-use crate::state::{Endpoint, SandboxRecord, State, Target};
+use crate::gateway_mode::GatewayMode;
+use crate::ports::PortPlace;
+use crate::state::{Endpoint, State, Target};
 use crate::types::{PortPublish, PublishedPort};
 
 /// Ports that another endpoint of a container publishes now.
@@ -81,22 +85,25 @@ impl State {
         }
     }
 
-    /// Returns the address of ports that name none: the default address of the network with the default route,
-    /// or else that of the first network. `None` means all addresses.
-    fn port_address(&self, record: &SandboxRecord) -> Option<IpAddr> {
-        let mut chosen = self
-            .gateway(record)
-            .into_iter()
-            .chain(record.endpoints.first());
-        chosen.find_map(|endpoint| self.bridge_of(endpoint)?.port_address())
+    /// Returns where the ports of a container belong. Those that name no address get the default address of the
+    /// network with the default route, or else that of the first network.
+    fn port_place(&self, id: &str) -> PortPlace {
+        let Some(record) = self.records.get(id) else {
+            return PortPlace::default();
+        };
+        let gateway = self.gateway(record);
+        let mut chosen = gateway.into_iter().chain(record.endpoints.first());
+        let address = chosen.find_map(|endpoint| self.bridge_of(endpoint)?.port_address());
+        let on_network = gateway.and_then(|endpoint| {
+            let network = self.networks.get(&endpoint.info.network_id)?;
+            Some(port_place(network, &endpoint.info.addresses, address))
+        });
+        on_network.unwrap_or_else(|| address.into())
     }
 
     /// Removes the ports with an outdated address from the endpoints of a container, and asks for them again.
     fn take_outdated_ports(&mut self, id: &str) -> Vec<PublishedPort> {
-        let address = self
-            .records
-            .get(id)
-            .and_then(|record| self.port_address(record));
+        let place = self.port_place(id);
         let endpoints = self
             .records
             .get_mut(id)
@@ -104,12 +111,12 @@ impl State {
             .flat_map(|record| &mut record.endpoints);
         let mut outdated = Vec::new();
         for endpoint in endpoints {
-            outdated.extend(
-                endpoint
-                    .info
-                    .ports
-                    .extract_if(.., |port| is_outdated(port, address)),
-            );
+            // One request has opened a port for both IP versions, and will do so again.
+            let ports = &mut endpoint.info.ports;
+            let requests = ports.iter().filter(|port| is_outdated(port, place));
+            let requests = Vec::from_iter(requests.map(PortPublish::from));
+            outdated
+                .extend(ports.extract_if(.., |port| requests.contains(&PortPublish::from(&*port))));
         }
         self.ask_again(id, &outdated);
         outdated
@@ -130,11 +137,11 @@ impl State {
         let Some(gateway) = self.gateway(record) else {
             return false;
         };
-        let address = self.port_address(record);
+        let place = self.port_place(id);
         let is_misplaced = |endpoint: &Endpoint| {
             let is_elsewhere = endpoint.info.endpoint_id != gateway.info.endpoint_id;
             let mut ports = endpoint.info.ports.iter();
-            ports.any(|port| is_elsewhere || is_outdated(port, address))
+            ports.any(|port| is_elsewhere || is_outdated(port, place))
         };
         !record.waiting_ports.is_empty() || record.endpoints.iter().any(is_misplaced)
     }
@@ -147,15 +154,12 @@ impl State {
             return Ok(None);
         };
         let endpoint_id = chosen.info.endpoint_id.clone();
-        let address = self
-            .records
-            .get(id)
-            .and_then(|record| self.port_address(record));
+        let place = self.port_place(id);
 
         let Some(record) = self.records.get_mut(id) else {
             return Ok(None);
         };
-        let reserved = self.ports.reserve(&record.waiting_ports, address)?;
+        let reserved = self.ports.reserve(&record.waiting_ports, place)?;
         record.waiting_ports.clear();
 
         let published = record.endpoints.iter_mut();
@@ -173,8 +177,25 @@ impl State {
     }
 }
 
-/// Returns whether a port that names no address has another one than `default`.
-fn is_outdated(port: &PublishedPort, default: Option<IpAddr>) -> bool {
+/// Returns the place for the ports of an endpoint with these `addresses`.
+pub(super) fn port_place(
+    network: &LocalNetwork,
+    addresses: &EndpointAddresses,
+    address: Option<IpAddr>,
+) -> PortPlace {
+    let is_routed = |version: IpVersion| {
+        let target = addresses.behind(version.unspecified());
+        target.is_some_and(|addr| network.gateway_mode(IpVersion::of(addr)) == GatewayMode::Routed)
+    };
+    PortPlace {
+        address,
+        routes_ipv4: is_routed(IpVersion::V4),
+        routes_ipv6: is_routed(IpVersion::V6),
+    }
+}
+
+/// Returns whether a port would be published in another way now.
+fn is_outdated(port: &PublishedPort, place: PortPlace) -> bool {
     let address = Some(port.host_ip).filter(|address| !address.is_unspecified());
-    port.follows_network && address != default
+    port.follows_network && address != place.address || port.is_routed != place.routes(port.host_ip)
 }

@@ -1,8 +1,8 @@
 //! Copies the addresses and ports that networks have assigned into the record of a container.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_model::EndpointSettings;
 use shoal_network::EndpointInfo;
 
@@ -55,7 +55,7 @@ pub(super) fn undo_connection(record: &mut Record, endpoints: &[EndpointInfo]) {
 fn recall_place(record: &mut Record, endpoint: &EndpointInfo) {
     let (Ok(network), Some(addr), None) = (
         endpoint.network_id.parse(),
-        endpoint.ip,
+        endpoint.addresses.ipv4(),
         &record.internal.task,
     ) else {
         return;
@@ -106,22 +106,30 @@ pub(super) fn store(container: &Arc<Container>, got: &[EndpointInfo]) {
 }
 
 pub(crate) fn fill(settings: &mut EndpointSettings, endpoint: &EndpointInfo) {
-    let text = |address: Option<Ipv4Addr>| {
-        address
-            .map(|address| address.to_string())
-            .unwrap_or_default()
+    let shown = |version| {
+        let Some(own) = endpoint.addresses.get(version) else {
+            return Default::default();
+        };
+        let gateway = own.gateway.map(|gateway| gateway.to_string());
+        (
+            own.net.addr().to_string(),
+            own.net.prefix_len(),
+            gateway.unwrap_or_default(),
+        )
     };
 
     settings.network_id.clone_from(&endpoint.network_id);
     settings.endpoint_id.clone_from(&endpoint.endpoint_id);
-    settings.gateway = text(endpoint.gateway);
-    settings.ip_address = text(endpoint.ip);
-    settings.ip_prefix_len = if endpoint.ip.is_some() {
-        endpoint.prefix_len
-    } else {
-        0
-    };
-
+    (
+        settings.ip_address,
+        settings.ip_prefix_len,
+        settings.gateway,
+    ) = shown(IpVersion::V4);
+    (
+        settings.global_ipv6_address,
+        settings.global_ipv6_prefix_len,
+        settings.ipv6_gateway,
+    ) = shown(IpVersion::V6);
     settings.mac_address.clone_from(&endpoint.mac);
     settings.dns_names = (!endpoint.dns_names.is_empty()).then(|| endpoint.dns_names.clone());
 }

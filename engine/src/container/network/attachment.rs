@@ -18,6 +18,7 @@ use super::names::{SHORT_ID, gone, is_local, is_prefix, note_overlay, overlay_id
 use super::{Mode, attach_one, endpoint, fill, mode, store_ports, tell};
 use crate::cluster::{Busy, Cluster, ClusterAddress};
 use crate::engine::Inner;
+use shoal_engine_sys::ip;
 use shoal_model::EndpointSettings;
 use shoal_network::{EndpointInfo, OverlayAttachment, PortPublish};
 
@@ -144,8 +145,8 @@ fn request(
         container_id: record.id.clone(),
         name: record.name.clone(),
         aliases: options.aliases,
-        addr: options.ip,
-        ipv6_addr: None,
+        addr: options.ips.iter().copied().find_map(ip::v4),
+        ipv6_addr: options.ips.iter().copied().find_map(ip::v6),
         last_addr: record.places.get(name).map(|endpoint| endpoint.addr),
     })
 }
@@ -466,6 +467,8 @@ pub(crate) async fn lost(inner: &Arc<Inner>, container: &Arc<Container>, name: &
             settings.ip_address.clear();
             settings.mac_address.clear();
             settings.ip_prefix_len = 0;
+            settings.global_ipv6_address.clear();
+            settings.global_ipv6_prefix_len = 0;
         }
     }
     store_ports(inner, container);

@@ -456,10 +456,10 @@ fn options_that_dockerd_tolerates_work() -> anyhow::Result<()> {
 #[test]
 fn a_daemon_starts_with_unusable_defaults_and_warns_of_them() -> anyhow::Result<()> {
     let host = Host::new("unusable")?;
-    let ipv6 = "--default-network-opt=bridge=com.docker.network.enable_ipv6=true";
+    let ipv6 = "--fixed-cidr-v6=fd00:1::/64";
     let daemon = host.start("a", &[ipv6, "--log-opt=env-regex=("])?;
     for warning in [
-        "ignoring enable_ipv6",
+        "need the option ipv6",
         "containers cannot start",
         "log-opts",
     ] {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ enum Port {
 }
 
 impl Port {
-    fn start(socket: OwnedFd, protocol: Protocol, targets: &[SocketAddrV4]) -> io::Result<Self> {
+    fn start(socket: OwnedFd, protocol: Protocol, targets: &[SocketAddr]) -> io::Result<Self> {
         if targets.is_empty() {
             if protocol != Protocol::Udp {
                 socket::stop_listening(&socket)?;
