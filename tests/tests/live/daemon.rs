@@ -9,6 +9,7 @@ mod firewall;
 mod folders;
 mod habits;
 mod host;
+mod ipv6;
 mod leave;
 mod links;
 mod names;
