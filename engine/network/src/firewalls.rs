@@ -116,7 +116,12 @@ impl Core {
             links.insert(self.ingress_link());
         }
 
-        let ipv6_links = self.ipv6_links();
+        let mut ipv6_links = self.ipv6_links();
+        if self.writes_rules(IpVersion::V6)
+            && self.state.lock().mesh_subnet(IpVersion::V6).is_some()
+        {
+            ipv6_links.insert(self.ingress_link());
+        }
         if !self.options.local.rules {
             links.clone_from(&ipv6_links);
         }

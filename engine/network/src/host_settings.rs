@@ -48,7 +48,7 @@ impl Core {
         }
     }
 
-    /// Enables the forwarding that the bridges need. Returns whether that changed a setting.
+    /// Enables the forwarding that the bridges and the routing mesh need. Returns whether that changed a setting.
     pub(super) fn ensure_needed_forwarding(&self) -> Result<bool> {
         let mut is_changed = false;
         for version in IpVersion::BOTH {
@@ -56,6 +56,7 @@ impl Core {
                 bridge.layout.has(version)
                     && (version == IpVersion::V4 || !network.internal && has_ipv6())
             });
+            let is_needed = is_needed || self.state.lock().mesh_subnet(version).is_some();
             is_changed |= is_needed && self.ensure_forwarding(version)?;
         }
         Ok(is_changed)
@@ -98,14 +99,6 @@ impl Core {
         self.in_host_namespace(|| netns::write_setting(setting, "1"))?
             .map_err(failed("enable"))?;
         Ok(true)
-    }
-
-    /// Prepares a link of the host for containers. Disables IPv6 on the link if the daemon has created it.
-    pub(super) fn link_settings(&self, name: &str, is_own: bool) -> Result<()> {
-        if is_own {
-            self.disable_ipv6(name)?;
-        }
-        self.route_loopback(name, true)
     }
 
     pub(super) fn disable_ipv6(&self, link: &str) -> Result<()> {

@@ -22,7 +22,7 @@ pub(super) struct HostTable {
     pub table: Table,
     /// The elements for IPv4 and for IPv6.
     bridge_sets: [BridgeSets; 2],
-    mesh: Vec<MeshPort>,
+    mesh: [Vec<MeshPort>; 2],
 }
 
 impl HostTable {
@@ -30,7 +30,7 @@ impl HostTable {
         Self {
             table,
             bridge_sets: Default::default(),
-            mesh: Vec::new(),
+            mesh: Default::default(),
         }
     }
 }
@@ -88,15 +88,12 @@ impl Core {
             ..HostRules::default()
         };
 
-        if version == IpVersion::V4
-            && let Some((cluster, ingress)) = state.joined_ingress()
+        if let Some((cluster, _)) = state.joined_ingress()
+            && let Some(subnet) = state.mesh_subnet(version)
         {
             rules.mesh = self.mesh_ports(state, version);
             let node = rotation(&cluster.node_id.to_string());
-            rules.ingress = ingress
-                .record
-                .subnet
-                .map(|subnet| (self.ingress_link(), subnet.into()));
+            rules.ingress = Some((self.ingress_link(), subnet));
             rules.rotation = rules.rotation.wrapping_add(node);
         }
         rules
@@ -129,8 +126,11 @@ impl Core {
             self.overlays.member_rules.lock().add_to(&mut rulesets);
         }
         table.apply_all(&rulesets)?;
-        let lost = lost_backends(mesh, &ipv4.mesh);
-        *mesh = ipv4.mesh;
+        let mut lost = lost_backends(&mesh[0], &ipv4.mesh);
+        for (port, gone) in lost_backends(&mesh[1], &ipv6.mesh) {
+            lost.entry(port).or_default().extend(gone);
+        }
+        *mesh = [ipv4.mesh, ipv6.mesh];
         if lost.is_empty() {
             return Ok(());
         }

@@ -97,7 +97,9 @@ impl Core {
         Some(Ingress {
             network: record.id,
             addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
-            ipv6: record.subnets()?.ipv6_of(addr),
+            ipv6: state
+                .mesh_subnet(IpVersion::V6)
+                .and(record.subnets()?.ipv6_of(addr)),
         })
     }
 
@@ -268,7 +270,7 @@ impl Core {
     }
 
     fn connect(&self, wanted: Ingress) -> Result<()> {
-        self.ensure_forwarding(IpVersion::V4)?;
+        self.ensure_needed_forwarding()?;
         self.warn_of_hidden_network(wanted.addr.trunc());
         let name = self.ingress_link();
         {
@@ -294,7 +296,11 @@ impl Core {
             *self.mesh.router.lock() = Some(router);
         }
 
-        self.link_settings(&name, true)?;
+        match wanted.ipv6 {
+            Some(_) => self.enable_ipv6(&name, true)?,
+            None => self.disable_ipv6(&name)?,
+        }
+        self.route_loopback(&name, true)?;
         let mut route = self.route.lock();
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;

@@ -3,11 +3,24 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 
 use crate::core::Core;
+use crate::host_settings::has_ipv6;
 use crate::rules::mesh::MeshPort;
 use crate::state::State;
+
+impl State {
+    /// Returns the subnet of the routing mesh; `None` if the node is not on a mesh with this IP version.
+    pub(crate) fn mesh_subnet(&self, version: IpVersion) -> Option<IpNet> {
+        let record = &self.joined_ingress()?.1.record;
+        match version {
+            IpVersion::V4 => record.subnet.map(IpNet::from),
+            IpVersion::V6 => record.ipv6_subnet.filter(|_| has_ipv6()).map(IpNet::from),
+        }
+    }
+}
 
 impl Core {
     /// Returns the ports of the routing mesh with their backends of one IP version. A mesh without IPv6 has no
@@ -17,7 +30,7 @@ impl Core {
         let Some((cluster, ingress)) = state.joined_ingress() else {
             return mesh;
         };
-        if version == IpVersion::V6 && ingress.record.ipv6_subnet.is_none() {
+        if state.mesh_subnet(version).is_none() {
             return mesh;
         }
         let in_version = |addr: Ipv4Addr| match version {
