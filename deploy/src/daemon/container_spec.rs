@@ -343,22 +343,30 @@ fn attachments(
             .networks
             .iter()
             .find(|asked| asked.target == network);
-        match attachment.addr {
-            Some(addr) => attachments.push(ClusterAttachment {
-                network,
-                network_name: name.clone(),
-                addr: addr.addr(),
-                prefix_len: addr.prefix_len(),
-                task: task.id,
-                service: Some(task.service_id),
-                aliases: attachment.aliases.clone(),
-                driver_options: asked
-                    .map(|asked| asked.driver_options.clone())
-                    .unwrap_or_default(),
-                sees_clients: task.ports.iter().any(|port| port.keeps_client_address),
-            }),
-            None => mode.clone_from(driver),
+        if attachment.addr.is_none() && matches!(name.as_str(), "host" | "bridge") {
+            mode.clone_from(driver);
+            continue;
         }
+
+        // On macvlan networks and bridges, the node assigns the address.
+        let addr = attachment.addr.unwrap_or_default();
+        let mut aliases = attachment.aliases.clone();
+        if attachment.addr.is_none() {
+            aliases.push(task.service_name.to_string());
+        }
+        attachments.push(ClusterAttachment {
+            network,
+            network_name: name.clone(),
+            addr: addr.addr(),
+            prefix_len: addr.prefix_len(),
+            task: task.id,
+            service: Some(task.service_id),
+            aliases,
+            driver_options: asked
+                .map(|asked| asked.driver_options.clone())
+                .unwrap_or_default(),
+            sees_clients: task.ports.iter().any(|port| port.keeps_client_address),
+        });
     }
     Ok((mode, attachments))
 }

@@ -195,7 +195,7 @@ impl Executor for EngineExecutor {
         let host_network = self.shared.host.describe(self.data_path_addr()).await;
         let volumes = self.shared.engine.volumes().drivers().await?;
         let options = self.shared.engine.options();
-        let plugins = ["bridge", "host", "none", "overlay"]
+        let plugins = ["bridge", "host", "macvlan", "none", "overlay"]
             .map(|driver| ("Network".to_owned(), driver.to_owned()));
         let logs = container::validate::logging::DRIVERS
             .map(|driver| ("Log".to_owned(), driver.to_owned()));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{NetlinkSocket, address, link};
-use shoal_model::network::{NetworkCreate, NetworkCreateResponse};
+use shoal_model::network::NetworkCreate;
 use shoal_proto::error::{ErrorKind, Failure};
 
 pub use self::default::check_default_bridge;
@@ -85,20 +85,10 @@ impl Core {
     }
 
     fn plain(&self, name: &str, driver: Driver) -> LocalNetwork {
-        LocalNetwork {
-            id: self.fresh_id(),
-            name: name.to_owned(),
-            created: self.options.clock.now(),
-            driver,
-            bridge: None,
-            internal: false,
-            attachable: false,
-            options: Default::default(),
-            labels: Default::default(),
-        }
+        LocalNetwork::new(self.fresh_id(), name, driver, self.options.clock.now())
     }
 
-    fn insert_network(&self, network: LocalNetwork) -> Result<()> {
+    pub(super) fn insert_network(&self, network: LocalNetwork) -> Result<()> {
         self.disk.save_network(&network)?;
         self.state
             .lock()
@@ -122,40 +112,17 @@ impl Core {
         Ok(mtu.min(LARGEST_DEFAULT_MTU))
     }
 
-    /// Creates the network that an API request describes.
-    pub(super) fn create_network(&self, request: NetworkCreate) -> Result<NetworkCreateResponse> {
-        let mut request = request;
-        let defaults = self
-            .options
-            .local
-            .driver_options
-            .get("bridge")
-            .into_iter()
-            .flatten();
-
-        let options = request.options.get_or_insert_default();
-        for (name, value) in defaults {
-            options.entry(name.clone()).or_insert_with(|| value.clone());
-        }
-
+    /// Gives a new network the bridge that a request describes. Returns a warning for the user.
+    pub(super) fn create_bridge_network(
+        &self,
+        network: LocalNetwork,
+        request: NetworkCreate,
+    ) -> Result<Option<String>> {
         let requested = read_request(&request)?;
-        if !matches!(request.driver.as_str(), "" | "bridge" | "default") {
-            return Err(unknown_driver(&request.driver).into());
-        }
-
-        let mut network = self.plain(&request.name, Driver::Bridge);
-        network.internal = request.internal;
-        network.attachable = request.attachable;
-        network.options = request.options.unwrap_or_default();
-        network.labels = request.labels.unwrap_or_default();
         let ipam_options = request.ipam.and_then(|ipam| ipam.options);
         let id = self.define(network, requested, ipam_options, None)?;
         let bridge = self.state.lock().network(&id)?.bridge.clone();
-        let warning = bridge.and_then(|bridge| self.warn_of_rival(&request.name, &bridge));
-        Ok(NetworkCreateResponse {
-            id,
-            warning: warning.unwrap_or_default(),
-        })
+        Ok(bridge.and_then(|bridge| self.warn_of_rival(&request.name, &bridge)))
     }
 
     /// Selects a subnet if the request names none, stores the network, and creates its bridge.
@@ -167,16 +134,7 @@ impl Core {
         link: Option<String>,
     ) -> Result<String> {
         let _defining = self.bridges.defining.lock();
-        if self
-            .state
-            .lock()
-            .networks
-            .values()
-            .any(|other| other.name == network.name)
-        {
-            let message = format!("network with name {} already exists", network.name);
-            return Err(Failure::conflict(message).into());
-        }
+        self.state.lock().check_free(&network)?;
 
         let link = link.unwrap_or_else(|| format!("br-{}", &network.id[..12]));
         self.check_link(requested.link.as_deref())?;
@@ -198,7 +156,7 @@ impl Core {
             // A bridge of the administrator may have needed no other change.
             .and_then(|()| self.route_loopback_of(&bridge))
         {
-            let _ = self.forget_network(&id, &bridge);
+            let _ = self.forget_network(&id);
             return Err(error);
         }
 
@@ -307,10 +265,13 @@ impl Core {
     /// Removes a network, and returns its name and id. Predefined networks and networks in use
     /// cannot be removed.
     pub(super) fn remove_network(&self, wanted: &str) -> Result<(String, String)> {
+        // An instance that has just lost its last container would keep its config-only network in use. The
+        // periodic comparison reports an error.
+        drop(self.remove_idle_instances());
         let _defining = self.bridges.defining.lock();
-        let (name, id, bridge) = {
+        let (name, id) = {
             let state = self.state.lock();
-            let network = state.network(wanted)?;
+            let network = state.own_network(wanted)?;
             if network.is_predefined() {
                 let message = format!(
                     "{} is a pre-defined network and cannot be removed",
@@ -320,48 +281,41 @@ impl Core {
                 return Err(Failure::new(ErrorKind::PermissionDenied, message).into());
             }
 
-            if state.is_used(&network.id) {
-                return Err(in_use(&state, network).into());
-            }
-
-            (
-                network.name.clone(),
-                network.id.clone(),
-                network.bridge.clone(),
-            )
+            state.check_no_dependent(network)?;
+            (network.name.clone(), network.id.clone())
         };
 
-        if let Some(bridge) = &bridge {
-            self.forget_network(&id, bridge)?;
-        }
-
+        self.forget_network(&id)?;
         Ok((name, id))
     }
 
-    fn forget_network(&self, id: &str, bridge: &Bridge) -> Result<()> {
-        {
-            let mut state = self.state.lock();
-            if state.is_used(id) {
-                let network = state.network(id)?;
-                return Err(in_use(&state, network).into());
-            }
-
-            let Some(network) = state.networks.remove(id) else {
-                return Ok(());
-            };
-
-            drop(state);
-            if let Err(error) = self.disk.remove_network(id) {
-                self.state.lock().networks.insert(id.to_owned(), network);
-                return Err(error);
-            }
-
-            Arc::make_mut(&mut self.state.lock().zones).remove(id);
+    /// Removes a network without endpoints from the state, the disk and the kernel. The caller holds the lock
+    /// `defining`.
+    pub(super) fn forget_network(&self, id: &str) -> Result<()> {
+        let mut state = self.state.lock();
+        if state.is_used(id) {
+            return Err(in_use(&state, state.network(id)?).into());
         }
 
-        self.sync_host_rules()?;
-        self.delete_link(&bridge.link)?;
-        self.update_firewalls();
+        let Some(network) = state.networks.remove(id) else {
+            return Ok(());
+        };
+
+        drop(state);
+        if let Err(error) = self.disk.remove_network(&network) {
+            self.state.lock().networks.insert(id.to_owned(), network);
+            return Err(error);
+        }
+
+        Arc::make_mut(&mut self.state.lock().zones).remove(id);
+        if let Some(macvlan) = &network.macvlan {
+            self.release_parent(&macvlan.parent)?;
+        }
+        if let Some(bridge) = &network.bridge {
+            self.sync_host_rules()?;
+            self.delete_link(&bridge.link)?;
+            self.update_firewalls();
+        }
         Ok(())
     }
 }
@@ -409,21 +363,4 @@ fn in_use(state: &State, network: &LocalNetwork) -> Failure {
     );
 
     Failure::new(ErrorKind::PermissionDenied, message)
-}
-
-fn unknown_driver(driver: &str) -> Failure {
-    match driver {
-        "host" | "null" => Failure::new(
-            ErrorKind::PermissionDenied,
-            format!("only one instance of \"{driver}\" network is allowed"),
-        ),
-        "overlay" => Failure::unavailable(
-            "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" \
-             to connect this node to swarm and try again.",
-        ),
-        other => Failure::not_found(format!(
-            "could not find plugin {other} in v1 plugin registry: plugin not found; Shoal supports \
-             the network drivers bridge and overlay, and --network host"
-        )),
-    }
 }

@@ -202,7 +202,10 @@ impl Core {
         {
             changed.insert(*id);
             for key in [id.to_string(), own_names(&id.to_string())] {
-                Arc::make_mut(&mut state.zones).remove(&key);
+                // An instance keeps its names as long as its containers.
+                if !state.networks.contains_key(&key) {
+                    Arc::make_mut(&mut state.zones).remove(&key);
+                }
             }
         }
 

@@ -16,7 +16,7 @@ use shoal_proto::spec::{PortScope, Protocol};
 use tokio::task::AbortHandle;
 
 use super::core::Core;
-use super::definition::{Driver, GATEWAY_NETWORK};
+use super::definition::GATEWAY_NETWORK;
 use super::error::Result as NetworkResult;
 use super::mesh::HostAddresses;
 use super::state::Target;
@@ -95,7 +95,8 @@ impl NetworkController {
         &self,
         request: NetworkCreate,
     ) -> Result<NetworkCreateResponse, Failure> {
-        self.run(move |core| core.create_network(request)).await
+        self.run(move |core| core.create_network(request, None))
+            .await
     }
 
     /// Removes a local network by its name, its id or a prefix of the id. Returns the name and the
@@ -108,7 +109,7 @@ impl NetworkController {
     /// Returns a local network with its containers, by its name, its id or a prefix of the id.
     pub fn inspect_network(&self, name: &str) -> Result<NetworkInspect, Failure> {
         let state = self.core.state.lock();
-        let network = state.network(name)?;
+        let network = state.own_network(name)?;
         if network.is_absent() {
             return Err(Failure::not_found(format!("network {name} not found")));
         }
@@ -121,7 +122,7 @@ impl NetworkController {
 
     /// Returns whether a local network has this name, id or prefix of an id.
     pub fn has_network(&self, name: &str) -> bool {
-        self.core.state.lock().network(name).is_ok()
+        self.core.state.lock().own_network(name).is_ok()
     }
 
     /// Returns whether a text begins the id of one or several local networks, and is the name or id
@@ -139,7 +140,7 @@ impl NetworkController {
     /// Returns the id and the name of the local network with this name, id or prefix of an id.
     pub fn id_and_name(&self, wanted: &str) -> Option<(String, String)> {
         let state = self.core.state.lock();
-        let network = state.network(wanted).ok()?;
+        let network = state.own_network(wanted).ok()?;
         Some((network.id.clone(), network.name.clone()))
     }
 
@@ -153,9 +154,8 @@ impl NetworkController {
     pub fn takes_fixed_addresses(&self, network: &str) -> bool {
         let state = self.core.state.lock();
         state.network(network).is_ok_and(|network| {
-            let mut bridge = network.bridge.iter();
-            !network.is_predefined()
-                && bridge.any(|bridge| bridge.layout.0.iter().any(|one| one.subnet_given))
+            let mut subnets = network.layout().into_iter().flat_map(|layout| &layout.0);
+            !network.is_predefined() && subnets.any(|one| one.subnet_given)
         })
     }
 
@@ -211,7 +211,7 @@ impl NetworkController {
         for network in state
             .networks
             .values()
-            .filter(|network| !network.is_absent())
+            .filter(|network| !network.is_absent() && !network.is_instance)
         {
             if inspect::passes(network, &state, filters)? {
                 list.push(network.inspect());
@@ -299,6 +299,32 @@ impl NetworkController {
         let network = network.to_owned();
         self.run(move |core| core.attach(&id, &network, &options))
             .await
+    }
+
+    /// Returns whether a network of the cluster is a macvlan network or a bridge, of which each node has an instance.
+    pub fn has_instances(&self, network: NetworkId) -> bool {
+        self.core.state.lock().instance_spec(network).is_some()
+    }
+
+    /// Returns this node's instance of a network of the cluster, without its containers.
+    pub fn instance(&self, network: NetworkId) -> Option<NetworkInspect> {
+        let state = self.core.state.lock();
+        Some(state.networks.get(&network.to_string())?.inspect())
+    }
+
+    /// Does the same as [`Self::attach`] for this node's instance of a network, and creates it if it is missing.
+    pub async fn attach_instance(
+        &self,
+        id: &str,
+        network: NetworkId,
+        options: EndpointOptions,
+    ) -> Result<EndpointInfo, Failure> {
+        let id = id.to_owned();
+        self.run(move |core| {
+            core.ensure_instance(network)?;
+            core.attach(&id, &network.to_string(), &options)
+        })
+        .await
     }
 
     /// Publishes the ports of a container after it was connected to all its networks without them.
@@ -591,7 +617,7 @@ fn own_addresses(state: &super::state::State, id: &str) -> Vec<IpAddr> {
         Target::Local(network) => state
             .networks
             .get(network)
-            .is_some_and(|n| n.driver == Driver::Bridge && n.name != GATEWAY_NETWORK),
+            .is_some_and(|n| n.layout().is_some() && n.name != GATEWAY_NETWORK),
         Target::Cluster { network, .. } => !state
             .cluster_network(*network)
             .is_some_and(|n| n.record.ingress),

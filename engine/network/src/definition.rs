@@ -11,8 +11,11 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::time::Timestamp;
 
 use super::addresses::overlap;
+use super::config_only::Config;
 use super::gateway_mode::{GatewayMode, GatewayModes};
 use super::layout::{self, Layout, RequestedSubnet, read_subnets};
+use super::macvlan::Macvlan;
+use super::macvlan::parents::Parent;
 use shoal_model::network::NetworkCreate;
 
 /// Name of the network through which containers on overlay networks reach addresses outside the
@@ -33,6 +36,8 @@ pub(super) enum Driver {
     Bridge,
     /// Uses the host's network namespace.
     Host,
+    /// Connects containers to the LAN of a host's link.
+    Macvlan,
     /// Provides no network.
     Null,
 }
@@ -43,20 +48,33 @@ impl Driver {
         match self {
             Self::Bridge => "bridge",
             Self::Host => "host",
+            Self::Macvlan => "macvlan",
             Self::Null => "null",
         }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct LocalNetwork {
-    /// Id of the network: 64 hexadecimal digits.
+    /// Id of the network: 64 hexadecimal digits, or the id of the cluster's network for an instance.
     pub id: String,
     pub name: String,
     pub created: Timestamp,
     pub driver: Driver,
-    /// The network's bridge; `None` for the networks `host` and `none`.
+    /// The network's bridge; `None` for other drivers.
     pub bridge: Option<Bridge>,
+    /// `None` for other drivers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub macvlan: Option<Macvlan>,
+    /// `None` unless this is a config-only network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config: Option<Config>,
+    /// Name of the config-only network from which the settings were copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_from: Option<String>,
+    /// Whether this is the node's instance of a network of the cluster; see [`crate::instances`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_instance: bool,
     /// Whether containers can reach only this network, and not the outside.
     pub internal: bool,
     /// Whether the user created the network as attachable. Has no effect on local networks.
@@ -103,6 +121,42 @@ impl Bridge {
 }
 
 impl LocalNetwork {
+    /// Returns a network without settings.
+    pub(super) fn new(id: String, name: &str, driver: Driver, created: Timestamp) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            created,
+            driver,
+            bridge: None,
+            macvlan: None,
+            config: None,
+            config_from: None,
+            is_instance: false,
+            internal: false,
+            attachable: false,
+            options: BTreeMap::new(),
+            labels: BTreeMap::new(),
+        }
+    }
+
+    /// Returns `None` if the network gives containers no addresses.
+    pub(super) fn layout(&self) -> Option<&Layout> {
+        let of_bridge = self.bridge.as_ref().map(|bridge| &bridge.layout);
+        of_bridge.or(self.macvlan.as_ref().map(|macvlan| &macvlan.layout))
+    }
+
+    /// Returns whether containers can reach anything but each other through the network.
+    pub(super) fn leads_out(&self) -> bool {
+        let parent = self.macvlan.as_ref().map(|macvlan| &macvlan.parent);
+        !self.internal && !matches!(parent, Some(Parent::Closed { .. }))
+    }
+
+    /// Returns whether release 0.2 would misread the network's file.
+    pub(super) fn is_extended(&self) -> bool {
+        self.macvlan.is_some() || self.config.is_some() || self.is_instance
+    }
+
     /// Returns whether the daemon itself creates the network. Such networks cannot be removed.
     pub(super) fn is_predefined(&self) -> bool {
         matches!(self.name.as_str(), "bridge" | "host" | "none")
@@ -131,7 +185,7 @@ impl LocalNetwork {
     /// The network assigns all addresses itself, or `wanted` is outside of its subnet. The messages
     /// are dockerd's.
     pub(super) fn check_choice(&self, wanted: IpAddr) -> Result<(), Failure> {
-        let Some(bridge) = &self.bridge else {
+        let Some(layout) = self.layout() else {
             return Ok(());
         };
         if self.is_predefined() {
@@ -139,7 +193,7 @@ impl LocalNetwork {
                 "user specified IP address is supported on user defined networks only",
             ));
         }
-        bridge.layout.check_choice(wanted)
+        layout.check_choice(wanted)
     }
 
     /// Returns whether this is the network `bridge` of a daemon without a default bridge
@@ -151,7 +205,7 @@ impl LocalNetwork {
     /// Returns whether containers on the network have an embedded DNS server. As in Docker, the
     /// default bridge has none.
     pub(super) fn has_names(&self) -> bool {
-        self.driver == Driver::Bridge && !self.is_predefined() && self.name != GATEWAY_NETWORK
+        self.layout().is_some() && !self.is_predefined() && self.name != GATEWAY_NETWORK
     }
 }
 
@@ -188,24 +242,6 @@ fn parse<T: std::str::FromStr>(what: &str, text: &str) -> Result<T, Failure> {
 /// Errors that dockerd also reports have dockerd's messages.
 pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, Failure> {
     check_name(&request.name)?;
-    if request.ingress || request.scope == "swarm" {
-        return Err(invalid(
-            "a local network cannot be an ingress network or have the scope swarm",
-        ));
-    }
-
-    if request.config_only
-        || request
-            .config_from
-            .as_ref()
-            .is_some_and(|from| !from.network.is_empty())
-    {
-        return Err(Failure::new(
-            ErrorKind::NotImplemented,
-            "config-only networks are not supported: give the options to the network itself",
-        ));
-    }
-
     let options = request.options.clone().unwrap_or_default();
     let mut requested = RequestedBridge {
         subnets: read_subnets(request)?,
@@ -253,7 +289,7 @@ pub(super) fn read_request(request: &NetworkCreate) -> Result<RequestedBridge, F
 /// memory.
 const LONGEST_NAME: usize = 255;
 
-fn check_name(name: &str) -> Result<(), Failure> {
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     // Like dockerd, accept any name that is not blank.
     if name.trim().is_empty() {
         return Err(invalid("invalid network name: name is empty"));
@@ -331,10 +367,8 @@ pub(super) fn check_overlap<'a>(
     networks: impl IntoIterator<Item = &'a LocalNetwork>,
 ) -> Result<(), Failure> {
     let clash = networks.into_iter().any(|other| {
-        other
-            .bridge
-            .as_ref()
-            .is_some_and(|b| b.layout.nets().any(|net| overlap(&net, subnet)))
+        let mut nets = other.layout().into_iter().flat_map(Layout::nets);
+        nets.any(|net| overlap(&net, subnet))
     });
 
     if clash {

@@ -26,6 +26,8 @@ pub(super) struct Disk {
     lasting: PathBuf,
     /// `<data_root>/network/local`, with a file for each local network.
     networks: PathBuf,
+    /// `<data_root>/network/extended`, for the networks at whose files release 0.2 would fail to start.
+    extended: PathBuf,
     /// `<exec_root>/network`, which is lost when the machine restarts.
     transient: PathBuf,
 }
@@ -36,10 +38,16 @@ impl Disk {
         let disk = Self {
             lasting: data_root.join("network"),
             networks: data_root.join("network/local"),
+            extended: data_root.join("network/extended"),
             transient: exec_root.join("network"),
         };
 
-        for folder in [&disk.lasting, &disk.networks, &disk.transient] {
+        for folder in [
+            &disk.lasting,
+            &disk.networks,
+            &disk.extended,
+            &disk.transient,
+        ] {
             fs::create_dir_all(folder).map_err(NetworkError::io(format!(
                 "create directory {}",
                 folder.display()
@@ -70,8 +78,13 @@ impl Disk {
         self.lasting.join("networks.json")
     }
 
-    fn network_file(&self, id: &str) -> PathBuf {
-        self.networks.join(format!("{id}.json"))
+    /// Returns the folder and the file of a network.
+    fn network_file(&self, network: &LocalNetwork) -> (&Path, PathBuf) {
+        let folder = match network.is_extended() {
+            true => &self.extended,
+            false => &self.networks,
+        };
+        (folder, folder.join(format!("{}.json", network.id)))
     }
 
     fn cluster_file(&self) -> PathBuf {
@@ -85,19 +98,20 @@ impl Disk {
     /// Loads the local networks. An unreadable file is an error, because the daemon would otherwise lose
     /// the user's networks.
     pub(super) fn load_networks(&self) -> Result<Vec<LocalNetwork>> {
-        let known = self.read_networks()?;
-        if !self.old_networks_file().exists() {
-            return Ok(known);
+        let mut networks = Self::read_networks(&self.networks)?;
+        if self.old_networks_file().exists() {
+            self.split_old_file(&networks)?;
+            networks = Self::read_networks(&self.networks)?;
         }
 
-        self.split_old_file(&known)?;
-        self.read_networks()
+        networks.extend(Self::read_networks(&self.extended)?);
+        Ok(networks)
     }
 
-    fn read_networks(&self) -> Result<Vec<LocalNetwork>> {
-        let entries = fs::read_dir(&self.networks).map_err(NetworkError::io(format!(
+    fn read_networks(folder: &Path) -> Result<Vec<LocalNetwork>> {
+        let entries = fs::read_dir(folder).map_err(NetworkError::io(format!(
             "read directory {}",
-            self.networks.display()
+            folder.display()
         )))?;
 
         let paths = entries.flatten().map(|entry| entry.path());
@@ -119,7 +133,8 @@ impl Disk {
     /// one.
     pub(super) fn save_for_older_versions(&self, networks: &[&LocalNetwork]) -> Result<()> {
         let path = self.old_networks_file();
-        let write = || write_file(&path, &serde_json::to_vec(networks)?, true);
+        let networks = Vec::from_iter(networks.iter().filter(|one| !one.is_extended()));
+        let write = || write_file(&path, &serde_json::to_vec(&networks)?, true);
         write().map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
@@ -147,7 +162,7 @@ impl Disk {
 
         let is_deleted = |ours: &&LocalNetwork| networks.iter().all(|other| other.id != ours.id);
         for network in known.iter().filter(|_| knew_ours).filter(is_deleted) {
-            self.remove_network(&network.id)?;
+            self.remove_network(network)?;
         }
 
         fs::remove_file(&old).map_err(NetworkError::io(format!("remove {}", old.display())))
@@ -156,21 +171,21 @@ impl Disk {
     /// Writes a local network, and waits until the disk has stored it. After an error the previous file
     /// still exists.
     pub(super) fn save_network(&self, network: &LocalNetwork) -> Result<()> {
-        let path = self.network_file(&network.id);
+        let (folder, path) = self.network_file(network);
         let write = || {
             write_file(&path, &serde_json::to_vec_pretty(network)?, true)?;
-            File::open(&self.networks)?.sync_all()
+            File::open(folder)?.sync_all()
         };
 
         write().map_err(NetworkError::io(format!("write {}", path.display())))
     }
 
     /// Removes the file of a local network, and waits until the disk has done so.
-    pub(super) fn remove_network(&self, id: &str) -> Result<()> {
-        let path = self.network_file(id);
+    pub(super) fn remove_network(&self, network: &LocalNetwork) -> Result<()> {
+        let (folder, path) = self.network_file(network);
         let remove = || match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => File::open(&self.networks)?.sync_all(),
+            _ => File::open(folder)?.sync_all(),
         };
 
         remove().map_err(NetworkError::io(format!("remove {}", path.display())))
@@ -331,7 +346,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let disk = Disk::open(root.path(), &root.path().join("exec")).unwrap();
         let path = disk.networks.join("ab.json");
-        let told = || Failure::from(disk.read_networks().unwrap_err()).message;
+        let told = || Failure::from(disk.load_networks().unwrap_err()).message;
         fs::write(&path, "{").unwrap();
         assert!(
             told().contains("ab.json") && told().contains("delete it"),
@@ -381,22 +396,37 @@ mod tests {
         };
 
         assert_eq!(names(&again.transient), ["ab.json"]);
-        assert_eq!(names(&again.lasting), ["local"]);
+        assert_eq!(names(&again.lasting).len(), 2, "only the folders stay");
         assert_eq!(again.load_sandboxes().len(), 1);
     }
 
     fn network(id: &str, name: &str) -> LocalNetwork {
-        LocalNetwork {
-            id: id.to_owned(),
-            name: name.to_owned(),
-            created: shoal_proto::time::Timestamp(1),
-            driver: crate::definition::Driver::Null,
-            bridge: None,
-            internal: false,
-            attachable: false,
-            options: Default::default(),
-            labels: Default::default(),
-        }
+        let created = shoal_proto::time::Timestamp(1);
+        LocalNetwork::new(
+            id.to_owned(),
+            name,
+            crate::definition::Driver::Null,
+            created,
+        )
+    }
+
+    #[test]
+    fn earlier_versions_neither_see_nor_delete_extended_networks() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = Disk::open(root.path(), &root.path().join("exec")).unwrap();
+        let plain = network("aa", "none");
+        let instance = LocalNetwork {
+            is_instance: true,
+            ..network("bb", "lan")
+        };
+        disk.save_network(&plain).unwrap();
+        disk.save_network(&instance).unwrap();
+        disk.save_for_older_versions(&[&plain, &instance]).unwrap();
+
+        let listed: Vec<LocalNetwork> = read_json(disk.old_networks_file()).unwrap();
+        assert_eq!(listed, std::slice::from_ref(&plain));
+        assert_eq!(Disk::read_networks(&disk.networks).unwrap(), listed);
+        assert_eq!(disk.load_networks().unwrap(), [plain, instance]);
     }
 
     #[test]
@@ -426,11 +456,11 @@ mod tests {
         assert_eq!(disk.load_networks().unwrap(), [changed]);
         disk.save_network(&none).unwrap();
 
-        disk.remove_network("bb").unwrap();
-        disk.remove_network("bb").unwrap();
+        disk.remove_network(&back).unwrap();
+        disk.remove_network(&back).unwrap();
         assert_eq!(disk.load_networks().unwrap().len(), 1);
 
-        fs::write(disk.network_file("dd"), "{").unwrap();
+        fs::write(disk.networks.join("dd.json"), "{").unwrap();
         let error = disk.load_networks().unwrap_err().to_string();
         assert!(error.contains("dd.json"), "{error}");
     }

@@ -17,13 +17,13 @@ use shoal_model::network::{Ipam, NetworkContainer, NetworkInspect};
 impl LocalNetwork {
     /// Returns the API's description of the network, without its containers.
     pub(super) fn inspect(&self) -> NetworkInspect {
-        let layout = self.bridge.as_ref().map(|bridge| &bridge.layout);
+        let layout = self.layout();
         let ipam_options = match &self.bridge {
             Some(bridge) if !self.is_predefined() => bridge.ipam_options.clone(),
             _ => None,
         };
 
-        NetworkInspect {
+        let mut shown = NetworkInspect {
             name: self.name.clone(),
             id: self.id.clone(),
             created: self.created.to_string(),
@@ -41,7 +41,15 @@ impl LocalNetwork {
             options: self.options.clone(),
             labels: self.labels.clone(),
             ..NetworkInspect::default()
+        };
+        shown.config_from.network = self.config_from.clone().unwrap_or_default();
+        if let Some(config) = &self.config {
+            shown.config_only = true;
+            shown.ipam = config.ipam.clone();
+            shown.enable_ipv4 = config.enable_ipv4.unwrap_or(true);
+            shown.enable_ipv6 = config.enable_ipv6.unwrap_or(false);
         }
+        shown
     }
 }
 
@@ -117,6 +125,8 @@ pub(super) fn prunable(
 
     Ok(!network.is_predefined()
         && network.name != GATEWAY_NETWORK
+        && network.config.is_none()
+        && !network.is_instance
         && !state.is_used(&network.id)
         && old_enough
         && filters.prunes_labels(&network.labels))
@@ -128,6 +138,10 @@ pub(super) fn cluster_containers(
     network_id: &str,
 ) -> BTreeMap<String, NetworkContainer> {
     let mut all = containers(state, network_id);
+    if state.networks.contains_key(network_id) {
+        return all;
+    }
+
     all.retain(|id, _| {
         let on =
             |endpoint: &super::state::Endpoint| matches!(endpoint.target, Target::Cluster { .. });

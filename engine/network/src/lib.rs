@@ -1,4 +1,4 @@
-//! Container networks of one node: bridges, overlay networks, addresses, published ports and DNS.
+//! Container networks of one node: bridges, macvlan and overlay networks, addresses, published ports and DNS.
 //!
 //! [`NetworkController`] is the entry point. The engine calls it to create networks, to attach
 //! containers to them and to publish ports. The controller then changes the kernel through netlink
@@ -30,8 +30,10 @@ mod addresses;
 mod bridge;
 mod cluster;
 pub mod companion;
+mod config_only;
 pub mod controller;
 mod core;
+mod create;
 mod data_path;
 mod definition;
 mod disk;
@@ -47,7 +49,9 @@ mod golden;
 mod host_settings;
 mod host_table;
 mod inspect;
+mod instances;
 mod layout;
+mod macvlan;
 mod mesh;
 mod neighbours;
 pub mod overlay;
@@ -70,6 +74,7 @@ pub use addresses::parse_mac;
 pub use addresses::routed_networks;
 pub use bridge::check_default_bridge;
 pub use controller::NetworkController;
+pub use create::check_network;
 pub use data_path::PathProbes;
 pub use endpoint_addresses::{EndpointAddress, EndpointAddresses};
 pub use types::{

@@ -85,6 +85,8 @@ impl Core {
             self.ensure_needed_forwarding().map(usize::from),
         );
         findings.note("bridges", self.resync_links());
+        findings.note("unused networks", self.remove_idle_instances().map(|()| 0));
+        findings.note("macvlan networks", self.repair_macvlans(findings.is_first));
         findings.note("cluster networks", self.sync_overlays(Scope::Kernel));
         findings.note("routing mesh", self.sync_ingress().map(usize::from));
         findings.note(
@@ -179,6 +181,7 @@ impl Core {
                 .flat_map(|record| record.endpoints.iter().map(|e| e.link.as_str())),
         );
 
+        known.extend(state.macvlans().map(|macvlan| macvlan.parent.name()));
         let ingress = self.ingress_link();
         known.insert(&ingress);
         let ours = |link: &&Link| {

@@ -8,6 +8,7 @@ mod addressing;
 mod cluster;
 mod endpoint;
 mod mac;
+mod macvlan;
 mod publish;
 mod rules;
 
@@ -212,6 +213,15 @@ impl Core {
         network: &str,
         options: &EndpointOptions,
     ) -> Result<EndpointInfo> {
+        let macvlan = {
+            let state = self.state.lock();
+            let found = state.network(network)?;
+            found.macvlan.clone().map(|one| (found.id.clone(), one))
+        };
+        if let Some((network, macvlan)) = macvlan {
+            return self.attach_macvlan(id, &network, &macvlan, options);
+        }
+
         let (endpoint, bridge) = self.reserve(id, network, options)?;
         let Some(bridge) = bridge else {
             return Ok(endpoint.info);
@@ -263,6 +273,10 @@ impl Core {
         self.in_host_namespace(|| {
             let mut state = self.state.lock();
             let network = state.network(network)?.clone();
+            if network.config.is_some() {
+                let message = "cannot create endpoint on configuration-only network";
+                return Err(Failure::new(ErrorKind::PermissionDenied, message).into());
+            }
             if network.bridge.is_none() {
                 let endpoint = add_plain_endpoint(&mut state, id, &network, endpoint_id)?;
                 state.keep_waiting(id, options.ports.clone());
@@ -460,6 +474,7 @@ impl Core {
             state.rebuild_zone(&endpoint.info.network_id);
             lost_routes
         };
+        errors.note(self.unplug_macvlan(id, &endpoint));
 
         errors.note(self.sync_shaper(id));
         // Any other route stays, which the container may have set itself, for example into a VPN.
@@ -499,15 +514,17 @@ impl Core {
     /// If a step fails, the remaining steps are still carried out. All errors are returned
     /// together.
     pub(super) fn destroy_sandbox(&self, id: &str) -> Result<()> {
-        let record = {
+        let (live, record) = {
             let mut state = self.state.lock();
-            state.live.remove(id);
-            state.records.get(id).cloned()
+            (state.live.remove(id), state.records.get(id).cloned())
         };
 
         let Some(record) = record else { return Ok(()) };
         let mut errors = Collected::default();
         errors.note(self.remove_shaper(&record));
+        if let Some(live) = live {
+            errors.note(self.unplug_macvlans(&live, &record, &record.endpoints));
+        }
         // Links on local networks are not removed here, because the kernel removes them together
         // with the namespace, many at once. Removing one link by request would take 30 ms, and
         // would block all other changes of links for that time. If a process still uses the

@@ -157,7 +157,8 @@ fn serving(network: &ClusterNetwork) -> Serving {
 }
 
 impl State {
-    /// Finds a local network by its name, its id or an unambiguous prefix of the id.
+    /// Finds a local network by its name, its id or an unambiguous prefix of the id. An instance of a cluster's
+    /// network is found only by its id.
     pub(super) fn network(&self, wanted: &str) -> Result<&LocalNetwork, Failure> {
         let wanted = if wanted == "default" {
             "bridge"
@@ -169,19 +170,13 @@ impl State {
             return Ok(network);
         }
 
-        if let Some(network) = self
-            .networks
-            .values()
-            .find(|network| network.name == wanted)
-        {
+        let own = || self.networks.values().filter(|one| !one.is_instance);
+        if let Some(network) = own().find(|network| network.name == wanted) {
             return Ok(network);
         }
 
-        let mut matching = self
-            .networks
-            .values()
-            .filter(|network| !wanted.is_empty() && network.id.starts_with(wanted));
-
+        let mut matching =
+            own().filter(|network| !wanted.is_empty() && network.id.starts_with(wanted));
         match (matching.next(), matching.next()) {
             (Some(network), None) => Ok(network),
             (Some(_), Some(_)) => Err(Failure::invalid(format!(
@@ -338,10 +333,7 @@ impl State {
 
     fn leads_out(&self, endpoint: &Endpoint) -> bool {
         match &endpoint.target {
-            Target::Local(id) => self
-                .networks
-                .get(id)
-                .is_some_and(|network| !network.internal),
+            Target::Local(id) => self.networks.get(id).is_some_and(LocalNetwork::leads_out),
             Target::Cluster { .. } => false,
         }
     }
@@ -504,6 +496,11 @@ impl State {
     /// Updates the DNS names of an overlay network and the backends of its services. All sandboxes share the
     /// result.
     pub(super) fn update_backends(&mut self, id: NetworkId) {
+        // The zone with this id has the names of the instance.
+        if self.instance_spec(id).is_some() {
+            return;
+        }
+
         let Some(mut network) = self.cluster_network(id).map(Cow::Borrowed) else {
             self.serving.remove(&id);
             return;

@@ -239,6 +239,7 @@ fn plan(
         health: Default::default(),
     };
     network::replace_ids(inner, &mut record);
+    warnings.extend(network::port_warning(inner, &record));
 
     Ok((record, warnings))
 }

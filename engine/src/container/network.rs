@@ -5,6 +5,7 @@ mod assigned;
 mod attachment;
 mod connection;
 pub(crate) mod host;
+mod instance;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,8 @@ use super::{endpoint, links, ports};
 use crate::engine::Inner;
 use shoal_model::{EndpointSettings, HostConfig, NetworkingConfig};
 use shoal_network::{
-    EndpointInfo, OverlayAttachment, PortPublish, Sandbox, SandboxOptions, SandboxUser,
+    EndpointInfo, EndpointOptions, OverlayAttachment, PortPublish, Sandbox, SandboxOptions,
+    SandboxUser,
 };
 
 /// Network namespace that a container uses.
@@ -389,11 +391,16 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
     names::check_ids(inner, &record)?;
     let mut publish = ports::publish_list(&record.config, &record.host_config)?;
     let mut got = Vec::new();
-    if !record.internal.attachments.is_empty() {
-        let attachments: Vec<OverlayAttachment> = record
-            .internal
-            .attachments
-            .iter()
+    let (instances, overlays): (Vec<_>, Vec<_>) = (record.internal.attachments.iter())
+        .partition(|asked| inner.networks.has_instances(asked.network));
+    // These networks come first, because their default route makes the gateway network needless.
+    for asked in instances {
+        let name = &asked.network_name;
+        got.push(instance::attach(inner, &record, name, asked.network, Vec::new()).await?);
+    }
+    if !overlays.is_empty() {
+        let attachments: Vec<OverlayAttachment> = overlays
+            .into_iter()
             .map(|asked| overlay(asked, &record.config.hostname))
             .collect::<Result<_, _>>()?;
         let ports = std::mem::take(&mut publish);
@@ -402,7 +409,7 @@ pub(crate) async fn attach(inner: &Arc<Inner>, container: &Arc<Container>) -> Re
                 .networks
                 .attach_cluster(&record.id, attachments.clone(), ports.clone())
         };
-        got = inner.teardowns.patiently(attach).await?;
+        got.extend(inner.teardowns.patiently(attach).await?);
     }
 
     // Of several networks, the one with the default route decides the default address of the ports. Without
@@ -443,7 +450,21 @@ pub(crate) async fn attach_one(
     publish: Vec<PortPublish>,
 ) -> Result<EndpointInfo, Failure> {
     let settings = record.networks.get(name).cloned().unwrap_or_default();
-    let mut options = endpoint::options(&settings, &[&record.id[..12]])?;
+    let mut options = endpoint_options(record, name, &settings, publish)?;
+    if inner.networks.takes_fixed_addresses(name) {
+        options.spared = fixed_addresses(inner, name);
+    }
+    inner.networks.attach(&record.id, name, options).await
+}
+
+/// Returns the options of a container's endpoint on the network `name`, whose addresses this node assigns.
+fn endpoint_options(
+    record: &Record,
+    name: &str,
+    settings: &EndpointSettings,
+    publish: Vec<PortPublish>,
+) -> Result<EndpointOptions, Failure> {
+    let mut options = endpoint::options(settings, &[&record.id[..12]])?;
     // The MAC address in the container's configuration applies only to the container's first
     // network.
     if options.mac.is_none()
@@ -454,10 +475,23 @@ pub(crate) async fn attach_one(
     }
     options.hostname.clone_from(&record.config.hostname);
     options.ports = publish;
-    if inner.networks.takes_fixed_addresses(name) {
-        options.spared = fixed_addresses(inner, name);
-    }
-    inner.networks.attach(&record.id, name, options).await
+    Ok(options)
+}
+
+/// Returns a warning if a new container publishes ports, but may get its default route from a macvlan network.
+pub(crate) fn port_warning(inner: &Inner, record: &Record) -> Option<String> {
+    let host = &record.host_config;
+    let has_ports = host.publish_all_ports || host.port_bindings.iter().flatten().next().is_some();
+    let is_macvlan = |name: &&String| inner.networks.driver(name).as_deref() == Some("macvlan");
+    let name = record
+        .networks
+        .keys()
+        .filter(|_| has_ports)
+        .find(is_macvlan)?;
+    Some(format!(
+        "ports are not published through the macvlan network {name}: use the container's own address, or add \
+         a bridge network with a higher gw-priority"
+    ))
 }
 
 /// Returns the addresses that containers have been given on a network (`--ip`, `--ip6`), whether they run or not.

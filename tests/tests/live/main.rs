@@ -34,6 +34,7 @@ mod inspect;
 mod jobs;
 mod killed;
 mod logs;
+mod macvlan;
 mod manual;
 mod mesh;
 mod moved;

@@ -99,6 +99,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
         let found = cluster_networks::find_known(&known, text)?;
         let mut network = cluster_networks::inspect_known(found);
         network.containers = controller.cluster_containers(found.id);
+        add_instance(&mut network, controller.instance(found.id));
         return json(&network);
     };
     let found = match cluster_networks::find(&cluster, text) {
@@ -110,11 +111,22 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     };
     let mut network = cluster_networks::inspect(&cluster, found);
     network.containers = controller.cluster_containers(found.id);
+    add_instance(&mut network, controller.instance(found.id));
     let services = request
         .query
         .flag("verbose")
         .then(|| cluster_networks::services(&cluster, found.id));
     json(&Verbose { network, services })
+}
+
+/// Shows the settings with which this node has created a macvlan network or a bridge of the cluster.
+fn add_instance(network: &mut NetworkInspect, instance: Option<NetworkInspect>) {
+    if let Some(instance) = instance {
+        network.ipam = instance.ipam;
+        network.options = instance.options;
+        network.enable_ipv4 = instance.enable_ipv4;
+        network.enable_ipv6 = instance.enable_ipv6;
+    }
 }
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
@@ -125,7 +137,7 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     }
     let taken = || Failure::conflict(format!("network with name {} already exists", body.name));
     let is_cluster_network = body.driver == "overlay" || body.scope == "swarm" || body.ingress;
-    let created = if is_cluster_network {
+    let created = if is_cluster_network && !body.config_only {
         let cluster = Cluster::open(&context).await?;
         if context
             .engine

@@ -106,7 +106,7 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
     let mut info = json!({
         "Plugins": {
             "Volume": volume_drivers,
-            "Network": ["bridge", "host", "null", "overlay"],
+            "Network": ["bridge", "host", "macvlan", "null", "overlay"],
             "Authorization": null,
             "Log": shoal_engine::container::validate::logging::DRIVERS,
         },

@@ -12,6 +12,7 @@ mod container;
 mod mount;
 mod network;
 mod node;
+mod node_local;
 mod payload;
 mod service;
 mod task;

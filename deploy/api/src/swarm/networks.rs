@@ -23,6 +23,9 @@ use super::access::{Cluster, unexpected};
 use super::{convert, find};
 use crate::error::ApiError;
 
+/// A worker does not know when a network was created. Go's clients need a time and show this one as unknown.
+const UNKNOWN_TIME: &str = "0001-01-01T00:00:00Z";
+
 /// A service that uses a network, for `docker network inspect --verbose`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -91,6 +94,11 @@ fn is_overlay(network: &Network) -> bool {
     !network.predefined || network.spec.driver == "overlay"
 }
 
+/// Returns whether users see this network on a worker. See [`is_overlay`].
+fn is_shown(record: &NetworkRecord) -> bool {
+    record.driver == "overlay" || record.node_local.is_some()
+}
+
 fn is_used(store: &Store, id: NetworkId) -> bool {
     store.services_on_network(id).next().is_some()
         || store.tasks_on_network(id).next().is_some()
@@ -119,21 +127,27 @@ pub(crate) fn inspect(store: &Store, network: &Network) -> NetworkInspect {
     });
     let peers: Vec<_> = peers.collect();
     NetworkInspect {
-        peers: (!peers.is_empty()).then_some(peers),
+        peers: (!peers.is_empty() && network.spec.node_local.is_none()).then_some(peers),
         ..describe(store, network)
     }
 }
 
 /// Describes a network as a worker knows it. Only managers know its labels and creation time.
 pub(crate) fn inspect_known(record: &NetworkRecord) -> NetworkInspect {
+    if let Some(spec) = &record.node_local {
+        return NetworkInspect {
+            id: record.id.to_string(),
+            created: UNKNOWN_TIME.to_owned(),
+            ..NetworkCreate::of_node_local(spec).into()
+        };
+    }
+
     let mut options = convert::vni_option(record.vni);
     show_encryption(&mut options, record.tunnel.is_some());
     NetworkInspect {
         name: record.name.clone(),
         id: record.id.to_string(),
-        // A worker does not know the creation time. Go's clients need a time and show this one as
-        // unknown.
-        created: "0001-01-01T00:00:00Z".to_owned(),
+        created: UNKNOWN_TIME.to_owned(),
         scope: "swarm".to_owned(),
         driver: record.driver.clone(),
         enable_ipv4: true,
@@ -159,14 +173,14 @@ pub(crate) fn list_known(
 ) -> Result<Vec<NetworkInspect>, ApiError> {
     let dangling = filters.boolean("dangling")?;
     let passes = |record: &&NetworkRecord| {
-        record.driver == "overlay"
+        is_shown(record)
             && dangling != Some(true)
             && filters.matches_exactly("scope", "swarm")
             && filters.matches_exactly("driver", &record.driver)
             && filters.matches_exactly("type", if record.ingress { "builtin" } else { "custom" })
             && filters.matches("name", &record.name)
             && filters.matches_prefix("id", &record.id.to_string())
-            && filters.matches_labels("label", &BTreeMap::new())
+            && filters.matches_labels("label", &inspect_known(record).labels)
     };
     Ok(records.iter().filter(passes).map(inspect_known).collect())
 }
@@ -177,7 +191,7 @@ pub(crate) fn find_known<'a>(
     records: &'a [NetworkRecord],
     text: &str,
 ) -> Result<&'a NetworkRecord, ApiError> {
-    let overlays = || records.iter().filter(|record| record.driver == "overlay");
+    let overlays = || records.iter().filter(|record| is_shown(record));
     if let Some(exact) =
         overlays().find(|record| record.id.to_string() == text || record.name == text)
     {
@@ -223,12 +237,15 @@ pub(crate) fn services(store: &Store, id: NetworkId) -> BTreeMap<String, Service
 
 /// Describes the containers that are not tasks. As in dockerd, they form a service without a name.
 fn plain_containers(store: &Store, id: NetworkId) -> Option<(String, ServiceInfo)> {
-    let tasks = store.attachments_on_network(id).map(|one| TaskInfo {
-        name: one.name.clone(),
-        endpoint_id: one.id.to_string(),
-        endpoint_ip: one.addr.addr().to_string(),
-        info: host_info(store, Some(one.node_id)),
-    });
+    let attachments = store.attachments_on_network(id);
+    let tasks = attachments
+        .filter(|one| one.has_address())
+        .map(|one| TaskInfo {
+            name: one.name.clone(),
+            endpoint_id: one.id.to_string(),
+            endpoint_ip: one.addr.addr().to_string(),
+            info: host_info(store, Some(one.node_id)),
+        });
     let info = ServiceInfo {
         vip: "<nil>".to_owned(),
         ports: Vec::new(),

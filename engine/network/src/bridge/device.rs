@@ -147,7 +147,7 @@ impl Core {
     }
 
     /// Removes the bridge `name` if this daemon created it. Otherwise only ends its routing of loopback addresses.
-    pub(super) fn delete_link(&self, name: &str) -> Result<()> {
+    pub(crate) fn delete_link(&self, name: &str) -> Result<()> {
         let mut route = self.route.lock();
         match link::find(&mut route, name)? {
             Some(found) if found.group == self.group => {

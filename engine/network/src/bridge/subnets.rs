@@ -95,7 +95,8 @@ impl Core {
         let local = state
             .bridges()
             .filter(|(_, b)| Some(b.link.as_str()) != except_link)
-            .flat_map(|(_, b)| b.layout.nets());
+            .flat_map(|(_, b)| b.layout.nets())
+            .chain(state.macvlans().flat_map(|macvlan| macvlan.layout.nets()));
 
         let cluster = state
             .cluster

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use shoal_proto::error::{ErrorKind, Failure};
 
 use super::check_id;
-use crate::addresses::format_mac;
+use crate::addresses::{format_mac, parse_mac};
 use crate::definition::LocalNetwork;
 use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
@@ -130,7 +130,7 @@ fn choose_addresses(
         without_ipv6: record.options.without_ipv6
             || options.sysctls.iter().any(is_off)
             || !has_ipv6(),
-        internal: network.internal,
+        internal: !network.leads_out(),
     };
     let used = state
         .on_network(&network.id)
@@ -146,10 +146,8 @@ pub(super) fn add_endpoint(
     link: String,
     endpoint_id: String,
 ) -> Result<Endpoint> {
-    let bridge = network
-        .bridge
-        .as_ref()
-        .ok_or_else(|| Failure::invalid("not a bridge network"))?;
+    let layout = network.layout();
+    let layout = layout.ok_or_else(|| Failure::invalid("the network has no addresses"))?;
 
     let record = state.record(id)?;
     if !record.own_namespace {
@@ -167,9 +165,12 @@ pub(super) fn add_endpoint(
     }
 
     let interface = interface_name(record, options.interface.as_ref())?;
-    let addresses = choose_addresses(state, record, network, &bridge.layout, options)?;
-    let others = state.on_network(&network.id).map(|(_, other)| &other.info);
-    let mac = super::mac::choose(others, &addresses, options.mac.as_deref())?;
+    let addresses = choose_addresses(state, record, network, layout, options)?;
+    let others = || state.on_network(&network.id).map(|(_, other)| &other.info);
+    let mac = match (&network.macvlan, options.mac.as_deref()) {
+        (Some(_), Some(chosen)) => parse_mac(chosen)?,
+        (_, wanted) => super::mac::choose(others(), &addresses, wanted)?,
+    };
 
     let dns_names = if network.has_names() {
         dns_names(record, options)
@@ -177,11 +178,13 @@ pub(super) fn add_endpoint(
         Vec::new()
     };
 
-    let ports = if network.internal {
-        Vec::new()
-    } else {
-        let place = super::publish::port_place(network, &addresses, bridge.port_address());
-        state.ports.reserve(&options.ports, place)?
+    let publisher = network.bridge.as_ref().filter(|_| !network.internal);
+    let ports = match publisher {
+        Some(bridge) => {
+            let place = super::publish::port_place(network, &addresses, bridge.port_address());
+            state.ports.reserve(&options.ports, place)?
+        }
+        None => Vec::new(),
     };
     let endpoint = Endpoint {
         target: Target::Local(network.id.clone()),
@@ -201,7 +204,7 @@ pub(super) fn add_endpoint(
     };
 
     store_endpoint(state, id, endpoint.clone());
-    if network.internal && !options.ports.is_empty() {
+    if publisher.is_none() && !options.ports.is_empty() {
         state.keep_waiting(id, options.ports.clone());
     }
     Ok(endpoint)

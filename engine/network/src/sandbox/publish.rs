@@ -1,5 +1,6 @@
 //! Keeps the published ports of a container on the endpoint that its default route uses, as dockerd does.
-//! Replies to connections from outside then leave through the link on which the connections arrived.
+//! Replies to connections from outside then leave through the link on which the connections arrived. A macvlan link
+//! bypasses the host, so the ports wait while it has the default route.
 
 use std::net::IpAddr;
 
@@ -104,6 +105,7 @@ impl State {
     /// Removes the ports with an outdated address from the endpoints of a container, and asks for them again.
     fn take_outdated_ports(&mut self, id: &str) -> Vec<PublishedPort> {
         let place = self.port_place(id);
+        let bypasses_host = self.bypasses_host(id);
         let endpoints = self
             .records
             .get_mut(id)
@@ -113,13 +115,21 @@ impl State {
         for endpoint in endpoints {
             // One request has opened a port for both IP versions, and will do so again.
             let ports = &mut endpoint.info.ports;
-            let requests = ports.iter().filter(|port| is_outdated(port, place));
+            let requests = ports
+                .iter()
+                .filter(|port| bypasses_host || is_outdated(port, place));
             let requests = Vec::from_iter(requests.map(PortPublish::from));
             outdated
                 .extend(ports.extract_if(.., |port| requests.contains(&PortPublish::from(&*port))));
         }
         self.ask_again(id, &outdated);
         outdated
+    }
+
+    /// Returns whether the default route of a container uses a macvlan link.
+    fn bypasses_host(&self, id: &str) -> bool {
+        let gateway = self.records.get(id).and_then(|record| self.gateway(record));
+        gateway.is_some_and(|endpoint| self.macvlan_of(endpoint).is_some())
     }
 
     fn bridge_of(&self, endpoint: &Endpoint) -> Option<&Bridge> {
@@ -137,6 +147,12 @@ impl State {
         let Some(gateway) = self.gateway(record) else {
             return false;
         };
+        if self.bypasses_host(id) {
+            return record
+                .endpoints
+                .iter()
+                .any(|one| !one.info.ports.is_empty());
+        }
         let place = self.port_place(id);
         let is_misplaced = |endpoint: &Endpoint| {
             let is_elsewhere = endpoint.info.endpoint_id != gateway.info.endpoint_id;
@@ -150,7 +166,7 @@ impl State {
     /// were waiting for one. Changes nothing if it fails.
     fn place_ports(&mut self, id: &str) -> Result<Option<MovedPorts>, Failure> {
         let chosen = self.records.get(id).and_then(|record| self.gateway(record));
-        let Some(chosen) = chosen else {
+        let Some(chosen) = chosen.filter(|_| !self.bypasses_host(id)) else {
             return Ok(None);
         };
         let endpoint_id = chosen.info.endpoint_id.clone();

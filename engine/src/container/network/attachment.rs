@@ -119,12 +119,8 @@ pub(super) async fn given_back(inner: &Arc<Inner>, container: &Container) {
     inner.cluster.released(&container.id).await;
 }
 
-/// Builds the request to attach a container to a network.
-fn request(
-    record: &Record,
-    name: &str,
-    settings: &EndpointSettings,
-) -> Result<AttachmentSpec, Failure> {
+/// Fails if a container asks for a MAC address on an overlay network.
+fn check_mac(record: &Record, name: &str, settings: &EndpointSettings) -> Result<(), Failure> {
     // Other nodes derive the MAC address of an endpoint from its IP address, so users cannot choose
     // the MAC address. Tools that recreate a container only copy the one that it had.
     let is_chosen = |mac: &String| !mac.is_empty() && !mac.starts_with("02:42:");
@@ -135,6 +131,15 @@ fn request(
         )));
     }
 
+    Ok(())
+}
+
+/// Builds the request to attach a container to a network.
+fn request(
+    record: &Record,
+    name: &str,
+    settings: &EndpointSettings,
+) -> Result<AttachmentSpec, Failure> {
     let mut options = endpoint::options(settings, &[&record.id[..12]])?;
     let hostname = &record.config.hostname;
     if !hostname.is_empty() && !options.aliases.contains(hostname) {
@@ -163,7 +168,9 @@ pub(super) async fn join(
 ) -> Result<Vec<EndpointInfo>, Failure> {
     let record = container.record().clone();
     let attachment = obtain_for(inner, container, &record, asked).await?;
-    plug_in(inner, &record.id, attachment, ports).await
+    // The record now lists the network under its name.
+    let record = container.record().clone();
+    plug_in(inner, &record, attachment, ports).await
 }
 
 /// Asks the managers what a key in the networks of a starting container means, where this node
@@ -214,7 +221,7 @@ pub(crate) async fn join_step(
     }
 
     let (_, attachment) = obtain(inner, &named, asked).await?;
-    plug_in(inner, &record.id, attachment, Vec::new())
+    plug_in(inner, record, attachment, Vec::new())
         .await
         .map(drop)
 }
@@ -259,6 +266,9 @@ async fn obtain(
         (other, _) => other,
     };
     let attached = attached.map_err(refusal)?;
+    if !inner.networks.has_instances(attached.network) {
+        check_mac(record, asked, &settings)?;
+    }
 
     let link = endpoint::link_options(settings.driver_opts.iter().flatten())?;
     let attachment = OverlayAttachment {
@@ -288,11 +298,20 @@ fn outside_cluster(record: &Record, name: &str) -> Failure {
 
 /// Creates the endpoints of an attachment in a container's sandbox.
 async fn plug_in(
-    inner: &Inner,
-    id: &str,
+    inner: &Arc<Inner>,
+    record: &Record,
     attachment: OverlayAttachment,
     ports: Vec<PortPublish>,
 ) -> Result<Vec<EndpointInfo>, Failure> {
+    let network = attachment.network;
+    if inner.networks.has_instances(network) {
+        let name = stored_name(record, &network.to_string()).unwrap_or_default();
+        return Ok(vec![
+            super::instance::attach(inner, record, &name, network, ports).await?,
+        ]);
+    }
+
+    let id = &record.id;
     let attach = || {
         inner
             .networks
@@ -335,6 +354,9 @@ pub(super) async fn connect(
     {
         let mut record = container.record();
         record.networks_before = running.then(|| record.networks.keys().cloned().collect());
+        record
+            .asked_macs
+            .insert(network.to_owned(), settings.mac_address.clone());
         record.networks.insert(network.to_owned(), settings);
         let known = record
             .places
@@ -492,6 +514,13 @@ pub(crate) async fn forget_cluster(inner: &Arc<Inner>, container: &Arc<Container
 
     container.store().await;
     for (name, place) in places {
+        // Only the endpoints on macvlan networks and bridges still exist.
+        drop(
+            inner
+                .networks
+                .detach(&container.id, &place.network.to_string())
+                .await,
+        );
         tell(
             inner,
             "disconnect",

@@ -24,6 +24,7 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
     let mut spec = spec.clone();
     let mut warnings = validate::service_warnings(&spec);
     warnings.extend(host_network_warnings(store, &spec));
+    warnings.extend(macvlan_warning(store, &spec));
     warnings.extend(platform_warning(store, &spec));
     warnings.extend(overlap_warning(&spec));
     warnings.extend(spec.unknown_extensions());
@@ -49,6 +50,21 @@ pub(super) fn storable(store: &Store, spec: &ServiceSpec) -> (ServiceSpec, Vec<S
              --with-registry-auth then".to_owned());
     }
     (spec, warnings)
+}
+
+/// Returns a warning if the answers to a port in the mode `host` would bypass the host.
+fn macvlan_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let mut ports = spec.endpoint.ports.iter();
+    let has_host_ports = ports.any(|port| port.mode == shoal_proto::spec::PublishMode::Host);
+    let networks = spec.task.networks.iter().filter(|_| has_host_ports);
+    let network = networks
+        .filter_map(|one| store.network(one.target))
+        .find(|network| network.spec.driver == "macvlan" && !network.spec.internal)?;
+    Some(format!(
+        "ports in the mode host are not published while the macvlan network {} has the default route: \
+         use the tasks' own addresses, or the mode ingress",
+        network.spec.name
+    ))
 }
 
 /// Returns a warning if the old task of a slot would keep the new one from its volumes.

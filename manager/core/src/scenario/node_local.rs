@@ -97,6 +97,12 @@ fn networks_that_cannot_work_are_refused() {
     };
     assert!(refusal(&mut world, same_range_everywhere).contains("--config-only"));
 
+    let encrypted = NetworkSpec {
+        driver_options: [("encrypted".to_owned(), String::new())].into(),
+        ..macvlan("")
+    };
+    assert!(refusal(&mut world, encrypted).contains("can be encrypted"));
+
     let overlay = NetworkSpec {
         driver: "overlay".into(),
         ..macvlan("here")

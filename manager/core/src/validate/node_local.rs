@@ -32,6 +32,12 @@ pub(super) fn check(
         )));
     }
 
+    // A user who asks for encryption must not get an unencrypted network.
+    let encrypted = spec.driver_options.get("encrypted");
+    if encrypted.is_some_and(|value| value != "false") {
+        return Err(Failure::invalid("only overlay networks can be encrypted"));
+    }
+
     let parent = spec.driver_options.get("parent");
     let is_on_lan = driver == "macvlan" && parent.is_some_and(|name| !name.is_empty());
     if is_on_lan && local.config_from.is_empty() {

@@ -19,14 +19,11 @@ const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// Converts a request to create a cluster network.
 pub(crate) fn network_spec(request: NetworkCreate) -> Result<NetworkSpec, ApiError> {
-    if request.config_only
-        || request
-            .config_from
-            .is_some_and(|from| !from.network.is_empty())
-    {
-        return Err(unsupported(
-            "ConfigOnly and ConfigFrom of a cluster network",
-        ));
+    if request.config_only {
+        return Err(unsupported("ConfigOnly of a cluster network"));
+    }
+    if super::node_local::is_requested(&request) {
+        return super::node_local::spec(request);
     }
     if request.enable_ipv4 == Some(false) {
         return Err(replaced(
@@ -193,6 +190,14 @@ pub(super) fn addresses(network: Option<&Network>, addr: Ipv4Net) -> Vec<String>
 
 /// Converts a cluster network to the form of the `/networks` routes.
 pub(crate) fn network_inspect(network: &Network) -> NetworkInspect {
+    if network.spec.node_local.is_some() {
+        return NetworkInspect {
+            id: network.id.to_string(),
+            created: network.meta.created_at.to_string(),
+            ..NetworkCreate::of_node_local(&network.spec).into()
+        };
+    }
+
     let mut pools = ipam_pools(network.subnets());
     for (pool, asked) in pools.iter_mut().zip(&network.spec.ipam) {
         let reserved = asked.reserved.iter();
