@@ -1,7 +1,7 @@
 //! Applies the overlay networks of the cluster to the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,7 +60,7 @@ struct Changes {
 #[derive(Debug, Default)]
 struct Tables {
     forwarding: Vec<(Mac, IpAddr, bool)>,
-    neighbours: Vec<(Ipv4Addr, Mac, bool)>,
+    neighbours: Vec<(IpAddr, Mac, bool)>,
 }
 
 /// Returns the tunnel and the peers of a network; `None` if the network is missing or not encrypted.

@@ -11,6 +11,7 @@ mod mac;
 mod macvlan;
 mod publish;
 mod rules;
+mod subnets;
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

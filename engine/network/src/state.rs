@@ -470,7 +470,14 @@ impl State {
                 continue;
             };
             if network.record.ingress {
-                rules.ingress = network.record.subnet.filter(|_| record.keeps_off_mesh);
+                if record.keeps_off_mesh {
+                    let ipv6 = network.record.ipv6_subnet.map(ipnet::IpNet::V6);
+                    rules
+                        .ingress
+                        .extend(network.record.subnet.map(ipnet::IpNet::V4));
+                    rules.ingress.extend(ipv6);
+                    rules.ingress_link.clone_from(&endpoint.info.interface);
+                }
                 rules.ways_back = self.ways_back(record, endpoint, network);
                 continue;
             }
@@ -481,12 +488,15 @@ impl State {
                     continue;
                 };
 
-                let behind = serving
-                    .and_then(|serving| serving.get(service))
-                    .cloned()
-                    .unwrap_or_default();
-
-                rules.virtual_addresses.insert(addr, behind);
+                let behind = serving.and_then(|serving| serving.get(service));
+                let behind = behind.map_or(&[][..], Vec::as_slice).iter().copied();
+                let ipv6_of = |addr| network.record.ipv6_of(addr).map(std::net::IpAddr::V6);
+                if let Some(addr) = ipv6_of(addr) {
+                    let behind = behind.clone().filter_map(ipv6_of).collect();
+                    rules.virtual_addresses.insert(addr, behind);
+                }
+                let behind = behind.map(Into::into).collect();
+                rules.virtual_addresses.insert(addr.into(), behind);
             }
         }
 

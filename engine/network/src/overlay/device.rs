@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use shoal_engine_sys::ip;
 use shoal_engine_sys::netlink::link::{self, Link, Mac, Vxlan};
 use shoal_engine_sys::netlink::{Family, NetlinkError, NetlinkSocket, Request, neighbour};
 use shoal_engine_sys::netns::{self, Namespace};
@@ -32,6 +31,8 @@ pub struct Overlay {
     /// Interface index of the bridge.
     pub bridge: u32,
     device: u32,
+    /// Whether IPv6 is known to be on for the VXLAN device.
+    has_ipv6: bool,
     group: u32,
     /// State of the kernel as it was last read or written; `None` if the kernel must be read again.
     pub known: Option<Observed>,
@@ -77,6 +78,7 @@ impl Overlay {
             route,
             bridge,
             device: 0,
+            has_ipv6: false,
             group,
             known: None,
             may_have_other_mtus: false,
@@ -119,6 +121,7 @@ impl Overlay {
         };
 
         self.device = device.index;
+        self.has_ipv6 = false;
         let mut ports = links.iter().filter(|link| link.master == self.bridge);
         self.may_have_other_mtus = ports.any(|port| port.mtu != device.mtu);
         Ok(Observed {
@@ -128,7 +131,6 @@ impl Overlay {
                 .collect::<BTreeSet<_>>(),
             neighbours: neighbour::list(&mut self.route, device.index)?
                 .into_iter()
-                .filter_map(|(addr, mac)| Some((ip::v4(addr)?, mac)))
                 .collect::<BTreeMap<_, _>>(),
         })
     }
@@ -200,6 +202,7 @@ impl Overlay {
         let made = link::find(&mut self.route, name)?.ok_or_else(|| vanished(name))?;
         self.may_have_other_mtus = true;
         self.device = made.index;
+        self.has_ipv6 = false;
         self.route
             .batch(&[
                 link::set_mtu(self.bridge, device.mtu),
@@ -223,8 +226,17 @@ impl Overlay {
     pub fn change(
         &mut self,
         forwarding: &[(Mac, IpAddr, bool)],
-        neighbours: &[(Ipv4Addr, Mac, bool)],
+        neighbours: &[(IpAddr, Mac, bool)],
     ) -> Result<()> {
+        let needs_ipv6 = neighbours
+            .iter()
+            .any(|(addr, _, put)| *put && addr.is_ipv6());
+        let enabled = if needs_ipv6 {
+            self.enable_ipv6()
+        } else {
+            Ok(())
+        };
+
         let device = self.device;
         let forwarding = forwarding.iter().map(|(mac, node, put)| match put {
             true => neighbour::put_forwarding(device, *mac, *node),
@@ -248,11 +260,32 @@ impl Overlay {
             .into_iter()
             .filter_map(Result::err);
 
+        enabled?;
         refusals
             .filter(|error| !error.missing())
             .map(Into::into)
             .next()
             .map_or(Ok(()), Err)
+    }
+
+    /// Switches IPv6 on for the VXLAN device, because the kernel refuses IPv6 neighbours otherwise. The device
+    /// gets no address, and so sends no packets of its own.
+    fn enable_ipv6(&mut self) -> Result<()> {
+        if self.has_ipv6 {
+            return Ok(());
+        }
+
+        let device = link::find_index(&mut self.route, self.device)?;
+        let device = device.ok_or_else(|| vanished(DEVICE))?.name;
+        let write =
+            |name, value| netns::write_setting(&format!("ipv6/conf/{device}/{name}"), value);
+        let enable = || write("addr_gen_mode", "1").and_then(|()| write("disable_ipv6", "0"));
+        self.namespace
+            .enter(enable)
+            .and_then(|written| written)
+            .map_err(NetworkError::io("switch IPv6 on for an overlay network"))?;
+        self.has_ipv6 = true;
+        Ok(())
     }
 
     /// Removes the VXLAN device, the bridge and the namespace of the network.
@@ -273,6 +306,7 @@ fn settings() {
         ("ipv6/conf/default/disable_ipv6", "1"),
         ("ipv6/conf/all/disable_ipv6", "1"),
         ("bridge/bridge-nf-call-iptables", "0"),
+        ("bridge/bridge-nf-call-ip6tables", "0"),
     ] {
         // Ignore errors, because kernels without IPv6 or bridge filtering do not have these
         // settings.

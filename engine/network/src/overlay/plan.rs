@@ -17,7 +17,7 @@
 //!   kernel then has, and leads to the same result. A property test checks this.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_proto::assignment::{EndpointRecord, NetworkRecord};
@@ -53,6 +53,8 @@ pub struct Desired {
     pub device: Device,
     /// Endpoints on other nodes: the endpoint's address, and the underlay address of its node.
     pub endpoints: BTreeMap<Ipv4Addr, IpAddr>,
+    /// The IPv6 addresses of these endpoints, each with the IPv4 address of the same endpoint.
+    pub ipv6: BTreeMap<Ipv6Addr, Ipv4Addr>,
 }
 
 /// Current state of one network in the kernel.
@@ -64,7 +66,7 @@ pub struct Observed {
     /// kernel allows several nodes for one MAC address.
     pub forwarding: BTreeSet<(Mac, IpAddr)>,
     /// Neighbour table: an endpoint's IP address and its MAC address.
-    pub neighbours: BTreeMap<Ipv4Addr, Mac>,
+    pub neighbours: BTreeMap<IpAddr, Mac>,
 }
 
 /// One change of the kernel's state.
@@ -82,7 +84,7 @@ pub enum Action {
     /// given underlay address.
     RemoveForwarding(NetworkId, Mac, IpAddr),
     /// Removes the neighbour entry of the given IP address.
-    RemoveNeighbour(NetworkId, Ipv4Addr),
+    RemoveNeighbour(NetworkId, IpAddr),
     /// Creates the network's namespace and bridge. The bridge gets the MTU of the device.
     CreateNetwork(NetworkId, Device),
     /// Creates the VXLAN device and attaches it to the bridge.
@@ -90,23 +92,26 @@ pub enum Action {
     /// Sends frames for the MAC address only to the node with the given underlay address.
     PutForwarding(NetworkId, Mac, IpAddr),
     /// Maps the IP address to the MAC address, and replaces an existing entry.
-    PutNeighbour(NetworkId, Ipv4Addr, Mac),
+    PutNeighbour(NetworkId, IpAddr, Mac),
 }
 
 impl Desired {
     /// Returns the state that the kernel must have to match this wanted state.
     pub fn as_observed(&self) -> Observed {
-        let neighbours = self
-            .endpoints
-            .keys()
-            .map(|addr| (*addr, mac_of(*addr)))
-            .collect();
-
         Observed {
             device: Some(self.device),
             forwarding: self.forwarding().into_iter().collect(),
-            neighbours,
+            neighbours: self.neighbours(),
         }
+    }
+
+    /// Returns the wanted neighbour table, from which the device answers ARP and neighbour solicitations.
+    fn neighbours(&self) -> BTreeMap<IpAddr, Mac> {
+        let ipv4 = self.endpoints.keys().map(|addr| ((*addr).into(), *addr));
+        let ipv6 = self.ipv6.iter().map(|(addr, own)| ((*addr).into(), *own));
+        ipv4.chain(ipv6)
+            .map(|(addr, own)| (addr, mac_of(own)))
+            .collect()
     }
 
     /// Returns the wanted forwarding table: one node for each MAC address.
@@ -155,7 +160,7 @@ pub fn desired(
         mtu: network_mtu(record, state.data_path_addr, underlay_mtu),
     };
 
-    let endpoints = network
+    let endpoints: BTreeMap<_, _> = network
         .endpoints
         .values()
         .filter(|endpoint| endpoint.node != state.node_id)
@@ -164,7 +169,16 @@ pub fn desired(
         .filter(|(_, node)| node.is_ipv4() == device.local.is_ipv4())
         .collect();
 
-    Desired { device, endpoints }
+    let ipv6 = endpoints
+        .keys()
+        .filter_map(|addr| Some((record.ipv6_of(*addr)?, *addr)))
+        .collect();
+
+    Desired {
+        device,
+        endpoints,
+        ipv6,
+    }
 }
 
 /// Returns the address to which the VXLAN packets for an endpoint go. Returns `None` while the endpoint's node
@@ -266,17 +280,18 @@ fn plan_neighbours(
     removals: &mut Vec<Action>,
     additions: &mut Vec<Action>,
 ) {
+    let neighbours = wanted.neighbours();
+
     for addr in current.neighbours.keys() {
         // An entry with a wrong MAC address needs no removal: `PutNeighbour` replaces it.
-        if !wanted.endpoints.contains_key(addr) {
+        if !neighbours.contains_key(addr) {
             removals.push(Action::RemoveNeighbour(id, *addr));
         }
     }
 
-    for addr in wanted.endpoints.keys() {
-        let mac = mac_of(*addr);
-        if current.neighbours.get(addr) != Some(&mac) {
-            additions.push(Action::PutNeighbour(id, *addr, mac));
+    for (addr, mac) in neighbours {
+        if current.neighbours.get(&addr) != Some(&mac) {
+            additions.push(Action::PutNeighbour(id, addr, mac));
         }
     }
 }
@@ -366,6 +381,7 @@ mod tests {
         let wanted = Desired {
             device: device(4097),
             endpoints: [(addr(5), node(2))].into(),
+            ipv6: BTreeMap::new(),
         };
         let observed = [(NETWORK, wanted.as_observed())].into();
 
@@ -380,10 +396,12 @@ mod tests {
         let before = Desired {
             device: device(4097),
             endpoints: [(moved, node(2))].into(),
+            ipv6: BTreeMap::new(),
         };
         let after = Desired {
             device: device(4097),
             endpoints: [(moved, node(3))].into(),
+            ipv6: BTreeMap::new(),
         };
 
         let actions = plan(
@@ -417,7 +435,15 @@ mod tests {
         let endpoint = (2u8..20).prop_map(addr);
         let endpoints = prop::collection::btree_map(endpoint, (1u8..6).prop_map(node), 0..12);
         let network =
-            (any_device(), endpoints).prop_map(|(device, endpoints)| Desired { device, endpoints });
+            (any_device(), endpoints, any::<bool>()).prop_map(|(device, endpoints, is_dual)| {
+                let dual = endpoints.keys().filter(|_| is_dual);
+                let ipv6 = dual.map(|addr| (addr.to_ipv6_mapped(), *addr)).collect();
+                Desired {
+                    device,
+                    endpoints,
+                    ipv6,
+                }
+            });
 
         prop::collection::btree_map((1u128..5).prop_map(NetworkId::from_bits), network, 0..4)
     }
@@ -426,7 +452,11 @@ mod tests {
     fn any_observed() -> impl Strategy<Value = Networks> {
         let mac = (2u8..20).prop_map(|n| mac_of(addr(n)));
         let forwarding = prop::collection::btree_set((mac.clone(), (1u8..6).prop_map(node)), 0..12);
-        let neighbours = prop::collection::btree_map((2u8..20).prop_map(addr), mac, 0..12);
+        let neighbour = prop_oneof![
+            (2u8..20).prop_map(|n| IpAddr::from(addr(n))),
+            (2u8..20).prop_map(|n| IpAddr::from(addr(n).to_ipv6_mapped())),
+        ];
+        let neighbours = prop::collection::btree_map(neighbour, mac, 0..12);
         let with_device =
             (any_device(), forwarding, neighbours).prop_map(|(device, forwarding, neighbours)| {
                 Observed {

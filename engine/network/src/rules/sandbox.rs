@@ -2,9 +2,10 @@
 //! container's DNS server, and distribute connections to a service among its backends.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::nft::{
     Action, Chain, Datum, Field, Hook, Kind, Match, Purpose, Rule, Ruleset, Set, Verdict,
 };
@@ -22,6 +23,8 @@ const PRIORITY: i32 = PRIORITY_DESTINATION + 1;
 /// UDP port on which nobody listens.
 const CLOSED_PORT: u16 = 1;
 
+const ICMPV6: u8 = 58;
+
 /// Data from which the rules of a sandbox are built.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxRules {
@@ -30,38 +33,40 @@ pub struct SandboxRules {
     /// bind port 53.
     pub names: Option<(u16, u16)>,
     /// Virtual IP addresses of services, each with the addresses of its backends.
-    pub virtual_addresses: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+    pub virtual_addresses: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// Number that selects the first backend of each virtual IP address.
     pub rotation: u64,
-    /// Subnet of the routing mesh, if the sandbox is on it.
-    pub ingress: Option<Ipv4Net>,
+    /// Subnets of the routing mesh, if the sandbox is on it.
+    pub ingress: Vec<IpNet>,
+    /// Name of the link to the routing mesh.
+    pub ingress_link: String,
     /// One for each IP version, if the task sees its clients.
     pub ways_back: Vec<WayBack>,
 }
 
-fn chain_of(addr: Ipv4Addr) -> String {
-    format!("vip_{addr}").replace('.', "_")
+fn chain_of(addr: IpAddr) -> String {
+    format!("vip_{addr}").replace(['.', ':'], "_")
 }
 
 /// Lets the container only answer on the routing mesh. Tasks of all stacks are on that network, and must not
 /// reach each other's unpublished ports through it.
-fn keep_off(subnet: Ipv4Net, ruleset: &mut Ruleset) {
+fn keep_off(subnet: IpNet, link: &str, ruleset: &mut Ruleset) {
     for (name, hook) in [
         ("mesh_output", Hook::Output),
         ("mesh_forward", Hook::Forward),
     ] {
         let others = [
-            Match::Subnet(
-                Field::Destination,
-                subnet.network().into(),
-                subnet.prefix_len(),
-            ),
+            Match::Subnet(Field::Destination, subnet.network(), subnet.prefix_len()),
             Match::NotInterface(Field::Output, "lo".to_owned()),
         ];
-        let rules = vec![
-            accept([Match::Established]),
-            Rule::new(others, Action::Reject),
-        ];
+        let mut rules = vec![accept([Match::Established])];
+        if ruleset.version == IpVersion::V6 {
+            // Neighbour discovery belongs to no connection. Link-local addresses lead to other tasks, too.
+            let on_link = [Match::Interface(Field::Output, link.to_owned())];
+            rules.push(accept([Match::Protocol(ICMPV6)]));
+            rules.push(Rule::new(on_link, Action::Reject));
+        }
+        rules.push(Rule::new(others, Action::Reject));
         ruleset.chain(
             name,
             Chain::base(Purpose::Filter, hook, PRIORITY_FILTER, rules),
@@ -70,22 +75,24 @@ fn keep_off(subnet: Ipv4Net, ruleset: &mut Ruleset) {
 }
 
 impl SandboxRules {
-    /// Returns the nftables rules. The ruleset is empty if the sandbox needs no rules.
-    pub fn ruleset(&self) -> Ruleset {
-        let mut ruleset = Ruleset::default();
-        if let Some(subnet) = self.ingress {
-            keep_off(subnet, &mut ruleset);
+    /// Returns the nftables rules for one IP version. The ruleset is empty if the sandbox needs no rules.
+    pub fn ruleset(&self, version: IpVersion) -> Ruleset {
+        let mut ruleset = Ruleset::new(version);
+        if let Some(subnet) = self.ingress.iter().find(|one| version.has(one.addr())) {
+            keep_off(*subnet, &self.ingress_link, &mut ruleset);
         }
-        let version = ruleset.version;
         for way in self.ways_back.iter().filter(|way| way.version() == version) {
             way.add_rules(&mut ruleset);
         }
-        if self.names.is_none() && self.virtual_addresses.is_empty() {
+
+        let names = self.names.filter(|_| version.has(NAME_SERVER));
+        let has_services = self.virtual_addresses.keys().any(|one| version.has(*one));
+        if names.is_none() && !has_services {
             return ruleset;
         }
 
         let mut rules = Vec::new();
-        if let Some((udp, tcp)) = self.names {
+        if let Some((udp, tcp)) = names {
             for (protocol, port) in [(17, udp), (6, tcp)] {
                 let matches = [
                     Match::Subnet(Field::Destination, NAME_SERVER.into(), 32),
@@ -99,7 +106,7 @@ impl SandboxRules {
             }
         }
 
-        if !self.virtual_addresses.is_empty() {
+        if has_services {
             self.balancing(&mut ruleset);
             let lookup = Action::Lookup(vec![Field::Destination], "virtual".to_owned());
             let lookup = Rule::new([], lookup);
@@ -107,7 +114,11 @@ impl SandboxRules {
             // A filter rule would make `sendto` fail, which senders of metrics and logs do not expect. The
             // kernel answers this closed port with "port unreachable".
             let idle = Match::In(vec![Field::Destination], "idle".to_owned());
-            let nowhere = Action::Redirect(NAME_SERVER.into(), Some(CLOSED_PORT));
+            let loopback = match version {
+                IpVersion::V4 => NAME_SERVER.into(),
+                IpVersion::V6 => Ipv6Addr::LOCALHOST.into(),
+            };
+            let nowhere = Action::Redirect(loopback, Some(CLOSED_PORT));
             rules.push(Rule::new([idle, Match::Protocol(17)], nowhere));
 
             // A container may route for others: the clients of a VPN, or containers of its own.
@@ -129,10 +140,11 @@ impl SandboxRules {
         let (served, idle): (Vec<_>, Vec<_>) = self
             .virtual_addresses
             .iter()
+            .filter(|(addr, _)| ruleset.version.has(**addr))
             .partition(|(_, behind)| !behind.is_empty());
 
         for (addr, backends) in &served {
-            let turn = self.rotation.wrapping_add(u64::from(u32::from(**addr)));
+            let turn = self.rotation.wrapping_add(ip::number(**addr) as u64);
             let actions = balance(backends, turn, None).into_iter();
             ruleset.chain(
                 chain_of(**addr),
@@ -142,7 +154,7 @@ impl SandboxRules {
 
         let lead = served.iter().map(|(addr, _)| {
             (
-                vec![Datum::Address((**addr).into())],
+                vec![Datum::Address(**addr)],
                 Verdict::Jump(chain_of(**addr)),
             )
         });
@@ -152,8 +164,7 @@ impl SandboxRules {
             "idle",
             Set::of(
                 &[Kind::Address],
-                idle.iter()
-                    .map(|(addr, _)| vec![Datum::Address((**addr).into())]),
+                idle.iter().map(|(addr, _)| vec![Datum::Address(**addr)]),
             ),
         );
 
@@ -177,13 +188,13 @@ mod tests {
     fn golden(name: &str, rules: &SandboxRules) {
         crate::golden::check(
             &format!("sandbox-{name}.nft"),
-            &rules.ruleset().to_text("shoal"),
+            &rules.ruleset(IpVersion::V4).to_text("shoal"),
         );
     }
 
     #[test]
     fn nothing_needs_no_table() {
-        assert!(SandboxRules::default().ruleset().is_empty());
+        assert!(SandboxRules::default().ruleset(IpVersion::V4).is_empty());
     }
 
     #[test]
@@ -199,7 +210,7 @@ mod tests {
 
     #[test]
     fn virtual_addresses() {
-        let ip = |last| Ipv4Addr::new(10, 0, 1, last);
+        let ip = |last| IpAddr::from([10, 0, 1, last]);
         let virtual_addresses = BTreeMap::from([
             (ip(2), vec![ip(5), ip(6), ip(7)]),
             (ip(3), vec![ip(8)]),
@@ -213,9 +224,32 @@ mod tests {
                 names: Some((40001, 40002)),
                 virtual_addresses,
                 rotation: 7,
-                ingress: None,
+                ..SandboxRules::default()
             },
         );
+    }
+
+    #[test]
+    fn only_ipv6_addresses_need_a_table_for_ipv6() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let mut rules = SandboxRules {
+            names: Some((40001, 40002)),
+            virtual_addresses: [(ip("10.0.1.2"), vec![ip("10.0.1.5")])].into(),
+            ingress: vec!["10.0.0.0/24".parse().unwrap()],
+            ingress_link: "eth0".to_owned(),
+            ..SandboxRules::default()
+        };
+        assert!(rules.ruleset(IpVersion::V6).is_empty());
+
+        let ipv4 = rules.ruleset(IpVersion::V4);
+        rules.ingress.push("fd00::/64".parse().unwrap());
+        rules.virtual_addresses.extend([
+            (ip("fd01::2"), vec![ip("fd01::5"), ip("fd01::6")]),
+            (ip("fd01::3"), vec![]),
+        ]);
+        assert_eq!(rules.ruleset(IpVersion::V4), ipv4);
+        let text = rules.ruleset(IpVersion::V6).to_text("shoal");
+        crate::golden::check("sandbox-ipv6.nft", &text);
     }
 
     #[test]

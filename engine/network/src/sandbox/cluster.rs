@@ -84,12 +84,23 @@ impl Core {
     }
 
     fn attach_overlay(&self, id: &str, attachment: &OverlayAttachment) -> Result<EndpointInfo> {
+        let network = {
+            let state = self.state.lock();
+            let found = state.cluster_network(attachment.network);
+            found
+                .ok_or_else(|| not_ready(attachment.network))?
+                .record
+                .clone()
+        };
+        self.check_ipv6_mtu(&network)?;
+
         let link = self.veth_name();
         let endpoint_id = self.fresh_id();
         let endpoint =
             add_overlay_endpoint(&mut self.state.lock(), id, attachment, link, endpoint_id)?;
         let work = || {
             self.create_overlay_link(id, attachment, &endpoint)?;
+            self.route_subnets(id, &endpoint, &network)?;
             let mut options = EndpointOptions {
                 sysctls: attachment.sysctls.clone(),
                 ..EndpointOptions::default()
@@ -180,19 +191,19 @@ fn add_overlay_endpoint(
         .ok_or_else(|| not_ready(attachment.network))?;
     let name = network.record.name.clone();
     let ingress = network.record.ingress;
-    let subnet = network
+    let subnets = network
         .record
-        .subnet
+        .subnets()
         .ok_or_else(|| Failure::invalid(format!("network {name} has no subnet")))?;
-
-    if !is_host(&subnet, attachment.addr) {
+    let own = subnets.with_prefix(attachment.addr);
+    let Some(subnet) = own.filter(|own| is_host(own, attachment.addr)) else {
         let message = format!(
-            "address {} is not in subnet {subnet} of network {name}",
-            attachment.addr
+            "address {} is not in subnet {} of network {name}",
+            attachment.addr, subnets.first.subnet
         );
 
         return Err(Failure::invalid(message).into());
-    }
+    };
 
     if state
         .on_network(&network_id)

@@ -1,6 +1,6 @@
 //! Applies the wanted names, ports and nftables rules to a sandbox.
 
-use shoal_engine_sys::ip;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{Family, NetlinkSocket, conntrack};
 use shoal_engine_sys::nft::Table;
 
@@ -27,7 +27,7 @@ impl Core {
         };
 
         // A task that is only on the routing mesh has no DNS server, which would have opened the table.
-        if rules.ingress.is_some() && kernel.rules.is_none() {
+        if !rules.ingress.is_empty() && kernel.rules.is_none() {
             let open = || NetlinkSocket::open(Family::Netfilter);
             let opened = live
                 .namespace()
@@ -53,7 +53,7 @@ impl Core {
         if kernel.applied.ways_back != rules.ways_back {
             way_back::sync_routes(&mut kernel.route, &rules.ways_back)?;
         }
-        table.apply(&rules.ruleset())?;
+        table.apply_all(&IpVersion::BOTH.map(|version| rules.ruleset(version)))?;
         let before = std::mem::replace(&mut kernel.applied, rules);
         self.forget_backends(kernel, &before);
         Ok(())
@@ -76,12 +76,8 @@ impl Core {
 
         let old = &before.virtual_addresses;
         let forgotten = conntrack::forget(table.socket(), |connection| {
-            let (Some(service), Some(backend)) = (
-                ip::v4(connection.destination),
-                ip::v4(connection.answers_from),
-            ) else {
-                return false;
-            };
+            let service = connection.destination;
+            let backend = connection.answers_from;
             let behind = after.get(&service);
             connection.protocol == 17
                 && old.contains_key(&service)
