@@ -10,7 +10,7 @@
 //! before the managers have received the request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use shoal_engine::Engine;
 use shoal_engine::cluster::{ClusterAddress, ClusterNetworks};
 use shoal_kit::backoff::Backoff;
 use shoal_kit::entropy::Entropy;
+use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::control::AttachmentSpec;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{AttachmentId, NetworkId};
@@ -41,7 +42,7 @@ const RELEASE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Held {
     attachments: BTreeMap<AttachmentId, Arc<Attachment>>,
-    networks: BTreeMap<NetworkId, String>,
+    networks: BTreeMap<NetworkId, NetworkRecord>,
 }
 
 impl Held {
@@ -49,7 +50,7 @@ impl Held {
         let networks = view
             .networks
             .iter()
-            .map(|(id, entry)| (*id, entry.record.name.clone()));
+            .map(|(id, entry)| (*id, entry.record.clone()));
         Self {
             attachments: view.attachments.clone(),
             networks: networks.collect(),
@@ -67,7 +68,7 @@ impl Held {
         let network_name = self
             .networks
             .get(&attachment.network)
-            .cloned()
+            .map(|record| record.name.clone())
             .unwrap_or_default();
         ClusterAddress {
             network: attachment.network,
@@ -76,10 +77,15 @@ impl Held {
         }
     }
 
+    fn ipv6_of(&self, attachment: &Attachment) -> Option<Ipv6Addr> {
+        let network = self.networks.get(&attachment.network)?;
+        network.ipv6_of(attachment.addr.addr())
+    }
+
     /// Finds the attachment that `request` asks for.
     fn find(&self, request: &AttachmentSpec) -> Option<&Arc<Attachment>> {
         self.attachments.values().find(|held| {
-            let name = self.networks.get(&held.network);
+            let name = self.networks.get(&held.network).map(|record| &record.name);
             held.container_id == request.container_id
                 && (name == Some(&request.network) || held.network.to_string() == request.network)
         })
@@ -189,8 +195,8 @@ impl Attachments {
             .collect()
     }
 
-    /// Returns the existing attachment of the container to the network. If that attachment is being
-    /// released, waits until the release is complete.
+    /// Returns the existing attachment of the container to the network, unless it lacks the requested IPv6
+    /// address. If that attachment is being released, waits until the release is complete.
     async fn settled(&self, request: &AttachmentSpec) -> Option<(Arc<Attachment>, ClusterAddress)> {
         let mut held = self.held.clone();
         let is_settled = |held: &HeldAttachments| {
@@ -200,6 +206,7 @@ impl Attachments {
         };
         let held = held.wait_for(is_settled).await.ok()?.clone()?;
         held.find(request)
+            .filter(|found| request.ipv6_addr.is_none() || request.ipv6_addr == held.ipv6_of(found))
             .map(|found| (Arc::clone(found), held.place(found)))
     }
 
@@ -211,6 +218,7 @@ impl Attachments {
             }
         }
         let target = request.network.clone();
+        let ipv6_addr = request.ipv6_addr;
         let attached = self
             .agent
             .attach(request, ATTACH_TIMEOUT)
@@ -229,6 +237,12 @@ impl Attachments {
             .ok()
             .and_then(|held| held.clone());
         let held = held.ok_or_else(|| Failure::unavailable("this node is leaving its cluster"))?;
+        // Older managers ignore the request for an IPv6 address.
+        if let Some(addr) = ipv6_addr.filter(|_| held.ipv6_of(&attached).is_none()) {
+            return Err(Failure::invalid(format!(
+                "cannot use address {addr}: network {target} has no IPv6"
+            )));
+        }
         Ok(held.place(&attached))
     }
 
@@ -338,7 +352,14 @@ mod tests {
         };
         Held {
             attachments: [(attachment.id, Arc::new(attachment))].into(),
-            networks: [(NetworkId::from_bits(5), "app".to_owned())].into(),
+            networks: [(
+                NetworkId::from_bits(5),
+                NetworkRecord {
+                    name: "app".to_owned(),
+                    ..NetworkRecord::default()
+                },
+            )]
+            .into(),
         }
     }
 

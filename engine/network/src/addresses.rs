@@ -8,7 +8,9 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_engine_sys::ip::{self, IpVersion};
 use shoal_engine_sys::netlink::link::Mac;
 use shoal_engine_sys::netlink::{NetlinkError, NetlinkSocket, address};
+use shoal_proto::assignment::NetworkRecord;
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::subnets::Subnets;
 
 use shoal_model::options::AddressPool;
 
@@ -196,6 +198,13 @@ pub(super) fn is_host(subnet: &(impl Into<IpNet> + Copy), addr: impl Into<IpAddr
 pub(super) fn last_bytes(addr: IpAddr) -> Ipv4Addr {
     let [.., a, b, c, d] = ip::number(addr).to_be_bytes();
     Ipv4Addr::new(a, b, c, d)
+}
+
+/// Returns all subnets of an overlay network, of both IP versions.
+pub(crate) fn overlay_subnets(record: &NetworkRecord) -> impl Iterator<Item = IpNet> {
+    let ipv4 = record.subnets().into_iter().flat_map(Subnets::ipv4);
+    ipv4.map(|one| IpNet::V4(one.subnet))
+        .chain(record.ipv6_subnet.map(IpNet::V6))
 }
 
 /// Derives the MAC address from the IPv4 address: 02:42 and the four bytes of the address, as

@@ -12,7 +12,7 @@ use shoal_proto::error::Failure;
 use shoal_proto::host_network::{ETHERNET_MTU, VXLAN_BYTES};
 use shoal_proto::id::{NetworkId, NodeId};
 
-use super::addresses::overlap;
+use super::addresses::{overlap, overlay_subnets};
 use super::core::Core;
 use super::error::{Collected, Result};
 use super::mesh::INGRESS_PORT;
@@ -489,11 +489,12 @@ impl Core {
     fn warn_of_overlap(&self, id: NetworkId) {
         let state = self.state.lock();
         let network = state.cluster.as_ref().and_then(|all| all.networks.get(&id));
-        let Some(subnet) = network.and_then(|network| network.record.subnet) else {
+        let Some(network) = network else {
             return;
         };
         for (local, bridge) in state.bridges() {
-            if bridge.layout.nets().any(|own| overlap(&subnet, &own)) {
+            let is_local = |subnet: &_| bridge.layout.nets().any(|own| overlap(subnet, &own));
+            if let Some(subnet) = overlay_subnets(&network.record).find(is_local) {
                 tracing::warn!(
                     network = %id,
                     %subnet,

@@ -171,7 +171,11 @@ fn mesh_endpoint(record: &NetworkRecord) -> Option<(String, NetworkContainer)> {
             .collect(),
         mac_address: format_mac(mac_of(addr)),
         ipv4_address: format!("{addr}/{}", record.subnet?.prefix_len()),
-        ipv6_address: String::new(),
+        ipv6_address: record
+            .subnets()?
+            .ipv6_of(addr)
+            .map(|own| own.to_string())
+            .unwrap_or_default(),
     };
 
     Some((format!("{}-sbox", record.name), endpoint))

@@ -15,6 +15,7 @@ use shoal_engine_sys::nft::Table;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::{NetworkId, ServiceId, TaskId};
 
+use super::addresses::overlay_subnets;
 use super::definition::{Driver, GATEWAY_NETWORK, LocalNetwork};
 use super::dns::forward::chosen_servers;
 use super::dns::server::Sockets;
@@ -471,11 +472,7 @@ impl State {
             };
             if network.record.ingress {
                 if record.keeps_off_mesh {
-                    let ipv6 = network.record.ipv6_subnet.map(ipnet::IpNet::V6);
-                    rules
-                        .ingress
-                        .extend(network.record.subnet.map(ipnet::IpNet::V4));
-                    rules.ingress.extend(ipv6);
+                    rules.ingress = overlay_subnets(&network.record).collect();
                     rules.ingress_link.clone_from(&endpoint.info.interface);
                 }
                 rules.ways_back = self.ways_back(record, endpoint, network);

@@ -18,6 +18,7 @@ mod cache_mounts;
 mod calm;
 mod chaos;
 mod client_address;
+mod cluster_ipv6;
 mod compose;
 mod conform;
 mod copies;

@@ -15,7 +15,8 @@ use shoal_proto::error::{ErrorKind, Failure};
 
 use super::BRIDGE_ALIAS;
 use crate::addresses::{
-    default_pools, first_host, overlap, pick_address, pick_subnet, subnet_size, unique_local_pool,
+    default_pools, first_host, overlap, overlay_subnets, pick_address, pick_subnet, subnet_size,
+    unique_local_pool,
 };
 use crate::core::Core;
 use crate::definition::{Bridge, POOL_OVERLAPS, check_overlap};
@@ -103,9 +104,7 @@ impl Core {
             .iter()
             .flat_map(|cluster| cluster.networks.values());
 
-        let cluster = cluster
-            .filter_map(|network| network.record.subnet)
-            .map(IpNet::V4);
+        let cluster = cluster.flat_map(|network| overlay_subnets(&network.record));
         Ok(routed.chain(local).chain(cluster).collect())
     }
 
@@ -119,7 +118,7 @@ impl Core {
             .flat_map(|cluster| cluster.networks.values());
         let clash = all
             .map(|network| &network.record)
-            .find(|one| !one.ingress && one.subnet.is_some_and(|other| overlap(&other, subnet)));
+            .find(|one| !one.ingress && overlay_subnets(one).any(|other| overlap(&other, subnet)));
         let Some(overlay) = clash else {
             return Ok(());
         };

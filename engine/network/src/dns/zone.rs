@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
-use shoal_proto::assignment::EndpointOwner;
+use shoal_engine_sys::ip;
+use shoal_proto::assignment::{EndpointOwner, NetworkRecord};
 use shoal_proto::spec::EndpointMode;
 
 use crate::types::ClusterNetwork;
@@ -141,7 +142,23 @@ impl Zone {
             }
         }
 
+        zone.add_ipv6(&network.record);
         zone
+    }
+
+    /// Puts beside each IPv4 address of an overlay network the IPv6 address that belongs to it.
+    fn add_ipv6(&mut self, record: &NetworkRecord) {
+        if record.ipv6_subnet.is_none() {
+            return;
+        }
+
+        let ipv6_of = |addr: &IpAddr| record.ipv6_of(ip::v4(*addr)?).map(IpAddr::V6);
+        for addrs in self.names.values_mut().chain([&mut self.idle]) {
+            addrs.extend(Vec::from_iter(addrs.iter().filter_map(ipv6_of)));
+        }
+        let owners = self.owners.iter();
+        let owners = owners.filter_map(|(addr, name)| Some((ipv6_of(addr)?, name.clone())));
+        self.owners.extend(Vec::from_iter(owners));
     }
 }
 
@@ -209,7 +226,7 @@ impl View {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use shoal_proto::assignment::{EndpointRecord, NetworkRecord, ServiceRecord};
+    use shoal_proto::assignment::{EndpointRecord, ServiceRecord};
     use shoal_proto::id::{NetworkId, NodeId, ServiceId, TaskId};
 
     use super::*;
@@ -267,6 +284,25 @@ mod tests {
             peers: Default::default(),
         });
         Arc::new(ArcSwap::from_pointee(zone))
+    }
+
+    #[test]
+    fn names_owners_and_idle_addresses_get_their_ipv6_addresses() {
+        let mut zone = Zone::clone(&zone(&[(1, false), (2, true)]).load());
+        zone.add_ipv6(&NetworkRecord {
+            subnet: "10.0.0.0/23".parse().ok(),
+            ipv6_subnet: "fd00::/64".parse().ok(),
+            ..NetworkRecord::default()
+        });
+        let view = View {
+            zones: vec![Arc::new(ArcSwap::from_pointee(zone))],
+            ..View::default()
+        };
+
+        let found = |name| format!("{:?}", view.resolve(name).unwrap());
+        assert_eq!(found("app"), "[10.0.0.2, fd00::2]");
+        assert_eq!(found("tasks.s2"), "[10.0.1.2, fd00::102]");
+        assert_eq!(view.owner("fd00::2".parse().unwrap()).unwrap(), "s2.net");
     }
 
     #[test]

@@ -249,7 +249,7 @@ impl Overlay {
         });
 
         let requests: Vec<_> = forwarding.chain(neighbours).collect();
-        self.request_all(&requests)
+        enabled.and(self.request_all(&requests))
     }
 
     /// Tries all requests, and returns the first error that is not about a missing link or entry.
@@ -260,7 +260,6 @@ impl Overlay {
             .into_iter()
             .filter_map(Result::err);
 
-        enabled?;
         refusals
             .filter(|error| !error.missing())
             .map(Into::into)
@@ -276,7 +275,7 @@ impl Overlay {
         }
 
         let device = link::find_index(&mut self.route, self.device)?;
-        let device = device.ok_or_else(|| vanished(DEVICE))?.name;
+        let device = device.ok_or_else(|| vanished(PLAIN_DEVICE))?.name;
         let write =
             |name, value| netns::write_setting(&format!("ipv6/conf/{device}/{name}"), value);
         let enable = || write("addr_gen_mode", "1").and_then(|()| write("disable_ipv6", "0"));

@@ -1,5 +1,6 @@
 //! Connects sandboxes to overlay networks.
 
+use ipnet::IpNet;
 use shoal_engine_sys::netlink::{link, neighbour};
 use shoal_engine_sys::netns::Namespace;
 use shoal_proto::error::{ErrorKind, Failure};
@@ -84,23 +85,13 @@ impl Core {
     }
 
     fn attach_overlay(&self, id: &str, attachment: &OverlayAttachment) -> Result<EndpointInfo> {
-        let network = {
-            let state = self.state.lock();
-            let found = state.cluster_network(attachment.network);
-            found
-                .ok_or_else(|| not_ready(attachment.network))?
-                .record
-                .clone()
-        };
-        self.check_ipv6_mtu(&network)?;
-
         let link = self.veth_name();
         let endpoint_id = self.fresh_id();
         let endpoint =
             add_overlay_endpoint(&mut self.state.lock(), id, attachment, link, endpoint_id)?;
         let work = || {
             self.create_overlay_link(id, attachment, &endpoint)?;
-            self.route_subnets(id, &endpoint, &network)?;
+            self.route_subnets(id, &endpoint, attachment.network)?;
             let mut options = EndpointOptions {
                 sysctls: attachment.sysctls.clone(),
                 ..EndpointOptions::default()
@@ -205,6 +196,12 @@ fn add_overlay_endpoint(
         return Err(Failure::invalid(message).into());
     };
 
+    let ipv6 = subnets.ipv6_of(attachment.addr).map(IpNet::V6);
+    let addresses = [IpNet::V4(subnet)].into_iter().chain(ipv6);
+    let addresses = addresses
+        .map(|net| EndpointAddress { net, gateway: None })
+        .collect();
+
     if state
         .on_network(&network_id)
         .any(|(_, other)| other.info.addresses.ipv4() == Some(attachment.addr))
@@ -252,9 +249,7 @@ fn add_overlay_endpoint(
             network_name: name,
             endpoint_id,
             interface: interface_name(record, attachment.interface.as_ref())?,
-            addresses: [EndpointAddress::new(attachment.addr, subnet)]
-                .into_iter()
-                .collect(),
+            addresses,
             mac: format_mac(mac_of(attachment.addr)),
             aliases: attachment.aliases.clone(),
             dns_names: if ingress {
