@@ -112,9 +112,13 @@ fn check_disjoint(subnets: &[RequestedSubnet]) -> Result<(), Failure> {
     Ok(())
 }
 
+fn is_unknown_kind(error: &NetlinkError) -> bool {
+    error.source.kind() == std::io::ErrorKind::Unsupported
+}
+
 /// Names the module that a kernel lacks if it does not know a type of link.
 pub(super) fn with_module(module: &str, error: NetlinkError) -> NetworkError {
-    if error.source.kind() != std::io::ErrorKind::Unsupported {
+    if !is_unknown_kind(&error) {
         return error.into();
     }
     let what = &error.what;
@@ -215,7 +219,14 @@ impl Core {
                 name
             }
             Action::CreateClosed(name) => {
-                request(link::create_bridge(name, None, ETHERNET_MTU, self.group))?;
+                match request(stacked::create_dummy(name, self.group)) {
+                    // A bridge without ports drops all frames, too. It is the second choice, because it loses
+                    // its carrier when udev changes its MAC address.
+                    Err(error) if is_unknown_kind(&error) => {
+                        request(link::create_bridge(name, None, ETHERNET_MTU, self.group))?;
+                    }
+                    created => created?,
+                }
                 name
             }
         };

@@ -8,6 +8,8 @@ use shoal_proto::error::Failure;
 
 /// Longest name of a link in bytes.
 const LONGEST_NAME: usize = 15;
+/// Beginning of the names of closed parents, as in dockerd.
+const CLOSED_PREFIX: &str = "dm-";
 
 /// The link through which a macvlan network sends its frames.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -21,8 +23,7 @@ pub(crate) enum Parent {
         trunk: String,
         id: u16,
     },
-    /// A bridge without ports, which the daemon creates for a network that leads nowhere. Not every kernel has
-    /// the dummy links that dockerd uses for this.
+    /// A dummy link, which the daemon creates for a network that leads nowhere.
     Closed { name: String },
 }
 
@@ -85,9 +86,9 @@ fn named<'a>(links: &'a [Link], name: &str) -> Option<&'a Link> {
     links.iter().find(|link| link.name == name)
 }
 
-/// Returns the name of the closed parent of a network, as dockerd chooses it.
+/// Returns the name of the closed parent of a network.
 pub(super) fn closed_name(network_id: &str) -> String {
-    format!("dm-{}", &network_id[..12])
+    format!("{CLOSED_PREFIX}{}", &network_id[..12])
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +100,7 @@ pub(super) enum Action<'a> {
 }
 
 /// Returns the actions that give the host the `wanted` parents, and no other ones of the device `group`. A VLAN
-/// waits for its trunk. The comparison of bridges removes the closed parents that a crash has left.
+/// waits for its trunk.
 pub(super) fn plan<'a>(
     wanted: &'a BTreeSet<Parent>,
     links: &[Link],
@@ -107,7 +108,7 @@ pub(super) fn plan<'a>(
 ) -> Vec<Action<'a>> {
     let is_surplus = |link: &&Link| {
         link.group == group
-            && link.kind == "vlan"
+            && (link.kind == "vlan" || link.kind == "dummy" && link.name.starts_with(CLOSED_PREFIX))
             && wanted.iter().all(|parent| parent.name() != link.name)
     };
     let surplus = links.iter().filter(is_surplus);
@@ -198,6 +199,12 @@ mod tests {
     }
 
     #[test]
+    fn a_closed_parent_without_a_network_is_removed() {
+        let links = [link(8, "dm-1", "dummy", OURS), link(9, "dm-2", "dummy", 0)];
+        assert_eq!(plan(&BTreeSet::new(), &links, OURS), [Action::Remove(8)]);
+    }
+
+    #[test]
     fn missing_parents_are_created_as_soon_as_possible() {
         let closed = Parent::Closed {
             name: "dm-1".to_owned(),
@@ -205,7 +212,7 @@ mod tests {
         let wanted = BTreeSet::from([parent("eth0.10"), parent("eth0.20"), closed]);
         assert_eq!(plan(&wanted, &[], OURS), [Action::CreateClosed("dm-1")]);
 
-        let mut down = link(9, "dm-1", "bridge", OURS);
+        let mut down = link(9, "dm-1", "dummy", OURS);
         down.up = false;
         let vlan = Action::CreateVlan {
             name: "eth0.10",

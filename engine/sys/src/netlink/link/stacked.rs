@@ -1,4 +1,5 @@
-//! Links that send their frames through a parent link: macvlan and VLAN devices.
+//! Links that send their frames through a parent link: macvlan and VLAN devices, and a parent that leads
+//! nowhere.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -69,4 +70,9 @@ pub fn create_vlan(name: &str, parent: u32, id: u16, group: u32) -> Request {
                 data.put(IFLA_VLAN_ID, &id.to_ne_bytes());
             });
         })
+}
+
+/// Returns a request that creates an active link which drops all frames.
+pub fn create_dummy(name: &str, group: u32) -> Request {
+    create(name, group).nest(IFLA_LINKINFO, |info| info.put_str(IFLA_INFO_KIND, "dummy"))
 }
