@@ -29,6 +29,7 @@ fn expect(daemon: &Daemon<'_>, client: &str, target: &str, address: &str) -> any
         ensure!(found == format!("[{address}]"), "{found}");
         Ok(())
     })
+    .map(drop)
 }
 
 #[test]
