@@ -52,6 +52,14 @@ async fn refuse_living(transport: &Transport, managers: &[SocketAddr]) -> Result
 impl Node {
     /// Makes this manager the only one of its cluster. If this fails, the node continues as before.
     pub(super) async fn continue_alone(&self, request: &InitRequest) -> Result<NodeId, Failure> {
+        // A user who asks for encryption must not go on without it.
+        if !request.spec.encryption.is_default() {
+            return Err(Failure::invalid(
+                "--force-new-cluster keeps the cluster's settings for encryption: change them afterwards with \
+                 `swarm update`",
+            ));
+        }
+
         let addresses = Addresses {
             listen: &request.listen_addr,
             advertise: &request.advertise_addr,
