@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use shoal_engine_sys::netns::Namespace;
+use shoal_tests::command::command;
 use shoal_tests::image::NAME;
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::until;
@@ -95,20 +96,8 @@ struct Recording {
 impl Recording {
     fn start(lab: &Lab, host: &str) -> anyhow::Result<Self> {
         let path = format!("{}/wire", lab.dir());
-        let mut tcpdump = Command::new("tcpdump");
-        tcpdump.args([
-            "-Z",
-            "root",
-            "-i",
-            "eth0",
-            "--immediate-mode",
-            "-B",
-            "32768",
-            "-s",
-            "9000",
-            "-Uw",
-            &path,
-        ]);
+        let line = format!("-Z root -i eth0 --immediate-mode -B 32768 -s 9000 -Uw {path}");
+        let mut tcpdump = command("tcpdump", &Vec::from_iter(line.split(' ')));
         let tcpdump =
             host_network(lab, host)?.enter(|| tcpdump.stderr(Stdio::null()).spawn())??;
         Ok(Self { tcpdump, path })
@@ -136,10 +125,11 @@ impl Drop for Recording {
     }
 }
 
+/// Waits for the MTU of the network `open`. Its interface follows that of the gateway.
 fn await_mtu(lab: &Lab, mtu: &str) -> anyhow::Result<()> {
     until(20, "running containers follow the MTU", || {
         for host in ["m1", "w1"] {
-            let found = lab.ok(host, "exec box cat /sys/class/net/eth1/mtu")?;
+            let found = lab.ok(host, "exec box cat /sys/class/net/eth2/mtu")?;
             ensure!(found == mtu, "{found} on {host}");
         }
         Ok(())
