@@ -128,7 +128,11 @@ fn a_limit_holds_for_all_networks_together_through_changes_and_restarts() -> any
     lab.shoal(&["start", "m1"])?.ok()?;
     meets(&lab, "slow", "peer", &both, 8.0)?;
 
+    // The queue has packets that are too long for the smaller bucket.
+    let flow = connect(&lab, "slow", "peer", "lan")?;
+    let load = std::thread::spawn(|| fill(flow));
     shoal("update --limit-bandwidth out=4mbit slow")?.ok()?;
+    load.join().ok().context("the receiver panicked")??;
     let unlimited = rate(&lab, "peer", "slow", &["lan"])?;
     ensure!(unlimited > 40.0, "{unlimited} Mbit/s");
     lab.ok("m1", "network disconnect wide slow")?;

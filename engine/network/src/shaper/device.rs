@@ -105,7 +105,9 @@ impl Shaper {
         bucket: TokenBucket,
         burst_bytes: u32,
     ) -> Result<()> {
-        let request = traffic::put_bucket(self.index(name)?, bucket, burst_bytes);
+        let link = self.index(name)?;
+        self.route.request(link::set_down(link))?;
+        let request = traffic::put_bucket(link, bucket, burst_bytes);
         Ok(self.route.request(request)?)
     }
 

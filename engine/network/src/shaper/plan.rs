@@ -46,6 +46,8 @@ pub(super) struct ObservedLink {
 pub(super) enum Step {
     Remove,
     CreateQueue,
+    /// Deactivates and so empties the queue, and sets its bucket. A waiting packet that is longer than the
+    /// new burst would otherwise block the queue forever.
     SetBucket {
         bucket: TokenBucket,
         burst_bytes: u32,
@@ -140,8 +142,10 @@ impl Plan<'_> {
                     burst_bytes,
                 },
             );
+            self.push(name, Step::Activate);
+        } else {
+            self.activate(name);
         }
-        self.activate(name);
     }
 
     fn port(&mut self, inner: &str, bandwidth: Bandwidth) {
@@ -221,7 +225,11 @@ mod tests {
                     .filter(|target| **target == name)
                     .for_each(String::clear);
             }
-            Step::SetBucket { bucket, .. } => links.get_mut(&name).unwrap().bucket = Some(bucket),
+            Step::SetBucket { bucket, .. } => {
+                let link = links.get_mut(&name).unwrap();
+                link.bucket = Some(bucket);
+                link.is_active = false;
+            }
             Step::Redirect(hook, None) => {
                 drop(links.get_mut(&name).unwrap().redirects.remove(&hook))
             }
@@ -268,7 +276,9 @@ mod tests {
     fn a_new_rate_changes_only_its_bucket() {
         let links = reach(&wanted("1mbit", &["a"]), Observed::new());
         let steps = plan(&wanted("in=1mbit,out=5mbit", &["a"]), &links);
-        assert!(matches!(&steps[..], [(name, Step::SetBucket { .. })] if name == OUTGOING_QUEUE));
+        assert!(
+            matches!(&steps[..], [(name, Step::SetBucket { .. }), (_, Step::Activate)] if name == OUTGOING_QUEUE)
+        );
     }
 
     #[test]

@@ -213,6 +213,13 @@ pub fn set_up(index: u32) -> Request {
     Request::new(RTM_NEWLINK, 0, format!("activate link {index}")).body(&header(index, true))
 }
 
+/// Returns a request that deactivates a link, which drops the packets in its queue.
+pub fn set_down(index: u32) -> Request {
+    let mut header = header(index, true);
+    header[8..12].fill(0);
+    Request::new(RTM_NEWLINK, 0, format!("deactivate link {index}")).body(&header)
+}
+
 /// Returns a request that activates a link without ARP. The link then sends all packets to its own MAC
 /// address.
 pub fn set_up_without_arp(index: u32) -> Request {

@@ -73,9 +73,9 @@ fn words(words: &[u32]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_ne_bytes()).collect()
 }
 
-/// Returns a request that gives a link a token bucket, or changes the bucket without losing its
-/// packets. After a pause, `burst_bytes` pass at once. Longer packets are split if they are GSO
-/// packets, and otherwise dropped.
+/// Returns a request that gives a link a token bucket, or changes its bucket. After a pause,
+/// `burst_bytes` pass at once. Longer packets are split if they are GSO packets, and otherwise dropped.
+/// A longer packet that already waits blocks the queue forever, so deactivate the link first.
 pub fn put_bucket(link: u32, bucket: TokenBucket, burst_bytes: u32) -> Request {
     // `struct tc_tbf_qopt`: the rate, the unused peak rate, the queue's length, and two unused times.
     let mut parameters = vec![0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0];
