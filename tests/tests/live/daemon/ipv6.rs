@@ -132,7 +132,7 @@ fn ipv6_addresses_have_names_and_outlast_restarts_and_damage() -> anyhow::Result
         "{gateway}"
     );
     expect(&daemon, "plain", "web", &format!("{prefix}3"))?;
-    let name = daemon.line(&format!("exec plain nslookup -type=ptr {prefix}2"))?;
+    let name = daemon.line(&format!("exec plain nslookup {prefix}2"))?;
     ensure!(name.contains("web.six"), "{name}");
 
     daemon.stop()?;
