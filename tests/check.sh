@@ -68,6 +68,8 @@ skip_the_impossible() {
     skip "needs a hierarchy of cgroup v2" 'test(as_root_it_is_in_force)'
   dpkg --compare-versions "$(uname -r | cut -d- -f1)" ge 6.15 ||
     skip "needs Linux 6.15" '(kind(test) & test(/^remap::|steps_have_mapped_users/)) | test(as_root_mapped_)'
+  unshare --net ip link add type wireguard 2>/dev/null ||
+    skip "needs the kernel's WireGuard; tests/run vm runs it" 'test(the_kernels_wireguard)'
   grep -qs ' lo$' /proc/net/if_inet6 ||
     skip "needs IPv6" 'test(every_address_is_of_both_versions)'
 }

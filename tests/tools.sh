@@ -111,7 +111,7 @@ need_live() {
   need_root "the live tests"
   need_hosts
   # docker.io provides dockerd for comparisons and a second version of docker's command line.
-  need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl
+  need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl wireguard-go wireguard-tools
   need_servers
   need_python_clients
   if has micromamba; then

@@ -39,6 +39,7 @@ mod container {
     pub(crate) mod remap;
     pub(crate) mod restore;
     pub(crate) mod sessions;
+    pub(crate) mod tunnel;
 }
 
 use std::process::ExitCode;

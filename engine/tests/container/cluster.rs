@@ -22,11 +22,11 @@ const HERE: u128 = 1;
 const THERE: u128 = 2;
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 
-fn network() -> NetworkId {
+pub(super) fn network() -> NetworkId {
     NetworkId::from_bits(77)
 }
 
-fn addr(last: u8) -> Ipv4Addr {
+pub(super) fn addr(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, last)
 }
 
@@ -40,7 +40,7 @@ fn underlay(node: u128) -> IpAddr {
 
 /// Returns a cluster state with one network. Each endpoint is given as the last byte of its address
 /// and the number of its node.
-fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
+pub(super) fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
     let endpoint = |(last, node): &(u8, u128)| {
         let owner = EndpointOwner::Task(TaskId::from_bits(u128::from(*last)));
         let record = EndpointRecord {
@@ -103,13 +103,8 @@ fn state(endpoints: &[(u8, u128)]) -> ClusterNetworkState {
     }
 }
 
-async fn attach(host: &Host, id: &str, last: u8, hostname: &str) {
-    let controller = host.engine.networks().controller().clone();
-    controller
-        .create_sandbox(id, SandboxOptions::default(), SandboxUser::Host)
-        .await
-        .unwrap();
-    let attachment = OverlayAttachment {
+pub(super) fn attachment(last: u8, hostname: &str) -> OverlayAttachment {
+    OverlayAttachment {
         network: network(),
         addr: addr(last),
         task: Some(TaskId::from_bits(u128::from(last))),
@@ -119,9 +114,17 @@ async fn attach(host: &Host, id: &str, last: u8, hostname: &str) {
         interface: None,
         sysctls: Vec::new(),
         sees_clients: false,
-    };
+    }
+}
+
+async fn attach(host: &Host, id: &str, last: u8, hostname: &str) {
+    let controller = host.engine.networks().controller().clone();
     controller
-        .attach_cluster(id, vec![attachment], Vec::new())
+        .create_sandbox(id, SandboxOptions::default(), SandboxUser::Host)
+        .await
+        .unwrap();
+    controller
+        .attach_cluster(id, vec![attachment(last, hostname)], Vec::new())
         .await
         .unwrap();
 }

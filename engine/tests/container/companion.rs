@@ -28,7 +28,11 @@ fn output(program: &str, words: &str) -> String {
 
 /// Returns the process ids of the engine's companions.
 fn companions(host: &Host) -> Vec<i32> {
-    let dir = host.options.exec_root.join("network");
+    companions_of(&host.options.exec_root)
+}
+
+pub(super) fn companions_of(exec_root: &std::path::Path) -> Vec<i32> {
+    let dir = exec_root.join("network");
     let wanted = format!("companion\0--dir\0{}\0", dir.display());
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -22,7 +22,7 @@ use shoal_engine::{Engine, EngineOptions};
 use super::{
     attack, bench, builds, chaos, cluster, combinations, companion, connections, dockerfiles,
     fields, files, graphs, habits, hooks, life, limits, logging, mounts, neighbour, options, remap,
-    restore, sessions,
+    restore, sessions, tunnel,
 };
 
 type Test = fn(Host) -> Pin<Box<dyn Future<Output = Host>>>;
@@ -206,6 +206,9 @@ const TESTS: &[(&str, Test)] = tests![
     cluster::tables_follow_the_state,
     cluster::names_lead_to_services_and_neighbours,
     cluster::a_lost_place_is_known_and_left,
+    tunnel::the_fallback_talks_to_wireguard_go,
+    tunnel::the_fallback_outlasts_daemons_companions_and_keys,
+    tunnel::the_kernels_wireguard_talks_to_the_fallback,
     builds::steps_leave_only_their_own_files,
     builds::all_output_of_steps_arrives,
     builds::processes_of_a_step_end_together,
