@@ -81,10 +81,11 @@ fn an_overlay_network_has_several_subnets_and_both_families() -> anyhow::Result<
     };
     works()?;
 
+    let network = lab.get("m1", "/networks/wide")?;
+
     // The next daemon finds the IPv6 neighbours gone, and puts them back.
     lab.shoal(&["kill", "m1", "-9"])?.ok()?;
     let overlay = "find /run/shoal-lab/dual/m1 -name";
-    let network = lab.get("m1", "/networks/wide")?;
     let id = network["Id"].as_str().unwrap_or_default();
     shell(
         &lab,
