@@ -295,7 +295,35 @@ fn everything_of(version: IpVersion) -> Ruleset {
     );
 
     networks(&mut ruleset);
+    marks(&mut ruleset);
     ruleset
+}
+
+/// Adds rules that mark connections by a MAC address, and route their packets by the mark.
+fn marks(ruleset: &mut Ruleset) {
+    let mark = || vec![Datum::Mark(0x0a00_0002)];
+    let sender = vec![Datum::Mac([2, 0x42, 10, 0, 0, 2])];
+    ruleset.set(
+        "senders",
+        Set::map(&[Kind::Mac], &[Kind::Mark], [(sender, mark())]),
+    );
+    ruleset.set("marks", Set::of(&[Kind::Mark], [mark()]));
+
+    let store = Action::MarkConnection(vec![Field::SourceMac], "senders".to_owned());
+    let rules = vec![Rule::new([], store)];
+    ruleset.chain(
+        "store",
+        Chain::base(Purpose::Filter, Hook::Prerouting, -150, rules),
+    );
+    let is_marked = Match::In(vec![Field::ConnectionMark], "marks".to_owned());
+    let rules = vec![Rule::new(
+        [is_marked, Match::LocalSource],
+        Action::MarkPacket,
+    )];
+    ruleset.chain(
+        "restore",
+        Chain::base(Purpose::Route, Hook::Output, -150, rules),
+    );
 }
 
 /// Adds sets whose keys contain names of links and masked addresses.
