@@ -96,7 +96,10 @@ impl Core {
         let path = self.shaper_path(id);
         if bandwidth.is_limited() {
             check_links(&record)?;
-        } else if !netns::is_bound(&path) {
+        }
+        let has_links = record.endpoints.iter().any(|one| !one.link.is_empty());
+        let is_needed = bandwidth.is_limited() && has_links;
+        if !is_needed && !netns::is_bound(&path) {
             return Ok(0);
         }
 
