@@ -87,8 +87,10 @@ impl Disk {
         (folder, folder.join(format!("{}.json", network.id)))
     }
 
-    fn cluster_file(&self) -> PathBuf {
-        self.transient.join("cluster.state")
+    /// Older daemons would take encrypted networks for plain ones, so they must not find a state with these.
+    fn cluster_file(&self, is_encrypted: bool) -> PathBuf {
+        let prefix = if is_encrypted { "encrypted-" } else { "" };
+        self.transient.join(format!("{prefix}cluster.state"))
     }
 
     fn sandbox_file(&self, id: &str) -> PathBuf {
@@ -229,26 +231,26 @@ impl Disk {
     }
 
     pub(super) fn remove_sandbox(&self, id: &str) -> Result<()> {
-        let path = self.sandbox_file(id);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetworkError::io(
-                format!("remove {}", path.display()),
-            )(error)),
-            _ => Ok(()),
-        }
+        remove_file(&self.sandbox_file(id))
     }
 
     /// Loads the cluster's networks as this node last knew them.
     pub(super) fn load_cluster(&self) -> Option<ClusterNetworkState> {
-        codec::decode(&fs::read(self.cluster_file()).ok()?).ok()
+        let read = |is_encrypted| fs::read(self.cluster_file(is_encrypted)).ok();
+        codec::decode(&read(true).or_else(|| read(false))?).ok()
     }
 
     /// Writes the cluster's networks to a file. The next daemon reads the file, so that DNS names
     /// and virtual IP addresses work before the node has reached a manager.
     pub(super) fn save_cluster(&self, state: &ClusterNetworkState) -> Result<()> {
-        let path = self.cluster_file();
+        let is_encrypted = state
+            .networks
+            .values()
+            .any(|one| one.record.tunnel.is_some());
+        let path = self.cluster_file(is_encrypted);
         write_file(&path, &codec::encode(state), false)
-            .map_err(NetworkError::io(format!("write {}", path.display())))
+            .map_err(NetworkError::io(format!("write {}", path.display())))?;
+        remove_file(&self.cluster_file(!is_encrypted))
     }
 
     fn tunnel_keys_file(&self) -> PathBuf {
@@ -305,6 +307,17 @@ impl Disk {
             )(error)),
             _ => Ok(()),
         }
+    }
+}
+
+/// Removes a file, unless it is missing.
+fn remove_file(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NetworkError::io(format!(
+            "remove {}",
+            path.display()
+        ))(error)),
+        _ => Ok(()),
     }
 }
 

@@ -88,11 +88,13 @@ impl Core {
 
     fn change_members(&self, change: impl FnOnce(&mut Members) -> bool) -> bool {
         let mut rules = self.overlays.member_rules.lock();
-        let has_changed = change(&mut rules.members);
-        if has_changed {
-            let trusted = &self.options.local.overlay_sources;
-            rules.ruleset = rules.members.ruleset(self.group, trusted);
+        if !change(&mut rules.members) {
+            return false;
         }
-        has_changed
+
+        // Most nodes that come to a network are already known from the routing mesh.
+        let trusted = &self.options.local.overlay_sources;
+        let ruleset = rules.members.ruleset(self.group, trusted);
+        std::mem::replace(&mut rules.ruleset, ruleset) != rules.ruleset
     }
 }

@@ -63,25 +63,28 @@ impl Members {
         ruleset.chain("overlay_input", filter(Hook::Input, input));
 
         // A container's packet would be masqueraded, and other nodes would take it for one of this node.
-        let leaving = [
-            vxlan,
-            Match::InputGroup(group),
-            Match::NotOutputGroup(group),
-        ];
-        let forward = vec![discard(leaving)];
+        // Answers of published ports are no such packets.
+        let leaving = |more: Match| [vxlan.clone(), Match::InputGroup(group), more];
+        let exempt = self.sources(trusted).chain([Match::Translated]);
+        let mut forward = Vec::from_iter(exempt.map(leaving).map(accept));
+        forward.push(discard(leaving(Match::NotOutputGroup(group))));
         ruleset.chain("overlay_forward", filter(Hook::Forward, forward));
         ruleset
     }
 
-    fn judge_senders(&self, group: u32, trusted: &[IpNet]) -> Vec<Rule> {
-        let is_node = Match::In(vec![Field::Source], NODES.to_owned());
-        let subnets = trusted
+    fn sources<'a>(&'a self, subnets: &'a [IpNet]) -> impl Iterator<Item = Match> + 'a {
+        let own = subnets
             .iter()
-            .filter(|subnet| IpVersion::of(subnet.addr()) == self.version)
-            .map(|subnet| Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()));
+            .filter(|subnet| self.version.has(subnet.addr()));
+        own.map(|subnet| Match::Subnet(Field::Source, subnet.network(), subnet.prefix_len()))
+    }
+
+    fn judge_senders(&self, group: u32, trusted: &[IpNet]) -> Vec<Rule> {
         // A container can send with the address of a node.
-        let members = std::iter::once(is_node).chain(subnets);
-        let members = members.map(|source| accept([source, Match::NotInputGroup(group)]));
+        let is_node = Match::In(vec![Field::Source], NODES.to_owned());
+        let nodes = accept([is_node, Match::NotInputGroup(group)]);
+        let members =
+            std::iter::once(nodes).chain(self.sources(trusted).map(|source| accept([source])));
 
         let vnis = BTreeSet::from_iter(self.networks.values().map(|network| network.vni));
         let strangers = vnis.into_iter().map(|vni| discard([Match::Vni(vni)]));

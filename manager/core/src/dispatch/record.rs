@@ -241,13 +241,19 @@ fn former_ports(store: &Store, task: &Task, network: NetworkId) -> Vec<PortConfi
 
     let service = store.service(task.service_id);
     let present = service.map_or(&[][..], |service| &service.endpoint.ports);
-    let is_former = |own: &&PortConfig| {
+    let has_way_back = task.ports.iter().any(|own| own.keeps_client_address);
+    let former = |port: &PortConfig| {
         let key = |port: &PortConfig| (port.mode, port.protocol, port.published);
+        let own = task.ports.iter().find(|own| key(own) == key(port));
+        // A port that is newer than the task leads to the task, too.
+        let own = own.cloned().unwrap_or_else(|| PortConfig {
+            keeps_client_address: port.keeps_client_address && has_way_back,
+            ..port.clone()
+        });
         let way = |port: &PortConfig| (port.target, port.keeps_client_address);
-        let differs = |port: &PortConfig| key(port) == key(own) && way(port) != way(own);
-        own.mode == PublishMode::Ingress && present.iter().any(differs)
+        (port.mode == PublishMode::Ingress && way(&own) != way(port)).then_some(own)
     };
-    task.ports.iter().filter(is_former).cloned().collect()
+    present.iter().filter_map(former).collect()
 }
 
 /// Returns the host name that the service gives the container of a task.

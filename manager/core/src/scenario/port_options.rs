@@ -82,7 +82,15 @@ fn tasks_without_a_way_back_keep_their_former_ports() {
     let web = world.create(publishing(port(8080, 80)));
     world.run();
 
-    world.update(web, |spec| spec.endpoint.ports = vec![keeping()]);
+    world.update(web, |spec| {
+        spec.endpoint.ports = vec![
+            keeping(),
+            PortConfig {
+                published: 8081,
+                ..keeping()
+            },
+        ]
+    });
     world.settle();
     let serving = |world: &World| {
         let ports = items(world).into_iter().filter_map(|item| match item {
@@ -94,7 +102,9 @@ fn tasks_without_a_way_back_keep_their_former_ports() {
     let during = serving(&world);
     assert!(!during.is_empty());
     assert!(
-        during.iter().all(|ports| *ports == [port(8080, 80)]),
+        during
+            .iter()
+            .all(|ports| *ports == [port(8080, 80), port(8081, 80)]),
         "{during:?}"
     );
 

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use shoal_node::control::{InitRequest, JoinRequest};
-use shoal_proto::extension::Extended;
+use shoal_proto::extension::{
+    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended,
+};
 use shoal_proto::object::Cluster;
-use shoal_proto::spec::{AddressPools, ClusterSpec, LogDriver, RaftSpec};
+use shoal_proto::spec::{AddressPools, ClusterSpec, Labels, LogDriver, RaftSpec};
 
 use super::ca::{ca_config, external_cas_json, tls_info};
 use super::{duration, nanoseconds, node, task};
@@ -53,11 +55,7 @@ pub(crate) fn cluster_spec(
         } else {
             spec.name
         },
-        labels: if spec.labels.is_empty() {
-            base.labels.clone()
-        } else {
-            spec.labels
-        },
+        labels: labels(spec.labels, &base.labels),
         task_history_limit: history,
         raft: raft(&spec.raft, &base.raft)?,
         heartbeat_period: or_base(heartbeat, base.heartbeat_period),
@@ -87,6 +85,22 @@ pub(crate) fn cluster_spec(
         tracing::warn!("{warning}");
     }
     Ok(converted.with_extensions()?)
+}
+
+/// Returns the labels after an update. SDKs send only the labels that their caller names, which must not switch
+/// encryption off.
+fn labels(mut given: Labels, base: &Labels) -> Labels {
+    if given.is_empty() {
+        return base.clone();
+    }
+    for label in [ENCRYPT_NETWORKS, ENCRYPTION_PORT, ENCRYPTION_KEY_GENERATION] {
+        if let Some(value) = base.get(label) {
+            given
+                .entry(label.to_owned())
+                .or_insert_with(|| value.clone());
+        }
+    }
+    given
 }
 
 fn raft(raft: &model::Raft, base: &RaftSpec) -> Result<RaftSpec, ApiError> {
@@ -258,4 +272,20 @@ pub(crate) fn join_request(body: model::JoinBody) -> Result<JoinRequest, ApiErro
         join_token: body.join_token,
         availability: node::availability(&body.availability)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_label_switches_encryption_off() {
+        let one = |label: &str, value: &str| Labels::from([(label.to_owned(), value.to_owned())]);
+        let base = one(ENCRYPT_NETWORKS, "true");
+        assert_eq!(labels(one("env", "prod"), &base)[ENCRYPT_NETWORKS], "true");
+        assert_eq!(
+            labels(one(ENCRYPT_NETWORKS, "false"), &base)[ENCRYPT_NETWORKS],
+            "false"
+        );
+    }
 }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use shoal_proto::extension::host::{LABELS, SERVICE_PRIVILEGES};
+use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
 use shoal_proto::extension::{ENCRYPT_NETWORKS, ENCRYPTION_PORT};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
@@ -27,10 +28,14 @@ pub(super) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
 /// Returns the service with the labels of both specs renamed, if `level` lacks their settings.
 pub(super) fn service(service: &Service, level: u32) -> Service {
     let mut service = service.clone();
-    if !Feature::HostOptions.is_in(level) {
-        rename(&mut service.spec.labels, &LABELS);
+    let settings = [
+        (Feature::HostOptions, &LABELS[..]),
+        (Feature::PortOptions, &[CLIENT_ADDRESS, PUBLISH_ON]),
+    ];
+    for (_, labels) in settings.iter().filter(|(feature, _)| !feature.is_in(level)) {
+        rename(&mut service.spec.labels, labels);
         if let Some(previous) = &mut service.previous_spec {
-            rename(&mut Arc::make_mut(previous).labels, &LABELS);
+            rename(&mut Arc::make_mut(previous).labels, labels);
         }
     }
     service
