@@ -148,9 +148,14 @@ impl Core {
 
         let id = network.id.clone();
         network.bridge = Some(bridge.clone());
+        let is_forwarded = |version: &IpVersion| {
+            bridge.layout.has(*version) && (*version == IpVersion::V4 || !network.internal)
+        };
+        let forwarded = Vec::from_iter(IpVersion::BOTH.into_iter().filter(is_forwarded));
         self.insert_network(network)?;
-        if let Err(error) = self
-            .ensure_needed_forwarding()
+        if let Err(error) = forwarded
+            .into_iter()
+            .try_for_each(|version| self.ensure_forwarding(version).map(drop))
             .and_then(|_| self.ensure_bridge(&bridge))
             .and_then(|_| self.sync_host_rules())
             // A bridge of the administrator may have needed no other change.

@@ -15,6 +15,7 @@ use shoal_proto::id::{NetworkId, NodeId};
 use super::addresses::{overlap, overlay_subnets};
 use super::core::Core;
 use super::error::{Collected, Result};
+use super::host_settings::has_ipv6;
 use super::mesh::INGRESS_PORT;
 use super::overlay::device::Overlay;
 use super::overlay::encrypted::desired_tunnel;
@@ -75,7 +76,13 @@ fn encryption(
 impl Core {
     /// Stores a new state of the cluster's networks and applies it to the kernel. All changes are
     /// tried, and their errors are returned together.
-    pub(super) fn apply_cluster(&self, new: ClusterNetworkState) -> Result<()> {
+    pub(super) fn apply_cluster(&self, mut new: ClusterNetworkState) -> Result<()> {
+        if !has_ipv6() {
+            new.networks
+                .values_mut()
+                .for_each(|network| network.record.ipv6_subnet = None);
+        }
+
         let _applying = self.applying.lock();
         let (old, new) = (self.state.lock().cluster.clone(), Arc::new(new));
         let Changes {

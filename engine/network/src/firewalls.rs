@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
-use shoal_engine_sys::nft::foreign::{self, user_chain};
+use shoal_engine_sys::nft::foreign::{self, Links, user_chain};
 use shoal_engine_sys::process;
 
 use super::core::Core;
@@ -105,47 +105,27 @@ impl Core {
     pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
         // With this lock, no call removes the rules of a network that a later call knows.
         let mut firewalld = self.firewalls.firewalld.lock();
-        let mut links: BTreeSet<String> = self
-            .state
-            .lock()
-            .bridges()
-            .map(|(_, bridge)| bridge.link.clone())
-            .collect();
-
-        if self.has_ingress_network() {
-            links.insert(self.ingress_link());
-        }
-
-        let mut ipv6_links = self.ipv6_links();
-        if self.writes_rules(IpVersion::V6)
-            && self.state.lock().mesh_subnet(IpVersion::V6).is_some()
-        {
-            ipv6_links.insert(self.ingress_link());
-        }
-        if !self.options.local.rules {
-            links.clone_from(&ipv6_links);
-        }
+        let links = self.passing_links();
 
         // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
         // still help.
-        let zone = self.sync_firewalld(&mut firewalld, &links);
+        let zone = self.sync_firewalld(&mut firewalld, &links.both);
         let skipped = match &zone {
             Ok(Some(_)) => FIREWALLD_TABLE,
             _ => "",
         };
 
-        let changed =
-            foreign::accept_forwarding(&mut self.rules.lock().table, &links, &ipv6_links, skipped);
+        let changed = foreign::accept_forwarding(&mut self.rules.lock().table, &links, skipped);
         self.name_opened_chains();
         let is_first = !self.firewalls.were_updated.swap(true, Ordering::Relaxed);
-        let mut in_iptables = self.update_iptables(IpVersion::V4, &links, is_first);
+        let mut in_iptables = self.update_iptables(IpVersion::V4, &links.ipv4, is_first);
         // A host without IPv6 networks needs one more call, which removes the rules of the last one.
         let had_ipv6 = self
             .firewalls
             .has_ipv6_rules
-            .swap(!ipv6_links.is_empty(), Ordering::Relaxed);
-        if !ipv6_links.is_empty() {
-            let more = self.update_iptables(IpVersion::V6, &ipv6_links, !had_ipv6);
+            .swap(!links.ipv6.is_empty(), Ordering::Relaxed);
+        if !links.ipv6.is_empty() {
+            let more = self.update_iptables(IpVersion::V6, &links.ipv6, !had_ipv6);
             in_iptables = in_iptables.and_then(|count| Ok(count + more?));
         } else if had_ipv6 {
             in_iptables = self.clear_iptables(IpVersion::V6).and(in_iptables);
@@ -153,13 +133,38 @@ impl Core {
         Ok(zone?.unwrap_or(0) + changed? + in_iptables?)
     }
 
-    /// Returns the links whose IPv6 packets have to pass the firewalls.
-    fn ipv6_links(&self) -> BTreeSet<String> {
+    /// Returns the links whose packets have to pass the firewalls. Where the daemon writes no rules for an IP version,
+    /// those of the administrator are the only guard, and must stay in force.
+    fn passing_links(&self) -> Links {
         let state = self.state.lock();
-        let bridges = state.bridges().map(|(_, bridge)| bridge);
-        let bridges = bridges
-            .filter(|bridge| bridge.layout.has(IpVersion::V6) && self.writes_rules(IpVersion::V6));
-        bridges.map(|bridge| bridge.link.clone()).collect()
+        let bridges = state
+            .bridges()
+            .map(|(_, bridge)| (bridge.link.clone(), bridge.layout.has(IpVersion::V6)));
+        let mut networks = state
+            .cluster
+            .iter()
+            .flat_map(|cluster| cluster.networks.values());
+        let mesh = networks.any(|network| network.record.ingress).then(|| {
+            (
+                self.ingress_link(),
+                self.mesh_subnet(&state, IpVersion::V6).is_some(),
+            )
+        });
+
+        let [guards_ipv4, guards_ipv6] = IpVersion::BOTH.map(|version| self.writes_rules(version));
+        let mut links = Links::default();
+        for (link, has_ipv6) in bridges.chain(mesh) {
+            if guards_ipv4 {
+                links.ipv4.insert(link.clone());
+            }
+            if guards_ipv6 && has_ipv6 {
+                links.ipv6.insert(link.clone());
+            }
+            if guards_ipv4 && (guards_ipv6 || !has_ipv6) {
+                links.both.insert(link);
+            }
+        }
+        links
     }
 
     /// Updates the legacy rules of an IP version, and the jumps to its chain `DOCKER-USER`.
@@ -248,8 +253,7 @@ impl Core {
     pub(super) fn clear_foreign_chains(&self, errors: &mut Collected) {
         errors.note(foreign::accept_forwarding(
             &mut self.rules.lock().table,
-            &BTreeSet::new(),
-            &BTreeSet::new(),
+            &Links::default(),
             "",
         ));
         errors.note(self.sync_firewalld(&mut self.firewalls.firewalld.lock(), &BTreeSet::new()));

@@ -56,7 +56,7 @@ impl Core {
                 bridge.layout.has(version)
                     && (version == IpVersion::V4 || !network.internal && has_ipv6())
             });
-            let is_needed = is_needed || self.state.lock().mesh_subnet(version).is_some();
+            let is_needed = is_needed || self.mesh_subnet(&self.state.lock(), version).is_some();
             is_changed |= is_needed && self.ensure_forwarding(version)?;
         }
         Ok(is_changed)

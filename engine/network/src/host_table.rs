@@ -1,5 +1,6 @@
 //! Applies the wanted rules to the daemon's nftables table in the host's namespace.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use shoal_engine_sys::ip::IpVersion;
@@ -10,6 +11,7 @@ use shoal_proto::spec::Protocol;
 use super::core::Core;
 use super::definition::{Bridge, LocalNetwork};
 use super::error::Result;
+use super::ports::PortKey;
 use super::rules::bridge_sets::BridgeSets;
 use super::rules::host::{BridgeRules, HostRules};
 use super::rules::mesh::{MeshPort, lost_backends};
@@ -58,6 +60,25 @@ fn bridge_rules(
     })
 }
 
+/// Returns the ports whose clients of one IP version the companion may relay. With IPv6, these are all ports, because
+/// the kernel translates no client with a link-local address.
+fn relayed_ports(state: &State, version: IpVersion) -> BTreeSet<(Protocol, u16)> {
+    if !state.bridges().any(|(network, _)| network.internal) {
+        return BTreeSet::new();
+    }
+
+    let endpoints = state.records.values().flat_map(|record| &record.endpoints);
+    let relayed = endpoints
+        .filter(|one| version == IpVersion::V6 || one.info.addresses.ip(version).is_none());
+    let ports = relayed.flat_map(|endpoint| &endpoint.info.ports);
+    let mut keys = Vec::from_iter(ports.filter(|port| !port.is_routed).map(PortKey::from));
+    if version == IpVersion::V6 {
+        keys.extend(state.mesh.keys(&state.ports));
+    }
+    keys.retain(|key| version.has(key.host_ip) && !key.host_ip.is_loopback());
+    keys.iter().map(|key| (key.protocol, key.port)).collect()
+}
+
 impl Core {
     /// Collects the networks and ports from which the host's rules are built.
     fn host_rules(&self, state: &State, version: IpVersion) -> HostRules {
@@ -80,6 +101,7 @@ impl Core {
             version,
             bridges: bridges.collect(),
             published: published.collect(),
+            relayed: relayed_ports(state, version),
             proxy: self.options.local.proxy,
             rotation: rotation(&self.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
@@ -89,7 +111,7 @@ impl Core {
         };
 
         if let Some((cluster, _)) = state.joined_ingress()
-            && let Some(subnet) = state.mesh_subnet(version)
+            && let Some(subnet) = self.mesh_subnet(state, version)
         {
             rules.mesh = self.mesh_ports(state, version);
             let node = rotation(&cluster.node_id.to_string());

@@ -97,9 +97,7 @@ impl Core {
         Some(Ingress {
             network: record.id,
             addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
-            ipv6: state
-                .mesh_subnet(IpVersion::V6)
-                .and(record.subnets()?.ipv6_of(addr)),
+            ipv6: record.subnets()?.ipv6_of(addr),
         })
     }
 
@@ -121,16 +119,37 @@ impl Core {
         }
     }
 
-    /// Returns the addresses of the host's link to the routing mesh.
-    fn host_addresses(&self, link: u32, wanted: Ingress) -> Vec<Address> {
-        let on_host = |own: IpNet| Address {
+    /// Returns the address of the host's link to the routing mesh. `own` is that of the node in the mesh.
+    fn host_address(&self, link: u32, own: impl Into<IpNet>) -> Address {
+        let own = own.into();
+        let aliases = aliases(IpVersion::of(own.addr()));
+        Address {
             link,
             addr: self.mesh_address(own.addr()),
-            prefix_len: own
-                .prefix_len()
-                .max(aliases(IpVersion::of(own.addr())).prefix_len()),
+            prefix_len: own.prefix_len().max(aliases.prefix_len()),
+        }
+    }
+
+    fn has_address(&self, own: Address) -> Result<bool> {
+        let found = address::list_of(&mut self.route.lock(), IpVersion::of(own.addr), own.link)?;
+        Ok(found.contains(&own))
+    }
+
+    /// Gives the host's link its IPv6 address, if it needs one. The connections of IPv4 do not depend on this. Returns
+    /// whether the address was missing.
+    fn sync_host_ipv6(&self, link: &Link, wanted: Ingress) -> Result<bool> {
+        let Some(own) = wanted.ipv6.filter(|_| self.writes_rules(IpVersion::V6)) else {
+            return Ok(false);
         };
-        wanted.addresses().into_iter().map(on_host).collect()
+        let own = self.host_address(link.index, own);
+        let is_missing = !self.has_address(own)?;
+        if is_missing {
+            self.enable_ipv6(&link.name, true)?;
+            self.route.lock().request(address::add(own))?;
+            self.ensure_forwarding(IpVersion::V6)?;
+        }
+        self.write_route(own)?;
+        Ok(is_missing)
     }
 
     /// Runs `work` on the router. Returns `None` if the host is connected without one.
@@ -174,10 +193,10 @@ impl Core {
         match (&found, wanted) {
             (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
                 let repaired = self.with_router(|router| router.update(&wanted.addresses()))?;
-                for own in self.host_addresses(found.index, wanted) {
-                    self.write_route(own)?;
-                }
-                return Ok(self.follow_mtu(found, wanted.network)? || repaired == Some(true));
+                self.write_route(self.host_address(found.index, wanted.addr))?;
+                let has_new_mtu = self.follow_mtu(found, wanted.network)?;
+                let has_new_ipv6 = self.sync_host_ipv6(found, wanted)?;
+                return Ok(has_new_mtu || has_new_ipv6 || repaired == Some(true));
             }
             (None, None) if !self.router_path().exists() => return Ok(false),
             _ => {}
@@ -198,18 +217,14 @@ impl Core {
         Ok(true)
     }
 
-    /// Returns whether the host's link `found` leads to the routing mesh. The link gets its addresses last, so the
-    /// router is complete if they are there.
+    /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, so the router
+    /// is complete if the address is there. Older releases connect a mesh with IPv6 for IPv4 only.
     fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
-        for own in self.host_addresses(found.index, wanted) {
-            let version = IpVersion::of(own.addr);
-            if !address::list_of(&mut self.route.lock(), version, found.index)?.contains(&own) {
-                return Ok(false);
-            }
-        }
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
-            && self.has_ingress_port(wanted.network)?)
+            && self.has_address(self.host_address(found.index, wanted.addr))?
+            && self.has_ingress_port(wanted.network)?
+            && (wanted.ipv6.is_none() || self.with_router(Router::has_ipv6)? == Some(true)))
     }
 
     /// Writes the route to the subnet of the host's link, which another program may have removed. This costs less
@@ -270,7 +285,7 @@ impl Core {
     }
 
     fn connect(&self, wanted: Ingress) -> Result<()> {
-        self.ensure_needed_forwarding()?;
+        self.ensure_forwarding(IpVersion::V4)?;
         self.warn_of_hidden_network(wanted.addr.trunc());
         let name = self.ingress_link();
         {
@@ -296,18 +311,14 @@ impl Core {
             *self.mesh.router.lock() = Some(router);
         }
 
-        match wanted.ipv6 {
-            Some(_) => self.enable_ipv6(&name, true)?,
-            None => self.disable_ipv6(&name)?,
-        }
+        self.disable_ipv6(&name)?;
         self.route_loopback(&name, true)?;
         let mut route = self.route.lock();
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;
-        for own in self.host_addresses(found.index, wanted) {
-            route.request(address::add(own))?;
-        }
-        Ok(())
+        route.request(address::add(self.host_address(found.index, wanted.addr)))?;
+        drop(route);
+        self.sync_host_ipv6(&found, wanted).map(drop)
     }
 
     /// Warns if the containers in the routing mesh cannot reach a network of the host.

@@ -45,8 +45,12 @@ pub(super) struct PortPlace {
 }
 
 impl PortPlace {
+    /// Returns whether clients reach a port at the container's own address. That is open to everybody, so a port
+    /// on one address of the host is translated.
     pub(super) fn routes(self, host_ip: IpAddr) -> bool {
-        if host_ip.is_ipv4() {
+        if !host_ip.is_unspecified() {
+            false
+        } else if host_ip.is_ipv4() {
             self.routes_ipv4
         } else {
             self.routes_ipv6

@@ -299,6 +299,42 @@ fn everything_of(version: IpVersion) -> Ruleset {
     ruleset
 }
 
+/// Returns links that have only IPv4.
+fn passing(names: &[&str]) -> foreign::Links {
+    let names = || names.iter().map(|name| name.to_string()).collect();
+    foreign::Links {
+        ipv4: names(),
+        both: names(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_link_passes_only_the_chains_of_its_families() {
+    let test = || {
+        for family in ["ip", "ip6", "inet"] {
+            let chain = "chain forward { type filter hook forward priority 0; policy drop; }";
+            nft(
+                &["-f", "-"],
+                &format!("table {family} own {{\n{chain}\n}}\n"),
+            );
+        }
+        let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
+        let links = foreign::Links {
+            ipv6: ["six".to_owned()].into(),
+            ..passing(&["four"])
+        };
+        foreign::accept_forwarding(&mut table, &passing(&["four"]), "").unwrap();
+        foreign::accept_forwarding(&mut table, &links, "").unwrap();
+
+        let passes = |family, link| nft(&["list", "table", family, "own"], "").contains(link);
+        let found =
+            ["ip", "ip6", "inet"].map(|family| [passes(family, "four"), passes(family, "six")]);
+        assert_eq!(found, [[true, false], [false, true], [true, false]]);
+    };
+    Namespace::create(test).unwrap();
+}
+
 /// Adds rules that mark connections by a MAC address, and route their packets by the mark.
 fn marks(ruleset: &mut Ruleset) {
     let mark = || vec![Datum::Mark(0x0a00_0002)];
@@ -567,18 +603,18 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
         let table = |name: &str| Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), name);
         let mut first = table("shoal");
         let mut second = table("shoal_2");
-        let links = ["shoal0".to_owned()].into();
-        let others = ["b".to_owned()].into();
+        let links = passing(&["shoal0"]);
+        let others = passing(&["b"]);
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, "").unwrap(),
             2
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, "").unwrap(),
             0
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut second, &others, &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut second, &others, "").unwrap(),
             2
         );
         let text = nft(&["list", "ruleset"], "");
@@ -589,16 +625,16 @@ fn a_dropping_policy_of_others_is_overridden_at_the_end_of_their_chain() {
         assert!(at("invalid drop") < at("iifname \"shoal0\" accept comment \"shoal from shoal0\""));
         assert!(text.contains("oifname \"shoal0\" accept"));
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &[].into(), &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut first, &passing(&[]), "").unwrap(),
             2
         );
         assert_eq!(
-            foreign::accept_forwarding(&mut second, &[].into(), &[].into(), "").unwrap(),
+            foreign::accept_forwarding(&mut second, &passing(&[]), "").unwrap(),
             2
         );
         assert!(!nft(&["list", "ruleset"], "").contains("accept"));
         assert_eq!(
-            foreign::accept_forwarding(&mut first, &links, &[].into(), "filter").unwrap(),
+            foreign::accept_forwarding(&mut first, &links, "filter").unwrap(),
             0,
             "the table was to be skipped"
         );
@@ -614,8 +650,8 @@ fn rules_of_new_links_follow_the_changes_of_other_programs() {
         nft(&["-f", "-"], chain);
         let mut table = Table::new(NetlinkSocket::open(Family::Netfilter).unwrap(), "shoal");
         let mut accept = |names: &[&str]| {
-            let links = names.iter().map(|name| name.to_string()).collect();
-            let changed = foreign::accept_forwarding(&mut table, &links, &[].into(), "").unwrap();
+            let links = passing(names);
+            let changed = foreign::accept_forwarding(&mut table, &links, "").unwrap();
             let text = nft(&["list", "ruleset"], "");
             let (reached, _) = text.split_once("reject").unwrap();
             for name in names {
@@ -675,9 +711,9 @@ fn a_chain_that_cannot_be_changed_does_not_keep_others_from_it() {
         while !nft(&["list", "ruleset"], "").contains("priority filter + 10") {
             std::thread::yield_now();
         }
-        let links = ["shoal0".to_owned()].into();
+        let links = passing(&["shoal0"]);
         let mut table = Table::new(socket, "shoal");
-        let error = foreign::accept_forwarding(&mut table, &links, &[].into(), "").unwrap_err();
+        let error = foreign::accept_forwarding(&mut table, &links, "").unwrap_err();
         assert_eq!(error.source.kind(), std::io::ErrorKind::PermissionDenied);
         assert!(nft(&["list", "ruleset"], "").contains("oifname \"shoal0\" accept"));
         drop(input);

@@ -7,22 +7,22 @@ use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 
 use crate::core::Core;
-use crate::host_settings::has_ipv6;
 use crate::rules::mesh::MeshPort;
 use crate::state::State;
 
-impl State {
-    /// Returns the subnet of the routing mesh; `None` if the node is not on a mesh with this IP version.
-    pub(crate) fn mesh_subnet(&self, version: IpVersion) -> Option<IpNet> {
-        let record = &self.joined_ingress()?.1.record;
+impl Core {
+    /// Returns the subnet of the routing mesh; `None` if the host sends no packets of this IP version there.
+    pub(crate) fn mesh_subnet(&self, state: &State, version: IpVersion) -> Option<IpNet> {
+        let record = &state.joined_ingress()?.1.record;
         match version {
             IpVersion::V4 => record.subnet.map(IpNet::from),
-            IpVersion::V6 => record.ipv6_subnet.filter(|_| has_ipv6()).map(IpNet::from),
+            IpVersion::V6 => record
+                .ipv6_subnet
+                .filter(|_| self.writes_rules(version))
+                .map(IpNet::from),
         }
     }
-}
 
-impl Core {
     /// Returns the ports of the routing mesh with their backends of one IP version. A mesh without IPv6 has no
     /// ports of that version: the companion relays its IPv6 clients.
     pub(crate) fn mesh_ports(&self, state: &State, version: IpVersion) -> Vec<MeshPort> {
@@ -30,7 +30,7 @@ impl Core {
         let Some((cluster, ingress)) = state.joined_ingress() else {
             return mesh;
         };
-        if state.mesh_subnet(version).is_none() {
+        if self.mesh_subnet(state, version).is_none() {
             return mesh;
         }
         let in_version = |addr: Ipv4Addr| match version {

@@ -110,6 +110,11 @@ impl Router {
         Ok(verified == Verified::Repaired)
     }
 
+    pub(super) fn has_ipv6(&mut self) -> Result<bool> {
+        let index = self.index_of(MESH_LINK)?;
+        Ok(!address::list_of(&mut self.route, IpVersion::V6, index)?.is_empty())
+    }
+
     pub(super) fn set_mtu(&mut self, mtu: u32) -> Result<()> {
         for name in [MESH_LINK, HOST_LINK] {
             let index = self.index_of(name)?;

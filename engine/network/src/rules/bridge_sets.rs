@@ -87,6 +87,7 @@ fn elements_of(bridge: &BridgeRules) -> Vec<(String, Vec<Datum>, Value)> {
     if bridge.internal {
         add(names::INWARD, vec![link()], jump(names::TO_INTERNAL));
         add(names::OUTWARD, vec![link()], jump(names::FROM_INTERNAL));
+        add(names::CLOSED, vec![link()], Value::None);
         add(names::INTERNAL, vec![link(), link()], Value::None);
     } else if bridge.mode == GatewayMode::Routed {
         add(names::INWARD, vec![link()], jump(names::TO_ROUTED));

@@ -30,6 +30,8 @@ pub struct HostRules {
     pub bridges: Vec<BridgeRules>,
     /// Published ports, each with the address of its container. All addresses have the version of the rules.
     pub published: Vec<(PublishedPort, IpAddr)>,
+    /// Ports of the host whose clients of this version the companion may relay to containers.
+    pub relayed: BTreeSet<(Protocol, u16)>,
     /// Whether the companion listens on the published IPv4 ports.
     pub proxy: bool,
     /// Name of the host's link to the routing mesh, and the mesh's subnet; `None` if the host is not connected.
@@ -105,7 +107,31 @@ impl HostRules {
         self.translation(sets, &mut ruleset);
         self.forwarding(sets, &mut ruleset);
         Self::isolation(sets, &mut ruleset);
+        self.close_relays(sets, &mut ruleset);
         ruleset
+    }
+
+    /// Keeps internal networks from the companion, which would pass their connections to other networks.
+    fn close_relays(&self, sets: &BridgeSets, ruleset: &mut Ruleset) {
+        let closed = sets.set(names::CLOSED, &[Kind::Interface]);
+        if closed.elements.is_empty() || self.relayed.is_empty() {
+            return;
+        }
+
+        ruleset.set(names::CLOSED, closed);
+        let keys = self
+            .relayed
+            .iter()
+            .map(|(protocol, port)| service_key(*protocol, *port));
+        ruleset.set("relays", Set::of(&SERVICE_KIND, keys));
+        let rule = discard([
+            Match::In(vec![Field::Input], names::CLOSED.to_owned()),
+            Match::In(SERVICE.to_vec(), "relays".to_owned()),
+        ]);
+        ruleset.chain(
+            "to_relays",
+            Chain::base(Purpose::Filter, Hook::Input, PRIORITY_FILTER, vec![rule]),
+        );
     }
 
     /// Drops the packets that isolated networks send to the host.
@@ -556,6 +582,7 @@ mod tests {
                 with_mode("br-routed", "2001:db8::/80", GatewayMode::Routed),
                 with_mode("br-isolated", "fd00:4::/64", GatewayMode::Isolated),
             ],
+            relayed: [(Protocol::Tcp, 8080)].into(),
             published: vec![port("fd00:1::2", false), port("2001:db8::2", true)],
             ..HostRules::default()
         };

@@ -8,6 +8,8 @@ pub(super) const INWARD: &str = "inward";
 pub(super) const OUTWARD: &str = "outward";
 /// Pairs of links for packets that stay in an internal network.
 pub(super) const INTERNAL: &str = "internal";
+/// Links of internal networks.
+pub(super) const CLOSED: &str = "closed";
 /// Pairs of links for packets between containers that may reach each other.
 pub(super) const NEIGHBOURS: &str = "neighbours";
 /// Links of networks that are cut off from the host.

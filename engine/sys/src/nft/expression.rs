@@ -83,6 +83,8 @@ const TRANSPORT: u32 = 2;
 const META_MARK: u32 = 3;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
+const META_IIFTYPE: u32 = 8;
+const ETHERNET: u16 = 1;
 const META_L4PROTO: u32 = 16;
 const META_IIFGROUP: u32 = 21;
 const META_OIFGROUP: u32 = 22;
@@ -176,6 +178,18 @@ fn keep(register: u32, mask: impl Into<Vec<u8>>) -> Expression {
 }
 
 fn load_key(version: IpVersion, fields: &[Field], out: &mut Vec<Expression>) {
+    // The bytes are an address only in a frame of Ethernet. `nft` generates the same check.
+    if fields.contains(&Field::SourceMac) {
+        out.push(Expression::Meta {
+            key: META_IIFTYPE,
+            register: 1,
+        });
+        out.push(Expression::Compare {
+            equal: true,
+            data: ETHERNET.to_ne_bytes().to_vec(),
+        });
+    }
+
     let mut quarters = 0;
     for field in fields {
         let register = register(quarters);

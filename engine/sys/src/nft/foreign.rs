@@ -61,24 +61,32 @@ pub(super) struct Accepted {
     /// Value of [`Table::other_transactions`] before the chains were listed.
     other_transactions: u32,
     skipped: String,
-    links: BTreeSet<String>,
-    ipv6_links: BTreeSet<String>,
+    links: Links,
     positions: Vec<Position>,
 }
 
-impl Accepted {
-    fn links_of(&self, chain: &ChainRef) -> &BTreeSet<String> {
-        if chain.family == IPV6 {
-            &self.ipv6_links
-        } else {
-            &self.links
+/// The links whose packets pass the chains of each family.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Links {
+    pub ipv4: BTreeSet<String>,
+    pub ipv6: BTreeSet<String>,
+    /// Links for chains of the family `inet`, where a rule lets both IP versions pass.
+    pub both: BTreeSet<String>,
+}
+
+impl Links {
+    fn of(&self, family: u8) -> &BTreeSet<String> {
+        match family {
+            IPV4 => &self.ipv4,
+            IPV6 => &self.ipv6,
+            _ => &self.both,
         }
     }
 }
 
 /// Updates the rules that accept forwarded packets of `links` in chains of other programs. Only
 /// chains that refuse packets by default are changed. Rules for links that are no longer in `links`
-/// are removed. Chains for IPv6 alone get rules only for those `links` that are among the `ipv6_links`.
+/// are removed.
 ///
 /// `table` is the daemon's own table, which is not changed. Its name distinguishes the rules of this
 /// daemon from those of other daemons on the host. Tables with the name `skipped` are not changed either.
@@ -88,19 +96,18 @@ impl Accepted {
 /// Some programs let nobody else change their tables. The other chains are changed nevertheless.
 pub fn accept_forwarding(
     table: &mut Table,
-    links: &BTreeSet<String>,
-    ipv6_links: &BTreeSet<String>,
+    links: &Links,
     skipped: &str,
 ) -> Result<usize, NetlinkError> {
     let other_transactions = table.other_transactions()?;
     let is_current = |known: &Accepted| {
-        known.other_transactions == other_transactions
-            && known.skipped == skipped
-            && known.ipv6_links == *ipv6_links
+        known.other_transactions == other_transactions && known.skipped == skipped
     };
     // A call without new links always lists the chains, so that it repairs every difference.
-    let only_lacks_links =
-        |known: &Accepted| known.links.len() < links.len() && known.links.is_subset(links);
+    let only_lacks_links = |known: &Accepted| {
+        let is_kept = |family: &u8| known.links.of(*family).is_subset(links.of(*family));
+        known.links != *links && FAMILIES.iter().all(is_kept)
+    };
     match table.accepted.take() {
         Some(known) if is_current(&known) && only_lacks_links(&known) => {
             accept_new_links(table, known, links)
@@ -110,7 +117,6 @@ pub fn accept_forwarding(
                 other_transactions,
                 skipped: skipped.to_owned(),
                 links: links.clone(),
-                ipv6_links: ipv6_links.clone(),
                 positions: Vec::new(),
             };
             accept_in_all_chains(table, accepted)
@@ -128,7 +134,7 @@ fn unusual_chains(accepted: &Accepted) -> BTreeSet<String> {
     let positions = accepted
         .positions
         .iter()
-        .filter(|position| !accepted.links_of(&position.chain).is_empty());
+        .filter(|position| !accepted.links.of(position.chain.family).is_empty());
     positions
         .map(|position| &position.chain)
         .filter(|found| {
@@ -149,25 +155,17 @@ fn unusual_chains(accepted: &Accepted) -> BTreeSet<String> {
 fn accept_new_links(
     table: &mut Table,
     mut known: Accepted,
-    links: &BTreeSet<String>,
+    links: &Links,
 ) -> Result<usize, NetlinkError> {
-    let new: Vec<_> = links.difference(&known.links).cloned().collect();
     let mut messages = Vec::new();
-    for position in known
-        .positions
-        .iter()
-        .filter(|one| one.chain.family != IPV6)
-    {
-        messages.extend(missing_rules(
-            table.name(),
-            position,
-            &new,
-            &BTreeSet::new(),
-        ));
+    for position in &known.positions {
+        let family = position.chain.family;
+        let new = links.of(family).difference(known.links.of(family));
+        messages.extend(missing_rules(table.name(), position, new, &BTreeSet::new()));
     }
 
     let count = change(table, messages)?;
-    known.links.extend(new);
+    known.links.clone_from(links);
     table.opened = unusual_chains(&known);
     table.accepted = Some(known);
     Ok(count)
@@ -181,7 +179,7 @@ fn accept_in_all_chains(table: &mut Table, mut accepted: Accepted) -> Result<usi
         if found.table == owner || found.table == accepted.skipped {
             continue;
         }
-        let links = accepted.links_of(&found);
+        let links = accepted.links.of(found.family);
         match accept_in_chain(table, (found, drops), links) {
             Ok((changed, position)) => {
                 accepted.positions.extend(position);
