@@ -138,7 +138,7 @@ fn errors_have_the_texts_of_dockerd() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn errors_name_the_invalid_option() {
-    let cases: [(&str, &[&str], &str); 24] = [
+    let cases: [(&str, &[&str], &str); 26] = [
         ("{", &[], "daemon.json"),
         ("[]", &[], "expected an object"),
         (
