@@ -36,7 +36,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-syntax",
         ],
     ),
-    ("shoal-network", ENGINE_LIBRARY),
+    ("shoal-wireguard", &[]),
+    (
+        "shoal-network",
+        &[
+            "shoal-proto",
+            "shoal-kit",
+            "shoal-engine-sys",
+            "shoal-model",
+            "shoal-wireguard",
+        ],
+    ),
     ("shoal-runtime", ENGINE_LIBRARY),
     (
         "shoal-registry",

@@ -32,7 +32,6 @@ use shoal_proto::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, TaskI
 use shoal_proto::level::Feature;
 use shoal_proto::object::Task;
 
-pub(crate) use self::record::data_address;
 use crate::dispatch::contents::Contents;
 use crate::dispatch::message::Shared;
 use crate::dispatch::touched::{Touched, network_items};
@@ -513,7 +512,7 @@ fn population(
     // the family of the underlay.
     let own_facts = |store: &Store| {
         let node = store.node(node)?;
-        let has_ipv6 = record::data_address(node).is_some_and(|addr| addr.is_ipv6());
+        let has_ipv6 = crate::hosts::data_address(node).is_some_and(|addr| addr.is_ipv6());
         Some((node.ingress_address, has_ipv6))
     };
     if own_facts(old) != own_facts(new) {

@@ -28,6 +28,14 @@ pub(crate) fn data_path_port(store: &Store) -> u16 {
     }
 }
 
+/// Returns the address to which other nodes send overlay frames for `node`.
+pub(crate) fn data_address(node: &Node) -> Option<std::net::IpAddr> {
+    node.description
+        .as_ref()
+        .and_then(|description| description.data_path_addr)
+        .or(node.status.addr)
+}
+
 /// Returns whether a missing answer of the node to a probe means that the data path is faulty.
 pub(crate) fn answers_probes(node: &Node) -> bool {
     node.status.is_responsive() && !node.status.restarting && node.supports(Feature::HostNetworks)

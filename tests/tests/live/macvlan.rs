@@ -47,7 +47,9 @@ fn containers_are_on_the_lan_through_restarts_and_a_lost_parent() -> anyhow::Res
     let pools = "--subnet 192.168.77.0/24 --gateway 192.168.77.254 --ip-range 192.168.77.8/31 \
         --aux-address printer=192.168.77.8 --subnet 192.168.78.0/24 \
         --ipv6 --subnet fd77::/64 --gateway fd77::fe";
-    lab.ok("m1", &format!("{create} -o parent=lan0 {pools} lan"))?;
+    // The docker CLI would send the subnets in random order.
+    lab.own_cli("m1", &format!("{create} -o parent=lan0 {pools} lan"))?
+        .ok()?;
     run(&lab, "m1", "one", "--network lan")?;
     run(&lab, "m1", "two", "--network lan --ip 192.168.77.50")?;
     run(&lab, "m1", "three", "--network lan")?;

@@ -19,7 +19,7 @@ use shoal_proto::template::Values;
 use super::backends::Backends;
 use crate::allocator::former_networks;
 use crate::encryption::tunnel_of;
-use crate::hosts::answers_probes;
+use crate::hosts::{answers_probes, data_address};
 use crate::store::Store;
 
 /// Number of digits in the short id of a container.
@@ -52,14 +52,6 @@ pub(super) fn is_same_assignment(old: &Task, new: &Task) -> bool {
         && old.spec_version == new.spec_version
         && (std::sync::Arc::ptr_eq(&old.spec, &new.spec) || old.spec == new.spec)
         && old.service_name == new.service_name
-}
-
-/// Returns the address to which other nodes send overlay frames for `node`.
-pub(crate) fn data_address(node: &Node) -> Option<std::net::IpAddr> {
-    node.description
-        .as_ref()
-        .and_then(|description| description.data_path_addr)
-        .or(node.status.addr)
 }
 
 fn is_reachable(node: &Node) -> bool {

@@ -6,8 +6,8 @@ use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::Node;
 
+use super::data_address;
 use super::{answers_probes, data_path_port, report};
-use crate::dispatch::data_address;
 use crate::encryption;
 use crate::store::Store;
 

@@ -108,6 +108,9 @@ fn tasks_without_a_way_back_keep_their_former_ports() {
         "{during:?}"
     );
 
-    world.run();
+    for _ in 0..3 {
+        world.run();
+        world.pass(10);
+    }
     assert_eq!(serving(&world), [[], []]);
 }
