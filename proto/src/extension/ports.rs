@@ -1,6 +1,8 @@
 //! Settings of a service's published ports.
 
-use crate::spec::{PortConfig, PortScope, Protocol, PublishMode, ServiceSpec};
+use std::collections::BTreeSet;
+
+use crate::spec::{PortScope, Protocol, PublishMode, ServiceSpec};
 
 pub const CLIENT_ADDRESS: &str = "shoal.client-address";
 pub const PUBLISH_ON: &str = "shoal.publish-on";
@@ -32,8 +34,8 @@ impl Selector {
         })
     }
 
-    fn selects(self, port: &PortConfig) -> bool {
-        self.published == port.published && self.protocol.is_none_or(|one| one == port.protocol)
+    fn selects(self, published: u16, protocol: &str) -> bool {
+        self.published == published && self.protocol.is_none_or(|one| one.as_str() == protocol)
     }
 }
 
@@ -49,48 +51,82 @@ pub(super) fn set_client_address(spec: &mut ServiceSpec, text: &str) -> Option<(
     Some(())
 }
 
-/// An entry without a port applies to the ports that no entry names. An entry for a port that the service does
-/// not publish is invalid, because a mistyped number would leave the intended port open everywhere.
-pub(super) fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
-    let ports = &mut spec.endpoint.ports;
-    ports.iter_mut().for_each(|port| port.scopes.clear());
+/// The value of [`PUBLISH_ON`]. An entry without a port applies to the ports that no entry names.
+#[derive(Debug, Default)]
+pub struct PublishOn(Vec<(Option<Selector>, PortScope)>);
 
-    let mut general = Vec::new();
-    for entry in text.split(',') {
-        let Some((selector, scope)) = entry.split_once('=') else {
-            add(&mut general, PortScope::parse(entry.trim())?)?;
-            continue;
+impl PublishOn {
+    pub fn parse(text: &str) -> Option<Self> {
+        let entry = |entry: &str| match entry.split_once('=') {
+            Some((selector, scope)) => Some((
+                Some(Selector::parse(selector.trim())?),
+                PortScope::parse(scope.trim())?,
+            )),
+            None => Some((None, PortScope::parse(entry.trim())?)),
         };
-        let selector = Selector::parse(selector.trim())?;
-        let scope = PortScope::parse(scope.trim())?;
-        let mut selected = ports
-            .iter_mut()
-            .filter(|port| selector.selects(port))
-            .peekable();
-        selected.peek()?;
-        for port in selected {
-            add(&mut port.scopes, scope.clone())?;
-        }
+        text.split(',').map(entry).collect::<Option<_>>().map(Self)
     }
 
-    for port in ports.iter_mut().filter(|port| port.scopes.is_empty()) {
-        port.scopes.clone_from(&general);
+    /// Returns the scopes of a published port. They are sorted, so that another order of the entries replaces no task.
+    pub fn scopes(&self, published: u16, protocol: &str) -> Vec<PortScope> {
+        let selects = |selector: &Option<Selector>| {
+            selector.is_some_and(|one| one.selects(published, protocol))
+        };
+        let is_named = self.0.iter().any(|(selector, _)| selects(selector));
+        let applying = self
+            .0
+            .iter()
+            .filter(|(selector, _)| selects(selector) || !is_named && selector.is_none());
+        let scopes = BTreeSet::from_iter(applying.map(|(_, scope)| scope.clone()));
+        scopes.into_iter().collect()
     }
-    Some(())
 }
 
-/// Keeps the list sorted, so that another order of the entries replaces no task.
-fn add(scopes: &mut Vec<PortScope>, scope: PortScope) -> Option<()> {
-    if let Err(position) = scopes.binary_search(&scope) {
-        scopes.insert(position, scope);
+/// An entry for a port that the service does not publish is invalid, because a mistyped number would leave the
+/// intended port open everywhere.
+pub(super) fn set_publish_on(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let entries = PublishOn::parse(text)?;
+    let ports = &mut spec.endpoint.ports;
+    for port in ports.iter_mut() {
+        port.scopes = entries.scopes(port.published, port.protocol.as_str());
     }
-    (scopes.len() <= MAX_SCOPES).then_some(())
+
+    let is_published = |selector: Selector| {
+        ports
+            .iter()
+            .any(|port| selector.selects(port.published, port.protocol.as_str()))
+    };
+    let mut selectors = entries.0.iter().filter_map(|(selector, _)| *selector);
+    (selectors.all(is_published) && ports.iter().all(|port| port.scopes.len() <= MAX_SCOPES))
+        .then_some(())
+}
+
+/// Returns the value of the label after a user has given further entries. They replace the entries for their ports,
+/// or the general ones, so that no other port opens. An entry without a scope only removes.
+pub fn merge_publish_on(present: &str, given: &str) -> String {
+    fn split(entry: &str) -> (&str, &str) {
+        let (selector, scope) = entry.split_once('=').unwrap_or(("", entry));
+        (selector.trim(), scope.trim())
+    }
+
+    let is_replaced = |entry: &&str| {
+        let (own, _) = split(entry);
+        let number = own.split('/').next();
+        let mut selectors = given.split(',').map(|new| split(new).0);
+        selectors.any(|new| new.eq_ignore_ascii_case(own) || Some(new) == number)
+    };
+    let kept = present.split(',').filter(|entry| !is_replaced(entry));
+    let entries = kept
+        .chain(given.split(','))
+        .filter(|entry| !split(entry).1.is_empty());
+    Vec::from_iter(entries).join(",")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::extension::Extended;
+    use crate::spec::PortConfig;
 
     fn ports(label: &str, value: &str) -> Option<Vec<PortConfig>> {
         let port = |published, protocol, mode| PortConfig {
@@ -135,6 +171,20 @@ mod tests {
             scopes("wg0, 53/UDP = ::1, 53/udp=127.0.0.1").unwrap(),
             ["wg0", "127.0.0.1 ::1", "wg0"]
         );
+    }
+
+    #[test]
+    fn further_entries_open_no_other_port() {
+        for (given, expected) in [
+            ("80=eth0", "wg0,53/tcp=lo,53/udp=lo,80=eth0"),
+            ("53/udp=eth0", "wg0,53/tcp=lo,53/udp=eth0"),
+            ("53=", "wg0"),
+            ("eth0,eth1", "53/tcp=lo,53/udp=lo,eth0,eth1"),
+            ("", "53/tcp=lo,53/udp=lo"),
+        ] {
+            assert_eq!(merge_publish_on("wg0,53/tcp=lo,53/udp=lo", given), expected);
+        }
+        assert_eq!(merge_publish_on("", "eth0"), "eth0");
     }
 
     #[test]

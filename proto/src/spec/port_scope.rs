@@ -22,6 +22,11 @@ impl PortScope {
     /// Parses a subnet, an address or the name of an interface. A name begins with a letter, so that a
     /// mistyped address is not taken for one.
     pub fn parse(text: &str) -> Option<Self> {
+        let text = if text == "localhost" {
+            "127.0.0.1"
+        } else {
+            text
+        };
         if let Ok(subnet) = text.parse::<IpNet>() {
             return Some(Self::Subnet(subnet.trunc()));
         }

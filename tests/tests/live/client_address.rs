@@ -163,6 +163,12 @@ fn a_port_with_scopes_is_closed_on_other_addresses() -> anyhow::Result<()> {
     ensure!(is_closed("w1", &format!("{m1}:8080")) && is_closed("m1", "[::1]:8080"));
     ensure!(is_closed("w1", "198.51.100.1:8081") && is_closed("m1", &format!("{w1}:8082")));
 
+    let listed = lab.own_cli("m1", "service ls --format {{.Ports}}")?.ok()?;
+    ensure!(
+        listed == "198.51.100.0/24:8080->80/tcp, lo:8081->80/tcp",
+        "{listed}"
+    );
+
     lab.shoal(&["kill", "-9", "m1"])?.ok()?;
     lab.shoal(&["start", "m1"])?.ok()?;
     shell(&lab, "m1", "ip address add 198.51.100.3/24 dev eth0")?;

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
-use shoal_api_types::{Service, ServiceSpec, ServiceStatus};
+use shoal_api_types::{PortConfig, Service, ServiceSpec, ServiceStatus};
+use shoal_proto::extension::ports::{PUBLISH_ON, PublishOn};
 
 use crate::client::Filters;
 use crate::context::Context;
@@ -151,46 +152,48 @@ fn replicas(service: &Service) -> String {
     }
 }
 
-/// Formats ingress ports as `*:8080->80/tcp`. Adjacent ports are joined into ranges.
+/// Formats ingress ports as `*:8080->80/tcp`, with their scopes in place of the star. Adjacent ports are joined into
+/// ranges.
 fn ports(service: &Service) -> String {
-    let mut ports: Vec<(u32, u32, &str)> = service
-        .endpoint
-        .ports
-        .iter()
-        .filter(|port| port.publish_mode != "host")
-        .map(|port| {
-            (
-                port.published_port,
-                port.target_port,
-                port.protocol.as_str(),
-            )
-        })
-        .collect();
-    ports.sort_by_key(|(published, target, protocol)| (*protocol, *published, *target));
-    let mut ranges: Vec<(u32, u32, u32, &str)> = Vec::new();
-    for (published, target, protocol) in ports {
-        match ranges.last_mut() {
-            Some((first, first_target, length, last))
-                if *last == protocol
-                    && published == *first + *length
-                    && target == *first_target + *length =>
-            {
-                *length += 1
-            }
-            _ => ranges.push((published, target, 1, protocol)),
+    let label = service.spec.labels.get(PUBLISH_ON);
+    let entries = label
+        .and_then(|text| PublishOn::parse(text))
+        .unwrap_or_default();
+    let place = |port: &PortConfig| {
+        let published = u16::try_from(port.published_port).unwrap_or(0);
+        let scopes = entries.scopes(published, &port.protocol);
+        let scopes = Vec::from_iter(scopes.iter().map(ToString::to_string));
+        if scopes.is_empty() {
+            "*".to_owned()
+        } else {
+            scopes.join("+")
         }
-    }
-
-    let show = |(published, target, length, protocol): (u32, u32, u32, &str)| match length {
-        1 => format!("*:{published}->{target}/{protocol}"),
-        _ => format!(
-            "*:{published}-{}->{target}-{}/{protocol}",
-            published + length - 1,
-            target + length - 1
-        ),
     };
 
-    ranges.into_iter().map(show).collect::<Vec<_>>().join(", ")
+    let ports = service.endpoint.ports.iter();
+    let mut ports = Vec::from_iter(ports.filter(|port| port.publish_mode != "host"));
+    ports.sort_by_key(|port| (&port.protocol, port.published_port, port.target_port));
+    let is_next = |before: &&PortConfig, port: &&PortConfig| {
+        before.protocol == port.protocol
+            && before.published_port + 1 == port.published_port
+            && before.target_port + 1 == port.target_port
+            && place(before) == place(port)
+    };
+
+    let show = |range: &[&PortConfig]| {
+        let numbers = |of: fn(&PortConfig) -> u32| match range {
+            [first, .., last] => format!("{}-{}", of(first), of(last)),
+            _ => of(range[0]).to_string(),
+        };
+        let published = numbers(|port| port.published_port);
+        let target = numbers(|port| port.target_port);
+        format!(
+            "{}:{published}->{target}/{}",
+            place(range[0]),
+            range[0].protocol
+        )
+    };
+    Vec::from_iter(ports.chunk_by(is_next).map(show)).join(", ")
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ pub(crate) struct SettingFlags {
     /// Show tasks the addresses of their clients through the routing mesh (default hide)
     #[arg(long, value_parser = ["keep", "hide"], value_name = "MODE")]
     client_address: Option<String>,
-    /// Open published ports only on a subnet or interface of the nodes (e.g., eth1 or 8080=10.1.0.0/16; '' for all)
+    /// Open published ports only on a subnet or interface of the nodes (e.g., eth1 or 8080=10.1.0.0/16; an empty
+    /// SCOPE removes the entry)
     #[arg(long, value_name = "[PORT=]SCOPE")]
     publish_on: Vec<String>,
     /// Move tasks to nodes that join or return (default manual)
@@ -43,6 +44,11 @@ pub(crate) struct SettingFlags {
 impl SettingFlags {
     /// Sets the label of each given flag. An empty value removes the label.
     pub(super) fn apply(&self, labels: &mut Labels) {
+        let present = labels
+            .get(extension::ports::PUBLISH_ON)
+            .map_or("", String::as_str);
+        let scopes = (!self.publish_on.is_empty())
+            .then(|| extension::ports::merge_publish_on(present, &self.publish_on.join(",")));
         let mut set = |label: &str, value: Option<&str>| match value {
             None => {}
             Some("") => drop(labels.remove(label)),
@@ -52,7 +58,6 @@ impl SettingFlags {
         for (label, value) in self.host.labels() {
             set(label, value.as_deref());
         }
-        let scopes = (!self.publish_on.is_empty()).then(|| self.publish_on.join(","));
         set(extension::ports::PUBLISH_ON, scopes.as_deref());
         set(
             extension::ports::CLIENT_ADDRESS,

@@ -450,8 +450,9 @@ fn local_networks(reader: &Reader<'_>) -> anyhow::Result<LocalNetworkOptions> {
 
 fn overlay_sources(reader: &Reader<'_>) -> anyhow::Result<Vec<ipnet::IpNet>> {
     let parse = |text: &String| {
-        text.parse().with_context(|| {
-            format!("invalid overlay-source {text:?}: expected a subnet such as 203.0.113.0/24")
+        let address = text.parse::<std::net::IpAddr>().map(ipnet::IpNet::from);
+        address.or_else(|_| text.parse()).with_context(|| {
+            format!("invalid overlay-source {text:?}: expected an address, or a subnet such as 203.0.113.0/24")
         })
     };
     reader.list("overlay-sources").iter().map(parse).collect()

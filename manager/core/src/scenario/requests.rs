@@ -395,7 +395,8 @@ fn networks() {
     };
     refuses(
         option("colour", "blue"),
-        "overlay networks do not support the driver option colour: leave it out",
+        "overlay networks do not support the driver option colour: the options are encrypted and \
+         com.docker.network.driver.mtu",
     );
     refuses(
         option("com.docker.network.driver.mtu", "50"),

@@ -95,7 +95,8 @@ fn options(spec: &NetworkSpec) -> Result<(), Failure> {
                 return Err(Failure::new(
                     ErrorKind::NotImplemented,
                     format!(
-                        "overlay networks do not support the driver option {name}: leave it out"
+                        "overlay networks do not support the driver option {name}: the options are encrypted and \
+                         com.docker.network.driver.mtu"
                     ),
                 ));
             }
