@@ -15,7 +15,6 @@ use shoal_proto::level::Feature;
 use shoal_proto::object::{Network, Node};
 use shoal_proto::spec::{NetworkSpec, Protocol};
 
-use crate::hosts::data_path_port;
 use crate::store::{Store, host_ports, ingress_ports};
 
 pub(crate) fn settings(store: &Store) -> EncryptionSpec {
@@ -104,7 +103,7 @@ pub fn check_ports_differ(port: u16, data_path_port: u16) -> Result<(), Failure>
 }
 
 fn check_port(store: &Store, port: u16) -> Result<(), Failure> {
-    check_ports_differ(port, data_path_port(store))?;
+    check_ports_differ(port, store.data_path_port())?;
     for service in store.services().filter(|one| !one.pending_delete) {
         for ports in [&service.spec.endpoint.ports, &service.endpoint.ports] {
             let mut published = ingress_ports(ports).chain(host_ports(ports));

@@ -10,7 +10,7 @@ use shoal_proto::host_network::{
 };
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
-use shoal_proto::spec::{AddressPools, Protocol};
+use shoal_proto::spec::Protocol;
 
 use crate::encryption;
 use crate::store::Store;
@@ -19,13 +19,6 @@ pub use problems::{Problem, problems};
 
 fn report(node: &Node) -> Option<&HostNetwork> {
     node.description.as_ref()?.host_network.as_deref()
-}
-
-pub(crate) fn data_path_port(store: &Store) -> u16 {
-    match store.cluster() {
-        Some(cluster) => cluster.pools.data_path_port,
-        None => AddressPools::default().data_path_port,
-    }
 }
 
 /// Returns the address to which other nodes send overlay frames for `node`.
@@ -97,7 +90,7 @@ pub(crate) fn path_mtu(store: &Store) -> Option<u32> {
 pub(crate) fn cluster_ports(store: &Store) -> BTreeMap<(Protocol, u16), &'static str> {
     let mut ports = BTreeMap::from([
         (
-            (Protocol::Udp, data_path_port(store)),
+            (Protocol::Udp, store.data_path_port()),
             "the data path port of the cluster's overlay networks",
         ),
         (

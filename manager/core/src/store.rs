@@ -99,6 +99,14 @@ impl Store {
         self.cluster.as_ref()
     }
 
+    /// The UDP port of plain overlay traffic.
+    pub(crate) fn data_path_port(&self) -> u16 {
+        match self.cluster() {
+            Some(cluster) => cluster.pools.data_path_port,
+            None => shoal_proto::spec::AddressPools::default().data_path_port,
+        }
+    }
+
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
     }

@@ -6,8 +6,7 @@ use shoal_proto::host_network::{HostNetwork, PathFault};
 use shoal_proto::id::{NodeId, ServiceId};
 use shoal_proto::object::Node;
 
-use super::data_address;
-use super::{answers_probes, data_path_port, report};
+use super::{answers_probes, data_address, report};
 use crate::encryption;
 use crate::store::Store;
 
@@ -38,7 +37,7 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
             store,
             node,
             &host.faulty_paths,
-            data_path_port(store),
+            store.data_path_port(),
         ));
         problems.extend(of_paths(store, node, &host.faulty_tunnels, tunnel_port));
         problems.extend(of_families(store, node, host));
