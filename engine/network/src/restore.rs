@@ -95,11 +95,7 @@ impl Core {
                 .insert(record.id.clone(), Arc::new(live));
         }
 
-        let ports: Vec<_> = record
-            .endpoints
-            .iter()
-            .flat_map(|endpoint| endpoint.info.ports.clone())
-            .collect();
+        let ports = record.ports();
 
         let mut state = self.state.lock();
         state.ports.record(&ports);

@@ -547,11 +547,7 @@ impl Core {
             }
         }
 
-        let ports: Vec<_> = record
-            .endpoints
-            .iter()
-            .flat_map(|endpoint| endpoint.info.ports.clone())
-            .collect();
+        let ports = record.ports();
 
         {
             let mut state = self.state.lock();

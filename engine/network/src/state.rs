@@ -79,6 +79,14 @@ pub(super) struct SandboxRecord {
     pub sees_clients: bool,
 }
 
+impl SandboxRecord {
+    /// Returns the published ports of all endpoints.
+    pub(super) fn ports(&self) -> Vec<crate::types::PublishedPort> {
+        let all = self.endpoints.iter().flat_map(|one| &one.info.ports);
+        all.cloned().collect()
+    }
+}
+
 /// Netlink sockets in the namespace of a sandbox, and the rules that were applied through them.
 #[derive(Debug)]
 pub(super) struct SandboxKernel {
