@@ -21,6 +21,8 @@ pub enum Cause {
     MissingImage,
     /// The node no longer satisfies the task's constraints or reservations.
     Evicted,
+    /// The kernel has killed the container for lack of memory.
+    OutOfMemory,
 }
 
 impl TaskStatus {

@@ -12,7 +12,7 @@ use crate::id::{AttachmentId, ConfigId, NetworkId, NodeId, SecretId, ServiceId, 
 use crate::image::{ImageReport, Tag};
 use crate::object::{
     Attachment, Cluster, Config, Network, Node, NodeDescription, NodeState, Root, Secret, Service,
-    TaskStatus, TokenSpec,
+    TaskStatus, TokenSpec, User, UserCa,
 };
 use crate::rollout::Steering;
 use crate::spec::{
@@ -114,6 +114,14 @@ pub enum ControlRequest {
     },
     /// Removes the limited join token with this id. Needs `Feature::LimitedTokens`.
     RemoveJoinToken(String),
+    /// Needs `Feature::Users`.
+    CreateUser {
+        user: Box<User>,
+        /// The CA that has signed the user's certificate. The cluster keeps the first one, and refuses others.
+        ca: Box<UserCa>,
+    },
+    /// Removes the user with this name. Needs `Feature::Users`.
+    RemoveUser(String),
     /// Connects a container to a network. Only the container's own node sends this request; it is
     /// not part of the user API. A repeated request returns the existing attachment with the new
     /// names.

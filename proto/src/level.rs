@@ -61,6 +61,12 @@ pub enum Feature {
     Stacks,
     /// Overlay networks can be encrypted, and the store has each node's end of the tunnel.
     Encryption,
+    /// Agents open byte streams at the request of a manager.
+    NodeStreams,
+    /// The cluster stores users with roles, and their CA. Agents need not know this.
+    Users,
+    /// Nodes report a disk that is nearly full.
+    DiskPressure,
 }
 
 impl Feature {
@@ -91,6 +97,9 @@ impl Feature {
             | Self::Encryption
             | Self::Stacks
             | Self::HostNetworks
+            | Self::NodeStreams
+            | Self::Users
+            | Self::DiskPressure
             | Self::Rollouts => 3,
         }
     }

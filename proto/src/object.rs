@@ -7,6 +7,7 @@ mod node;
 mod root;
 mod service;
 mod task;
+mod user;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ pub use self::node::*;
 pub use self::root::*;
 pub use self::service::*;
 pub use self::task::*;
+pub use self::user::*;
 use crate::id::{ConfigId, SecretId};
 use crate::spec::{ConfigSpec, SecretSpec};
 use crate::time::Timestamp;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LimitedToken, Meta, RootCa, is_zero};
+use super::{LimitedToken, Meta, RootCa, User, UserCa, is_zero};
 use crate::id::{ClusterId, NodeId};
 use crate::spec::{AddressPools, ClusterSpec};
 use crate::time::Timestamp;
@@ -24,6 +24,11 @@ pub struct Cluster {
     pub root_ca: RootCa,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub limited_tokens: Vec<LimitedToken>,
+    /// `None` until the first user is created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_ca: Option<UserCa>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub users: Vec<User>,
     /// Key that unlocks managers if `auto_lock_managers` is on, in the text form `SWMKEY-1-…`.
     pub unlock_key: String,
     /// Nodes that were removed, each with the time when its last certificate expires at the latest.

@@ -108,6 +108,9 @@ pub struct NodeDescription {
     /// tasks without giving them names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub named_resources: NamedResources,
+    /// Whether the disk of the data root is nearly full. The node then gets no new tasks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_disk_pressure: bool,
 }
 
 impl NodeDescription {
