@@ -25,6 +25,7 @@ mod secret;
 mod service;
 mod stack;
 mod task;
+mod why;
 
 pub use admission::*;
 pub use cluster::*;
@@ -39,6 +40,7 @@ pub use shoal_model::go_json::from_slice;
 pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
 pub use stack::*;
 pub use task::*;
+pub use why::*;
 
 pub type Labels = BTreeMap<String, String>;
 
