@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use shoal_kit::byte_stream::ByteStream;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task};
@@ -60,6 +61,12 @@ pub trait Executor: Send + Sync + 'static {
     /// task on one of them needs it. Must not block.
     fn offer_image(&self, _image: &str) -> bool {
         false
+    }
+
+    /// Takes a stream on which a manager sends requests about this node and its tasks. Returns without waiting
+    /// for the requests.
+    fn serve_stream(&self, _stream: ByteStream) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
     }
 
     /// Returns the log of a task's container.

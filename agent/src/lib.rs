@@ -26,6 +26,7 @@ pub mod reporter;
 mod retry;
 mod roots;
 mod session;
+mod streams;
 mod task;
 mod worker;
 

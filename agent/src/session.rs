@@ -33,6 +33,7 @@ use crate::executor::Executor;
 use crate::heartbeat::Heartbeats;
 use crate::logs::Subscriptions;
 use crate::reporter::Reporter;
+use crate::streams;
 use crate::worker::Worker;
 
 /// Largest number of statuses in one message.
@@ -197,6 +198,7 @@ pub(crate) async fn run<E: Executor>(
                         subscriptions.start(subscription);
                     }
                     Some(FromManager::UnsubscribeLogs(id)) => subscriptions.stop(&id),
+                    Some(FromManager::OpenStream(id)) => streams::open(&context, id),
                     Some(FromManager::Image(question)) => {
                         let present = context.executor.offer_image(&question.image);
                         let question = question.id;

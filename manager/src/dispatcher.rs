@@ -27,6 +27,7 @@ pub(crate) mod reporter;
 pub(crate) mod service;
 pub(crate) mod session;
 pub(crate) mod standing;
+pub(crate) mod streams;
 pub(crate) mod sweep;
 
 use std::collections::HashMap;
@@ -48,6 +49,7 @@ use crate::dispatcher::overload::Overload;
 use crate::dispatcher::questions::Questions;
 use crate::dispatcher::reporter::Queues;
 use crate::dispatcher::standing::Standing;
+use crate::dispatcher::streams::Streams;
 
 /// Size of each agent's queue, in messages.
 pub(crate) const OUTBOUND: usize = 64;
@@ -136,6 +138,7 @@ pub(crate) struct Dispatcher {
     pub(crate) reports: OnceLock<Queues>,
     pub(crate) logs: Arc<LogBroker>,
     pub(crate) questions: Questions,
+    pub(crate) streams: Streams,
 }
 
 impl Dispatcher {
@@ -160,6 +163,12 @@ impl Dispatcher {
 
     pub(crate) fn session(&self, node: NodeId) -> Option<SessionHandle> {
         self.sessions().live.get(&node).cloned()
+    }
+
+    /// Returns the session of a node, unless the node is silent.
+    fn responsive_session(&self, node: NodeId) -> Option<SessionHandle> {
+        self.session(node)
+            .filter(|_| !self.sessions().absent.contains_key(&node))
     }
 
     /// Closes all sessions, because the manager is stopping or has lost its leader.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use shoal_kit::byte_stream::ByteStream;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::Failure;
@@ -325,5 +326,10 @@ impl ManagerHandle {
     /// are set by this function.
     pub fn service_logs(&self, tasks: &[TaskId], options: &LogSubscription) -> Vec<NodeLogs> {
         self.inner.service_logs(tasks, options)
+    }
+
+    /// Opens a byte stream to the executor of a node. Fails if the node has no session, or an older release.
+    pub async fn connect_node(&self, node: NodeId) -> Result<ByteStream, Failure> {
+        self.inner.connect_node(node).await
     }
 }

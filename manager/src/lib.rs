@@ -35,6 +35,7 @@ pub mod raft;
 mod revive;
 pub mod seal;
 mod spread;
+mod stream_relay;
 mod tags;
 mod watch;
 

@@ -10,8 +10,8 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_kit::blocking;
 use shoal_kit::call_format::caller_level;
+use shoal_kit::{blocking, byte_stream};
 use shoal_proto::codec;
 use shoal_proto::error::chain;
 use shoal_proto::id::NodeId;
@@ -422,6 +422,20 @@ impl ManagerPeer for PeerService {
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    type RelayStreamStream = byte_stream::Answer;
+
+    async fn relay_stream(
+        &self,
+        request: Request<Streaming<wire::StreamChunk>>,
+    ) -> Result<Response<byte_stream::Answer>, Status> {
+        self.current_manager(&request)?;
+        let mut incoming = request.into_inner();
+        let node = byte_stream::target_of(&mut incoming).await?.parse();
+        let node = node.map_err(|_| Status::invalid_argument("invalid node id"))?;
+        let stream = self.0.open_stream(node).await?;
+        Ok(self.0.answer_with(stream, incoming))
     }
 
     async fn find_image(

@@ -33,6 +33,18 @@ pub(crate) enum Lane {
     Bulk,
     /// Forwarded requests.
     Requests,
+    /// Byte streams to the nodes of the other manager.
+    Streams,
+}
+
+impl Lane {
+    const fn keepalive_timeout(self) -> Duration {
+        match self {
+            // Nobody can repeat a terminal session, so it has to outlast a short stall.
+            Self::Streams => Duration::from_secs(15),
+            Self::Entries | Self::Urgent | Self::Bulk | Self::Requests => Duration::from_secs(2),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -210,7 +222,7 @@ impl Peers {
                     node: Some(node),
                     connect_timeout: self.connect_timeout,
                     keepalive_interval: Duration::from_secs(2),
-                    keepalive_timeout: Duration::from_secs(2),
+                    keepalive_timeout: lane.keepalive_timeout(),
                     keepalive_while_idle: false,
                 };
                 let channel = tls::lazy_channel(&self.identity, &addr.to_string(), options)?;

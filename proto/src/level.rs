@@ -67,6 +67,8 @@ pub enum Feature {
     Users,
     /// Nodes report a disk that is nearly full.
     DiskPressure,
+    /// Nodes report the address of their metrics.
+    MetricsDiscovery,
 }
 
 impl Feature {
@@ -100,6 +102,7 @@ impl Feature {
             | Self::NodeStreams
             | Self::Users
             | Self::DiskPressure
+            | Self::MetricsDiscovery
             | Self::Rollouts => 3,
         }
     }

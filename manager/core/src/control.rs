@@ -22,6 +22,7 @@ mod service;
 pub mod stack;
 mod steering;
 mod token;
+mod user;
 mod version;
 
 use shoal_proto::control::{ControlRequest, ControlResponse};
@@ -188,6 +189,8 @@ pub fn plan_request(
             token::create(store, digest, spec, context.now)
         }
         ControlRequest::RemoveJoinToken(id) => token::remove(store, id),
+        ControlRequest::CreateUser { user, ca } => user::create(store, user, ca),
+        ControlRequest::RemoveUser(name) => user::remove(store, name),
         ControlRequest::StoreTag(tag) => image::store_tag(store, tag),
         ControlRequest::ReportImages { node, reports } => image::report(store, *node, reports),
         ControlRequest::Attach { node, spec } => attachment::attach(store, *node, spec, ids),

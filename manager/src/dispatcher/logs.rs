@@ -132,8 +132,7 @@ impl Dispatcher {
         subscription: LogSubscription,
     ) -> Result<Chunks, Status> {
         let session = self
-            .session(node)
-            .filter(|_| !self.sessions().absent.contains_key(&node))
+            .responsive_session(node)
             .ok_or_else(|| Status::not_found(NOT_CONNECTED))?;
         let (sender, chunks) = mpsc::channel(QUEUE);
         let id = subscription.id.clone();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use shoal_kit::byte_stream;
 use shoal_proto::control::{AttachmentRequest, ControlRequest, ControlResponse};
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
@@ -17,7 +18,7 @@ use shoal_proto::wire::{
     AgentMessage, AllowsImageRequest, AllowsImageResponse, ControlMessage, FindImageRequest,
     FindImageResponse, LogChunk, ManagerMessage, PublishLogsResponse, RegistryAccessRequest,
     RegistryAccessResponse, RegistryLoginRequest, RegistryLoginResponse, ReportImagesResponse,
-    WatchImagesRequest,
+    StreamChunk, WatchImagesRequest,
 };
 use shoal_proto::{codec, parts};
 use tokio::sync::{mpsc, watch};
@@ -174,6 +175,19 @@ impl DispatcherRpc for DispatcherService {
         }
 
         Ok(Response::new(PublishLogsResponse {}))
+    }
+
+    type AcceptStreamStream = byte_stream::Answer;
+
+    async fn accept_stream(
+        &self,
+        request: Request<Streaming<StreamChunk>>,
+    ) -> Result<Response<byte_stream::Answer>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        let mut incoming = request.into_inner();
+        let id = byte_stream::target_of(&mut incoming).await?;
+        let stream = self.0.dispatcher.streams.accept(node, id)?;
+        Ok(self.0.answer_with(stream, incoming))
     }
 
     async fn attach(

@@ -606,7 +606,7 @@ async fn listen(
                 };
                 drop(sender.send(to_manager(ToManager::Image(answer))).await);
             }
-            Some(FromManager::UnsubscribeLogs(_)) | None => {}
+            Some(FromManager::UnsubscribeLogs(_) | FromManager::OpenStream(_)) | None => {}
         }
 
         if !updates.is_empty() {

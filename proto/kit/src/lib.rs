@@ -3,6 +3,7 @@
 
 pub mod backoff;
 pub mod blocking;
+pub mod byte_stream;
 pub mod ca_client;
 pub mod call_format;
 pub mod clock;

@@ -111,6 +111,9 @@ pub struct NodeDescription {
     /// Whether the disk of the data root is nearly full. The node then gets no new tasks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_disk_pressure: bool,
+    /// Address on which the daemon serves metrics; `None` if it serves none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics_addr: Option<SocketAddr>,
 }
 
 impl NodeDescription {

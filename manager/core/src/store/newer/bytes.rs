@@ -14,7 +14,8 @@ use shoal_proto::job::Run;
 use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::{
     Attachment, Cluster, Config, ExternalCa, LimitedToken, Network, NetworkAllocation, Node,
-    NodeDescription, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus,
+    NodeDescription, Recovery, Root, RootRotation, Secret, Service, Task, UpdateStatus, User,
+    UserCa,
 };
 use shoal_proto::rollout::{Drain, Hold, Move, MoveReason, Rebalance, Revision};
 use shoal_proto::spec::VolumeAffinity;
@@ -34,6 +35,8 @@ fn cluster() -> Object {
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));
     cluster.limited_tokens = vec![LimitedToken::default()];
+    cluster.user_ca = Some(UserCa::default());
+    cluster.users = vec![User::default()];
     cluster.root_ca.external_cas = vec![ExternalCa::default()];
     cluster.root_ca.rotation = Some(RootRotation {
         next: Some(Root::default()),
@@ -47,6 +50,8 @@ fn node() -> Object {
     node.status.silent = true;
     node.description = Some(NodeDescription {
         exchanges_images: true,
+        has_disk_pressure: true,
+        metrics_addr: Some(([0, 0, 0, 0], 9323).into()),
         level: 2,
         named_resources: [("gpu".into(), ["a".into()].into())].into(),
         host_network: Some(Arc::new(HostNetwork {

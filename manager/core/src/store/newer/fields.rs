@@ -83,6 +83,10 @@ impl Restrict for Cluster {
         if !Feature::LimitedTokens.is_in(level) {
             self.limited_tokens.clear();
         }
+        if !Feature::Users.is_in(level) {
+            self.user_ca = None;
+            self.users.clear();
+        }
         if !Feature::NodeRemoval.is_in(level) {
             self.spec.node_remove_after = None;
         }
@@ -113,6 +117,12 @@ impl Restrict for NodeDescription {
     fn restrict(&mut self, level: u32) {
         if !Feature::NamedResources.is_in(level) {
             self.named_resources.clear();
+        }
+        if !Feature::DiskPressure.is_in(level) {
+            self.has_disk_pressure = false;
+        }
+        if !Feature::MetricsDiscovery.is_in(level) {
+            self.metrics_addr = None;
         }
         if !Feature::NodeLevels.is_in(level) {
             self.exchanges_images = false;
