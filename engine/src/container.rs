@@ -37,6 +37,7 @@ mod create;
 pub(crate) mod defaults;
 mod dependencies;
 pub mod detach;
+mod dial;
 pub(crate) mod end;
 mod endpoint;
 pub(crate) mod environment;
@@ -471,6 +472,11 @@ impl Containers {
     /// removed.
     pub async fn stats_stream(&self, id: &str) -> Result<BoxStream<'static, Stats>, Failure> {
         Ok(stats::stream(&self.inner, &self.inner.containers.find(id)?))
+    }
+
+    /// Connects to a TCP port on the loopback interface of a running container.
+    pub async fn dial(&self, id: &str, port: u16) -> Result<tokio::net::TcpStream, Failure> {
+        dial::dial(&*self.find_started(id).await?, port).await
     }
 
     /// Lists the container's processes. `ps_args` are arguments of `ps`; an empty string selects

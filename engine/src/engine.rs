@@ -449,6 +449,16 @@ impl Engine {
         crate::container::task_containers(&self.inner)
     }
 
+    /// Returns the resource usage of the running tasks.
+    pub async fn task_usage(&self) -> Vec<crate::usage::TaskUsage> {
+        crate::usage::of_tasks(&self.inner).await
+    }
+
+    /// Returns the resource usage of the whole machine.
+    pub async fn host_usage(&self) -> Result<crate::usage::HostUsage, Failure> {
+        crate::usage::of_host(self.options().data_root.clone()).await
+    }
+
     /// Finds the container that was created for a cluster task under the name `name`.
     pub fn find_task_container(&self, task: TaskId, name: &str) -> Option<TaskContainer> {
         crate::container::find_task_container(&self.inner, task, name)

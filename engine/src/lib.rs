@@ -47,6 +47,7 @@ pub(crate) mod hold;
 pub mod metrics;
 pub(crate) mod oom;
 pub mod stats;
+pub mod usage;
 pub mod volume;
 
 pub use engine::Engine;

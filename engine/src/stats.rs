@@ -22,7 +22,7 @@ use shoal_model::{
 /// Time between two samples.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Nanoseconds per clock tick (`USER_HZ` is 100).
-const TICK_NANOS: u64 = 10_000_000;
+pub(crate) const TICK_NANOS: u64 = 10_000_000;
 /// Memory limits above this number of bytes count as no limit, because cgroup v1 reports a very
 /// large number if there is no limit.
 const NO_LIMIT: u64 = 1 << 60;
@@ -265,7 +265,7 @@ fn blkio_unified(text: &str) -> BlkioStats {
 }
 
 /// Parses `/proc/<pid>/net/dev`. Leaves out the loopback interface, as dockerd does.
-fn interfaces(text: &str) -> BTreeMap<String, NetworkStats> {
+pub(crate) fn interfaces(text: &str) -> BTreeMap<String, NetworkStats> {
     text.lines()
         .filter_map(|line| {
             let (name, numbers) = line.split_once(':')?;
@@ -338,7 +338,7 @@ pub(crate) fn host_memory() -> u64 {
     read_host().memory
 }
 
-async fn take(inner: &Arc<Inner>, container: &Arc<Container>) -> Stats {
+pub(crate) async fn take(inner: &Arc<Inner>, container: &Arc<Container>) -> Stats {
     let (name, pid, mode, at) = {
         let record = container.record();
         let running = record.state.phase.has_process();

@@ -54,4 +54,6 @@ pub mod timeline;
 mod update;
 pub mod validate;
 
+pub use restart::restarted_by;
+
 pub use slot::is_up_to_date;

@@ -25,6 +25,7 @@ mod secret;
 mod service;
 mod stack;
 mod task;
+mod usage;
 mod why;
 
 pub use admission::*;
@@ -40,6 +41,7 @@ pub use shoal_model::go_json::from_slice;
 pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
 pub use stack::*;
 pub use task::*;
+pub use usage::*;
 pub use why::*;
 
 pub type Labels = BTreeMap<String, String>;
