@@ -5,6 +5,7 @@
 //! - `routes` is the table of routes. It leads each request, after version negotiation, to one
 //!   handler. The handler asks the engine, the manager or the daemon, and returns a response or an
 //!   error.
+//! - `access` identifies the caller, and checks the action that the route names.
 //! - `error` alone maps kinds of errors to HTTP statuses.
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
 //!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
@@ -18,7 +19,9 @@ use shoal_engine::Engine;
 use shoal_kit::entropy::Entropy;
 use tokio_util::sync::CancellationToken;
 
+mod access;
 mod body;
+mod client;
 mod context;
 mod error;
 mod gate;
@@ -38,7 +41,7 @@ mod websocket;
 
 pub use context::{DaemonFacts, Dump, VersionInfo};
 pub use error::ApiError;
-pub use server::Listener;
+pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;
 pub use version::ApiVersion;
 

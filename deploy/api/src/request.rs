@@ -3,7 +3,9 @@
 use http::HeaderMap;
 use serde::de::DeserializeOwned;
 
+use crate::access::Caller;
 use crate::body::RequestBody;
+use crate::client::{Adaptation, Program};
 use crate::error::ApiError;
 use crate::query::Query;
 use crate::server::Upgrade;
@@ -14,6 +16,7 @@ use shoal_engine::model::go_json::{self, Folded, JsonError, Tree};
 pub(crate) const JSON_LIMIT_BYTES: usize = 4 << 20;
 
 pub(crate) struct Request {
+    pub caller: Caller,
     /// Values of the route's parameters in their order, percent-decoded.
     pub params: Vec<String>,
     pub query: Query,
@@ -40,19 +43,8 @@ impl Request {
             .unwrap_or("")
     }
 
-    /// Returns whether the `docker` program has sent the request.
-    pub(crate) fn is_of_docker_cli(&self) -> bool {
-        self.header("user-agent").starts_with("Docker-Client/")
-    }
-
-    /// Returns whether the `docker` program or the `shoal` program has sent the request.
-    pub(crate) fn is_of_cli(&self) -> bool {
-        self.is_of_docker_cli() || self.header("user-agent") == "shoal"
-    }
-
-    /// Returns whether Compose has sent the request.
-    pub(crate) fn is_of_compose(&self) -> bool {
-        self.header("user-agent").starts_with("compose/")
+    pub(crate) fn wants(&self, adaptation: Adaptation) -> bool {
+        adaptation.is_wanted(Program::of(&self.headers), &self.query)
     }
 
     /// Reads a JSON body. The names of its members may be in any case, because Go's clients,

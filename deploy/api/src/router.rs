@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::Method;
 
+use crate::access::Action;
 use crate::error::ApiError;
 use crate::request::Request;
 use crate::response::Response;
@@ -19,15 +20,17 @@ pub(crate) type Handler<C> = fn(Arc<C>, Request) -> BoxFuture<'static, Result<Re
 pub(crate) struct Route<C> {
     pub method: Method,
     pub pattern: &'static str,
+    pub action: Action,
     pub handler: Handler<C>,
 }
 
-/// Makes a [`Route`]: `route!(GET "/info" => module::function)`.
+/// Makes a [`Route`]: `route!(GET "/info", Read => module::function)`. `Read` is an [`Action`].
 macro_rules! route {
-    ($method:ident $pattern:literal => $handler:path) => {
+    ($method:ident $pattern:literal, $action:ident => $handler:path) => {
         $crate::router::Route {
             method: http::Method::$method,
             pattern: $pattern,
+            action: $crate::access::Action::$action,
             handler: |context, request| Box::pin($handler(context, request)),
         }
     };
@@ -42,9 +45,14 @@ impl<C> Router<C> {
         Self(routes)
     }
 
-    /// Returns the handler for a path, and the values of the path's parameters. The path is
+    #[cfg(test)]
+    pub(crate) fn routes(&self) -> &[Route<C>] {
+        &self.0
+    }
+
+    /// Returns the route for a path, and the values of the path's parameters. The path is
     /// percent-decoded and has no version prefix.
-    pub(crate) fn find(&self, method: &Method, path: &str) -> Option<(Handler<C>, Vec<String>)> {
+    pub(crate) fn find(&self, method: &Method, path: &str) -> Option<(&Route<C>, Vec<String>)> {
         let segments: Vec<&str> = path.strip_prefix('/')?.split('/').collect();
         self.0
             .iter()
@@ -52,7 +60,7 @@ impl<C> Router<C> {
             .find_map(|route| {
                 let pattern: Vec<&str> = route.pattern[1..].split('/').collect();
                 let mut params = Vec::new();
-                matches(&pattern, &segments, &mut params).then_some((route.handler, params))
+                matches(&pattern, &segments, &mut params).then_some((route, params))
             })
     }
 }

@@ -18,7 +18,6 @@ use shoal_proto::error::{Failure, chain};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -33,9 +32,10 @@ mod tests;
 
 use self::activity::{Activity, Exchange, GuardedBody, TakeOver};
 pub(crate) use self::activity::{BodyWatch, Upgrade};
-pub(crate) use self::connection::ConnectionIo;
-use self::connection::Transport;
+pub(crate) use self::connection::{ConnectionIo, Transport};
+pub use self::handshake::{TlsClient, TlsPolicy};
 pub(crate) use self::http2::{Grpc, serve_grpc};
+use crate::access::{self, Action, Caller, Directory, Peer};
 use crate::body::RequestBody;
 use crate::error::ApiError;
 use crate::query::{self, Query};
@@ -65,13 +65,13 @@ pub enum Listener {
     Unix(UnixListener, Option<PathBuf>),
     /// TCP without TLS, for tests and for the loopback address.
     Tcp(TcpListener),
-    /// TCP with TLS. The configuration decides which clients are accepted.
-    Tls(TcpListener, Arc<rustls::ServerConfig>),
+    /// TCP with TLS. The policy decides which clients are accepted.
+    Tls(TcpListener, Arc<dyn TlsPolicy>),
 }
 
 /// Serves all listeners until `shutdown` is cancelled, and then completes the responses in
 /// progress.
-pub(crate) async fn run<C: Send + Sync + 'static>(
+pub(crate) async fn run<C: Directory>(
     server: Server<C>,
     listeners: Vec<Listener>,
     shutdown: CancellationToken,
@@ -91,7 +91,7 @@ pub(crate) async fn run<C: Send + Sync + 'static>(
     connections.wait().await;
 }
 
-async fn accept_loop<C: Send + Sync + 'static>(
+async fn accept_loop<C: Directory>(
     listener: Listener,
     server: Arc<Server<C>>,
     connections: TaskTracker,
@@ -108,13 +108,8 @@ async fn accept_loop<C: Send + Sync + 'static>(
                 let server = Arc::clone(&server);
                 let shutdown = shutdown.clone();
                 connections.spawn(async move {
-                    match accepted {
-                        Accepted::Ready(stream) => serve_connection(stream, server, shutdown).await,
-                        Accepted::Tls(stream, acceptor) => {
-                            if let Some(stream) = handshake::accept(stream, &acceptor).await {
-                                serve_connection(Box::new(stream), server, shutdown).await;
-                            }
-                        }
+                    if let Some((stream, peer)) = accepted.open().await {
+                        serve_connection(stream, peer, server, shutdown).await;
                     }
                     drop(permit);
                 });
@@ -133,8 +128,21 @@ async fn accept_loop<C: Send + Sync + 'static>(
 }
 
 enum Accepted {
-    Ready(Box<dyn Transport>),
-    Tls(TcpStream, TlsAcceptor),
+    Ready(Box<dyn Transport>, Caller),
+    Tls(TcpStream, Arc<dyn TlsPolicy>),
+}
+
+impl Accepted {
+    /// Returns `None` if the TLS handshake fails.
+    async fn open(self) -> Option<(Box<dyn Transport>, Peer)> {
+        match self {
+            Self::Ready(stream, caller) => Some((stream, Peer::Known(caller))),
+            Self::Tls(stream, policy) => {
+                let (stream, peer) = handshake::accept(stream, &*policy).await?;
+                Some((Box::new(stream), peer))
+            }
+        }
+    }
 }
 
 async fn accept(
@@ -146,11 +154,16 @@ async fn accept(
         .await
         .map_err(std::io::Error::other)?;
     let accepted = match listener {
-        Listener::Unix(listener, _) => Accepted::Ready(Box::new(listener.accept().await?.0)),
-        Listener::Tcp(listener) => Accepted::Ready(Box::new(accept_tcp(listener).await?)),
-        Listener::Tls(listener, config) => {
-            let acceptor = TlsAcceptor::from(Arc::clone(config));
-            Accepted::Tls(accept_tcp(listener).await?, acceptor)
+        Listener::Unix(listener, _) => {
+            let (stream, _) = listener.accept().await?;
+            let uid = stream.peer_cred().ok().map(|peer| peer.uid());
+            Accepted::Ready(Box::new(stream), Caller::Socket { uid })
+        }
+        Listener::Tcp(listener) => {
+            Accepted::Ready(Box::new(accept_tcp(listener).await?), Caller::Tcp)
+        }
+        Listener::Tls(listener, policy) => {
+            Accepted::Tls(accept_tcp(listener).await?, Arc::clone(policy))
         }
     };
     Ok((permit, accepted))
@@ -167,8 +180,20 @@ async fn accept_tcp(listener: &TcpListener) -> std::io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn serve_connection<C: Send + Sync + 'static>(
+/// Answers the requests of one connection. A session that takes the connection over continues in its own task.
+pub(crate) async fn serve_connection<C: Directory>(
     stream: Box<dyn Transport>,
+    peer: Peer,
+    server: Arc<Server<C>>,
+    shutdown: CancellationToken,
+) {
+    let serving = serve_http(stream, peer.clone(), Arc::clone(&server), shutdown);
+    peer.while_valid(&*server.context, Box::pin(serving)).await;
+}
+
+async fn serve_http<C: Directory>(
+    stream: Box<dyn Transport>,
+    peer: Peer,
     server: Arc<Server<C>>,
     shutdown: CancellationToken,
 ) {
@@ -183,17 +208,20 @@ async fn serve_connection<C: Send + Sync + 'static>(
         Ok(Ok(false)) => {}
         Ok(Ok(true)) => {
             io.take_over(&[]);
-            return http2::serve(io, server, shutdown).await;
+            return http2::serve(io, peer, server, shutdown).await;
         }
         Ok(Err(_)) | Err(_) => return,
     }
 
     let service = {
         let activity = Arc::clone(&activity);
+        let server = Arc::clone(&server);
+        let peer = peer.clone();
         service_fn(move |request| {
             let exchange = activity.begin(&request);
             respond(
                 Arc::clone(&server),
+                peer.clone(),
                 Arc::clone(&activity),
                 request,
                 exchange,
@@ -225,7 +253,8 @@ async fn serve_connection<C: Send + Sync + 'static>(
     match (ended, activity.take_over()) {
         (Ok(()), Some(take_over)) => {
             io.take_over(&parts.read_buf);
-            tokio::spawn(run_session(io, take_over));
+            let session = run_session(io, take_over);
+            tokio::spawn(async move { peer.while_valid(&*server.context, session).await });
         }
         (ended, _) => {
             if let Err(error) = ended {
@@ -238,8 +267,9 @@ async fn serve_connection<C: Send + Sync + 'static>(
     }
 }
 
-async fn respond<C: Send + Sync + 'static>(
+async fn respond<C: Directory>(
     server: Arc<Server<C>>,
+    peer: Peer,
     activity: Arc<Activity>,
     request: http::Request<Incoming>,
     exchange: Exchange,
@@ -249,7 +279,7 @@ async fn respond<C: Send + Sync + 'static>(
         watch,
         upgrade,
     } = exchange;
-    let response = server.answer(request, watch, upgrade).await;
+    let response = server.answer(&peer, request, watch, upgrade).await;
     Ok(activity.respond(response).map(|body| GuardedBody {
         body,
         _guard: guard,
@@ -275,16 +305,17 @@ pub(crate) struct Server<C> {
     pub experimental: bool,
 }
 
-impl<C: Send + Sync + 'static> Server<C> {
+impl<C: Directory> Server<C> {
     async fn answer(
         &self,
+        peer: &Peer,
         request: http::Request<Incoming>,
         watch: BodyWatch,
         upgrade: Option<Upgrade>,
     ) -> Response {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        let result = match AssertUnwindSafe(self.dispatch(request, watch, upgrade))
+        let result = match AssertUnwindSafe(self.dispatch(peer, request, watch, upgrade))
             .catch_unwind()
             .await
         {
@@ -313,6 +344,7 @@ impl<C: Send + Sync + 'static> Server<C> {
 
     async fn dispatch(
         &self,
+        peer: &Peer,
         request: http::Request<Incoming>,
         watch: BodyWatch,
         upgrade: Option<Upgrade>,
@@ -323,9 +355,11 @@ impl<C: Send + Sync + 'static> Server<C> {
         let version = version.check()?;
         let method = request.method().clone();
         debug!(%method, path, %version, "API request");
-        let Some((handler, params)) = self.router.find(&method, path) else {
+        let Some((route, mut params)) = self.router.find(&method, path) else {
             return Err(ApiError::not_found("page not found"));
         };
+        let caller = self.admit(peer, route.action, &mut params).await?;
+
         let mut query = Query::parse(request.uri().query().unwrap_or(""));
         let outlives_client = outlives_client(&method, path);
         let (parts, body) = request.into_parts();
@@ -334,6 +368,7 @@ impl<C: Send + Sync + 'static> Server<C> {
             query.prepend(&body.read(FORM_LIMIT_BYTES).await?);
         }
         let request = Request {
+            caller,
             params,
             query,
             headers: parts.headers,
@@ -341,7 +376,7 @@ impl<C: Send + Sync + 'static> Server<C> {
             body,
             upgrade,
         };
-        let answer = handler(Arc::clone(&self.context), request);
+        let answer = (route.handler)(Arc::clone(&self.context), request);
         if !outlives_client {
             return answer.await;
         }
@@ -352,6 +387,26 @@ impl<C: Send + Sync + 'static> Server<C> {
                 Err(_) => Err(Failure::unavailable("the daemon is shutting down").into()),
             },
         }
+    }
+
+    /// Answers a call of the builder on a connection that began with HTTP/2.
+    async fn answer_grpc(&self, peer: &Peer, request: http::Request<Incoming>) -> Response {
+        match self.admit(peer, Action::Admin, &mut []).await {
+            Ok(_) => (self.grpc)(request).await,
+            Err(error) => response::error(&error),
+        }
+    }
+
+    /// Identifies the caller and checks its rights. Every request passes here before its handler.
+    async fn admit(
+        &self,
+        peer: &Peer,
+        action: Action,
+        params: &mut [String],
+    ) -> Result<Caller, ApiError> {
+        let identity = peer.identify(&*self.context).await?;
+        access::check(&identity, action, params)?;
+        Ok(identity.caller)
     }
 
     /// Adds the headers that every response has.

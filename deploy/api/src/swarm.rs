@@ -5,7 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod cluster;
 pub(crate) mod convert;
 pub(crate) mod events;
-mod find;
+pub(crate) mod find;
 mod gate;
 pub(crate) mod info;
 pub(crate) mod jobs;

@@ -154,6 +154,7 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec)
     let found = context
         .client
         .get(format!("/distribution/{}/json", escape(&image)))
+        .query("cluster-tags", 1)
         .header(AUTH_HEADER, login.header())
         .json()
         .await;

@@ -15,7 +15,7 @@ use shoal_engine_sys::process::adopt;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
 use super::options::{Guard, Listen, Settings};
-use super::tls::TlsFiles;
+use super::tls::{OperatorPolicy, TlsFiles};
 
 /// First file descriptor that a service manager passes to a process (sd_listen_fds(3)).
 const FIRST_PASSED: i32 = 3;
@@ -112,7 +112,7 @@ fn tcp(
             connect has root access to this machine");
     }
     Ok(match tls {
-        Some(config) => Listener::Tls(socket, Arc::clone(config)),
+        Some(config) => Listener::Tls(socket, Arc::new(OperatorPolicy(Arc::clone(config)))),
         None => Listener::Tcp(socket),
     })
 }

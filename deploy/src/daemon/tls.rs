@@ -7,6 +7,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
+use rustls_pki_types::CertificateDer;
+use shoal_api::{TlsClient, TlsPolicy};
 use shoal_kit::tls::{certificates, trust};
 
 /// Paths of the PEM files with certificates and keys.
@@ -51,6 +53,30 @@ impl TlsFiles {
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
+}
+
+/// A listener whose only authority is the operator's.
+#[derive(Debug)]
+pub(crate) struct OperatorPolicy(pub(crate) Arc<ServerConfig>);
+
+impl TlsPolicy for OperatorPolicy {
+    fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.0)
+    }
+
+    fn client(&self, chain: &[CertificateDer<'_>]) -> Option<TlsClient> {
+        let Some(certificate) = chain.first() else {
+            return Some(TlsClient::Anonymous);
+        };
+        let common_name = common_name(certificate).unwrap_or_default();
+        Some(TlsClient::Operator { common_name })
+    }
+}
+
+fn common_name(certificate: &[u8]) -> Option<String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().next()?;
+    name.as_str().ok().map(str::to_owned)
 }
 
 fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {

@@ -15,6 +15,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::extension::host::LIMIT_BANDWIDTH;
 
 use super::checkpoints;
+use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::gate;
@@ -135,7 +136,7 @@ pub(super) async fn start(context: Arc<Context>, request: Request) -> Answer {
              removed in v1.24",
         ));
     }
-    if request.is_of_compose() {
+    if request.wants(Adaptation::ComposeStart) {
         crate::outputs::await_subscription(&context, request.id()).await;
     }
     if !checkpoints::start_from(&context, &request).await? {

@@ -9,6 +9,7 @@ use shoal_engine::registry::Distribution;
 use shoal_proto::image::ImageDescriptor;
 
 use super::images::credentials;
+use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -31,7 +32,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Result<R
     }
 
     // The command lines ask for a service. Other programs want to know whether an image has been pushed.
-    if !request.is_of_cli() {
+    if !request.wants(Adaptation::ClusterTags) {
         return json(&described(
             &ask(&context, name, credentials(&request)).await?,
         ));

@@ -147,8 +147,9 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         {
             return Err(taken().into());
         }
-        cluster_networks::create(&cluster, body).await?
+        cluster_networks::create(&cluster, &request.caller, body).await?
     } else {
+        request.caller.require_admin("a local network")?;
         if cluster(&context).await.is_some_and(|cluster| {
             cluster
                 .network_by_name(&body.name)
@@ -180,7 +181,7 @@ pub(super) async fn remove(context: Arc<Context>, request: Request) -> Answer {
             }
             let cluster = Cluster::open(&context).await?;
             let id = cluster_networks::find(&cluster, request.id())?.id;
-            cluster_networks::remove(&cluster, id).await?;
+            cluster_networks::remove(&cluster, &request.caller, id).await?;
         }
         other => drop(other?),
     }
@@ -247,7 +248,10 @@ pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
             }
             // Removing fails if a service has begun to use the network since it was listed. The
             // network then stays.
-            if cluster_networks::remove(&cluster, id).await.is_ok() {
+            if cluster_networks::remove(&cluster, &request.caller, id)
+                .await
+                .is_ok()
+            {
                 report
                     .networks_deleted
                     .get_or_insert_default()

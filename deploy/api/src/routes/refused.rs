@@ -13,18 +13,18 @@ type Answer = Result<Response, ApiError>;
 
 pub(super) fn routes() -> Vec<Route<Context>> {
     vec![
-        route!(GET "/plugins" => no_plugins),
-        route!(GET "/plugins/privileges" => plugin),
-        route!(POST "/plugins/pull" => plugin),
-        route!(POST "/plugins/create" => plugin),
-        route!(GET "/plugins/{name...}/json" => no_such_plugin),
-        route!(POST "/plugins/{name...}/enable" => plugin),
-        route!(POST "/plugins/{name...}/disable" => plugin),
-        route!(POST "/plugins/{name...}/upgrade" => plugin),
-        route!(POST "/plugins/{name...}/push" => plugin),
-        route!(POST "/plugins/{name...}/set" => plugin),
-        route!(DELETE "/plugins/{name...}" => plugin),
-        route!(PUT "/volumes/{name}" => cluster_volume),
+        route!(GET "/plugins", AdminRead => no_plugins),
+        route!(GET "/plugins/privileges", AdminRead => plugin),
+        route!(POST "/plugins/pull", Admin => plugin),
+        route!(POST "/plugins/create", Admin => plugin),
+        route!(GET "/plugins/{name...}/json", AdminRead => no_such_plugin),
+        route!(POST "/plugins/{name...}/enable", Admin => plugin),
+        route!(POST "/plugins/{name...}/disable", Admin => plugin),
+        route!(POST "/plugins/{name...}/upgrade", Admin => plugin),
+        route!(POST "/plugins/{name...}/push", Admin => plugin),
+        route!(POST "/plugins/{name...}/set", Admin => plugin),
+        route!(DELETE "/plugins/{name...}", Admin => plugin),
+        route!(PUT "/volumes/{name}", Admin => cluster_volume),
     ]
 }
 

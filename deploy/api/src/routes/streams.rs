@@ -7,6 +7,7 @@ use futures::StreamExt;
 use shoal_engine::container::{AttachOptions, LogOptions, WaitCondition};
 use shoal_proto::error::Failure;
 
+use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::hijack::{self, channel, content_type};
@@ -27,7 +28,7 @@ pub(super) async fn wait(context: Arc<Context>, request: Request) -> Answer {
         false => WaitCondition::NotRunning,
     };
     let containers = context.engine.containers();
-    let waiting = match request.is_of_docker_cli() {
+    let waiting = match request.wants(Adaptation::DockerWait) {
         true => containers.begin_cli_wait(request.id(), condition),
         false => containers.begin_wait(request.id(), condition),
     }?;

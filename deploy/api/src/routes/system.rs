@@ -15,6 +15,7 @@ use shoal_proto::time::Timestamp;
 use super::build_cache;
 use super::images::count_users;
 use super::streams::json_line;
+use crate::access::hide;
 use crate::context::{Context, DaemonFacts};
 use crate::error::ApiError;
 use crate::gate;
@@ -39,6 +40,16 @@ pub(super) async fn ping(context: Arc<Context>, _: Request) -> Answer {
     headers.insert("builder-version", HeaderValue::from_static("2"));
     headers.insert("swarm", HeaderValue::from_static(swarm_header(&status)));
     Ok(answer)
+}
+
+pub(super) async fn who_am_i(_: Arc<Context>, request: Request) -> Answer {
+    let caller = &request.caller;
+    let stacks = caller.limits().into_iter().flat_map(|user| &user.stacks);
+    json_response(&swarm::model::WhoAmI {
+        name: caller.name(),
+        role: caller.role(),
+        stacks: stacks.cloned().collect(),
+    })
 }
 
 fn swarm_header(status: &LocalNodeStatus) -> &'static str {
@@ -132,7 +143,10 @@ pub(super) async fn info(context: Arc<Context>, request: Request) -> Answer {
             "Warnings".to_owned(),
             warnings(info.get("Warnings"), &context),
         );
-        info.insert("Swarm".to_owned(), swarm::info::info(&context).await);
+        info.insert(
+            "Swarm".to_owned(),
+            swarm::info::info(&context, &request.caller).await,
+        );
         gate::shown::info(info, request.version);
     }
     json_response(&info)
@@ -230,12 +244,16 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
         .engine
         .events()
         .subscribe(since, until, filters.clone())?;
-    if outputs::is_compose(&filters) {
+    let caller = request.caller;
+    // The pace of such a reader delays containers.
+    if outputs::is_compose(&filters) && caller.limits().is_none() {
         events = outputs::paced(context, filters, events);
     }
-    let lines = events.filter_map(|delivery| async move {
-        match delivery {
-            Delivery::Event(event) => Some(json_line(&event)),
+    let lines = events.filter_map(move |delivery| {
+        std::future::ready(match delivery {
+            Delivery::Event(event) => {
+                hide::sees_events(&caller, &event.scope).then(|| json_line(&event))
+            }
             Delivery::Lost(count) => {
                 tracing::warn!(
                     count,
@@ -243,7 +261,7 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
                 );
                 None
             }
-        }
+        })
     });
     Ok(response::stream("application/json", lines))
 }

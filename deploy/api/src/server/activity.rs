@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{Method, StatusCode, header};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
@@ -21,6 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::error::Failure;
 
 use super::ConnectionIo;
+use crate::client::{HeadReader, Program};
 use crate::response::{self, Body, Response};
 
 /// Length of a request's body, as hyper read it from the head.
@@ -29,33 +30,6 @@ pub(crate) enum BodyLength {
     /// Length in bytes. A request without a body has the length 0.
     Bytes(u64),
     Chunked,
-}
-
-/// How a client reads a response's head and the raw stream after it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum HeadReader {
-    /// Both through the same buffer, as `shoal` and Docker's Go packages do.
-    Buffered,
-    /// Only the head through a buffer, as Docker's SDK for Python does. Output that arrives together with the
-    /// head is lost.
-    Lossy,
-    #[default]
-    Unknown,
-}
-
-impl HeadReader {
-    fn of(headers: &HeaderMap) -> Self {
-        let agent = headers.get(header::USER_AGENT).map(HeaderValue::to_str);
-        let agent = agent.and_then(Result::ok).unwrap_or_default();
-        let names = |words: &[&str]| words.iter().any(|word| agent.contains(word));
-        if agent == "shoal" || names(&["Docker-Client/", "Go-http-client/"]) {
-            Self::Buffered
-        } else if names(&["docker-sdk-python", "docker-py", "ansible"]) {
-            Self::Lossy
-        } else {
-            Self::Unknown
-        }
-    }
 }
 
 /// A function that serves a connection after HTTP has ended on it.
@@ -139,6 +113,7 @@ impl Activity {
             None => BodyLength::Chunked,
         };
         let is_requested = request.headers().contains_key(header::UPGRADE);
+        let program = Program::of(request.headers());
 
         let mut state = self.state();
         let in_turn = std::mem::take(&mut state.head_in_turn);
@@ -150,9 +125,9 @@ impl Activity {
         state.awaits_body = false;
         state.body_finished = false;
         state.may_take_over = may_take_over;
-        state.names_agent = request.headers().contains_key(header::USER_AGENT);
+        state.names_agent = program != Program::Unnamed;
         if may_take_over {
-            state.reader = HeadReader::of(request.headers());
+            state.reader = program.head_reader();
         }
         state.new_request = Some(length);
         drop(state);

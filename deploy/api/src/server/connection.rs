@@ -35,8 +35,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
 
-use super::activity::{Activity, BodyLength, HeadReader};
+use super::activity::{Activity, BodyLength};
 use super::head::{ends_with_empty_line, head_length, is_tls, with_encoded_target};
+use crate::client::HeadReader;
 
 /// Pause between two checks whether a client that has closed its sending side has disconnected.
 const HANG_UP_CHECK: Duration = Duration::from_millis(500);

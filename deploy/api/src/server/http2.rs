@@ -19,6 +19,7 @@ use tracing::debug;
 
 use super::activity::Activity;
 use super::{ConnectionIo, DRAIN_TIMEOUT, Server};
+use crate::access::{Directory, Peer};
 use crate::error::ApiError;
 use crate::response::{self, Response};
 
@@ -36,18 +37,20 @@ pub(crate) type Grpc =
 
 /// Serves a connection on which the client begins with HTTP/2, without an upgrade. It carries gRPC and
 /// every other request of the API that does not take its connection over.
-pub(super) async fn serve<C: Send + Sync + 'static>(
+pub(super) async fn serve<C: Directory>(
     io: ConnectionIo,
+    peer: Peer,
     server: Arc<Server<C>>,
     shutdown: CancellationToken,
 ) {
     let answer = move |request: http::Request<Incoming>| {
-        if is_grpc(&request) {
-            return (server.grpc)(request);
-        }
         let server = Arc::clone(&server);
+        let peer = peer.clone();
+        if is_grpc(&request) {
+            return async move { server.answer_grpc(&peer, request).await }.boxed();
+        }
         let exchange = Arc::new(Activity::default()).begin(&request);
-        async move { server.answer(request, exchange.watch, None).await }.boxed()
+        async move { server.answer(&peer, request, exchange.watch, None).await }.boxed()
     };
     run(io, answer, shutdown).await;
 }

@@ -21,12 +21,14 @@ use crate::router::route;
 use crate::version::ApiVersion;
 
 mod http2;
+mod users;
 
 #[derive(Default)]
 struct Probe {
     finished: AtomicUsize,
     cancelled: AtomicUsize,
     go_on: Notify,
+    cluster: users::FakeCluster,
 }
 
 struct CountDrop(Arc<Probe>);
@@ -138,33 +140,37 @@ struct Fixture {
     serving: tokio::task::JoinHandle<()>,
 }
 
+fn test_server(probe: &Arc<Probe>) -> Server<Probe> {
+    let routes = vec![
+        route!(GET "/hello/{name}", Read => hello),
+        route!(GET "/asked", Read => asked),
+        route!(POST "/json", Admin => echo_json),
+        route!(GET "/panics", Read => panics),
+        route!(POST "/refuses", Admin => refuses),
+        route!(POST "/refuses/on-a-thread", Admin => refuses_on_a_thread),
+        route!(POST "/slow", Admin => slow_change),
+        route!(GET "/events", Read => endless),
+        route!(GET "/later", Read => later),
+        route!(POST "/containers/{id}/attach", Admin => echo),
+        route!(POST "/exec/{id}/start", Admin => echo),
+        route!(POST "/grpc", Admin => http2::upgrade),
+    ];
+    let name = HeaderValue::from_static("Shoal/test (linux)");
+    Server {
+        context: Arc::clone(probe),
+        router: Router::new(routes),
+        grpc: Arc::new(grpc),
+        name,
+        experimental: false,
+    }
+}
+
 fn start() -> Fixture {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path().join("api.sock");
     let listener = UnixListener::bind(&path).expect("socket");
     let probe = Arc::new(Probe::default());
-    let routes = vec![
-        route!(GET "/hello/{name}" => hello),
-        route!(GET "/asked" => asked),
-        route!(POST "/json" => echo_json),
-        route!(GET "/panics" => panics),
-        route!(POST "/refuses" => refuses),
-        route!(POST "/refuses/on-a-thread" => refuses_on_a_thread),
-        route!(POST "/slow" => slow_change),
-        route!(GET "/events" => endless),
-        route!(GET "/later" => later),
-        route!(POST "/containers/{id}/attach" => echo),
-        route!(POST "/exec/{id}/start" => echo),
-        route!(POST "/grpc" => http2::upgrade),
-    ];
-    let name = HeaderValue::from_static("Shoal/test (linux)");
-    let server = Server {
-        context: Arc::clone(&probe),
-        router: Router::new(routes),
-        grpc: Arc::new(grpc),
-        name,
-        experimental: false,
-    };
+    let server = test_server(&probe);
     let shutdown = CancellationToken::new();
     let tcp_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("TCP socket");
     tcp_listener.set_nonblocking(true).expect("non-blocking");

@@ -10,8 +10,10 @@ use shoal_node::control::{LocalNodeState, LocalNodeStatus};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::NodeId;
+use shoal_proto::time::Timestamp;
 
 use super::model::ManagerStatus;
+use crate::access::{Caller, Directory, check_change};
 use crate::context::Context;
 use crate::error::ApiError;
 
@@ -75,11 +77,14 @@ impl Cluster {
         self.local_node
     }
 
-    /// Changes the desired state. Returns when the change is committed.
+    /// Changes the desired state, if the caller may make this change. Returns when the change is committed.
     pub(crate) async fn control(
         &self,
-        request: ControlRequest,
+        caller: &Caller,
+        mut request: ControlRequest,
     ) -> Result<ControlResponse, ApiError> {
+        // A client can delay its body, so the store from the beginning of the request may be old.
+        check_change(caller, &self.manager.local(), &mut request)?;
         Ok(self.manager.control(request).await?)
     }
 
@@ -102,6 +107,28 @@ impl Cluster {
             (member.node_id, status)
         });
         statuses.collect()
+    }
+}
+
+impl Directory for Context {
+    async fn confirmed(&self) -> Result<Store, ApiError> {
+        Ok(Cluster::open(self).await?.store)
+    }
+
+    async fn after(&self, version: u64) -> Option<Store> {
+        let manager = self.node.manager()?;
+        let mut changes = manager.changes();
+        while manager.local().version() <= version {
+            tokio::select! {
+                () = manager.stopped() => return None,
+                changed = changes.changed() => changed.ok()?,
+            }
+        }
+        Some(manager.local())
+    }
+
+    fn now(&self) -> Timestamp {
+        self.engine.options().clock.now()
     }
 }
 

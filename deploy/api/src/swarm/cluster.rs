@@ -97,7 +97,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
         rotate_manager_token: request.query.flag("rotateManagerToken"),
         rotate_unlock_key: request.query.flag("rotateManagerUnlockKey"),
     };
-    cluster.control(change).await?;
+    cluster.control(&request.caller, change).await?;
     Ok(empty(StatusCode::OK))
 }
 

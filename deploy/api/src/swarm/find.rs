@@ -42,7 +42,7 @@ fn ambiguous(what: &str, text: &str, matches: usize) -> ApiError {
 }
 
 /// Finds a service that is not being deleted.
-pub(super) fn service<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Service>, ApiError> {
+pub(crate) fn service<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Service>, ApiError> {
     let by_id = text
         .parse()
         .ok()
@@ -56,7 +56,7 @@ pub(super) fn service<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Servic
 }
 
 /// Finds a node. It has two names: the one that its operator gave it, and its host name.
-pub(super) fn node<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Node>, ApiError> {
+pub(crate) fn node<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Node>, ApiError> {
     if let Some(node) = text.parse().ok().and_then(|id| store.node(id)) {
         return Ok(node);
     }
@@ -76,7 +76,7 @@ pub(super) fn node<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Node>, Ap
     }
 }
 
-pub(super) fn task<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, ApiError> {
+pub(crate) fn task<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, ApiError> {
     let by_id = text.parse().ok().and_then(|id| store.task(id));
     let exact = by_id.or_else(|| store.tasks().find(|task| task.name() == text));
     exact_or_by_prefix("task", text, exact, store.tasks(), |task| {
@@ -84,7 +84,7 @@ pub(super) fn task<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, Ap
     })
 }
 
-pub(super) fn secret<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Secret>, ApiError> {
+pub(crate) fn secret<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Secret>, ApiError> {
     let by_id = text.parse().ok().and_then(|id| store.secret(id));
     let exact = by_id.or_else(|| store.secret_by_name(text));
     exact_or_by_prefix("secret", text, exact, store.secrets(), |secret| {
@@ -92,7 +92,7 @@ pub(super) fn secret<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Secret>
     })
 }
 
-pub(super) fn config<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Config>, ApiError> {
+pub(crate) fn config<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Config>, ApiError> {
     let by_id = text.parse().ok().and_then(|id| store.config(id));
     let exact = by_id.or_else(|| store.config_by_name(text));
     exact_or_by_prefix("config", text, exact, store.configs(), |config| {
@@ -101,7 +101,7 @@ pub(super) fn config<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Config>
 }
 
 /// Finds a cluster network that is not being deleted.
-pub(super) fn network<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Network>, ApiError> {
+pub(crate) fn network<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Network>, ApiError> {
     let by_id = text
         .parse()
         .ok()

@@ -5,10 +5,11 @@ use shoal_node::control::LocalNodeStatus;
 use shoal_proto::spec::NodeRole;
 
 use super::convert;
+use crate::access::{Caller, hide};
 use crate::context::Context;
 
 /// Returns the `Swarm` member of the response to `info`.
-pub(crate) async fn info(context: &Context) -> Value {
+pub(crate) async fn info(context: &Context, caller: &Caller) -> Value {
     let status = context.node.status();
     let mut info = local(&status);
     if let Some(level) = status.level {
@@ -26,7 +27,9 @@ pub(crate) async fn info(context: &Context) -> Value {
         info.insert("Nodes".to_owned(), json!(store.nodes().len()));
         info.insert("Managers".to_owned(), json!(managers));
         if let Some(cluster) = store.cluster() {
-            info.insert("Cluster".to_owned(), json!(convert::cluster_info(cluster)));
+            let mut shown = convert::cluster_info(cluster);
+            hide::cluster(caller, &mut shown.spec);
+            info.insert("Cluster".to_owned(), json!(shown));
         }
     }
     info

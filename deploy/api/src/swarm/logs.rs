@@ -39,6 +39,7 @@ use self::origins::Origins;
 use self::reader::Reader;
 use super::access::Cluster;
 use super::find;
+use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::hijack::content_type;
@@ -133,10 +134,16 @@ fn answer(
         ));
     }
     let (lines, body) = mpsc::channel(QUEUE);
+    let service = match source {
+        Source::Service(id) => Some(id),
+        Source::Task(id) => cluster.task(id).map(|task| task.service_id),
+    };
     let render = Render {
         tty,
         timestamps: request.query.flag("timestamps"),
         details: request.query.flag("details"),
+        shows_attributes: service
+            .is_some_and(|id| hide::sees_values_of(&request.caller, cluster, id)),
     };
     let manager = cluster.manager().clone();
     let clock = Arc::clone(&context.engine.options().clock);
@@ -170,6 +177,8 @@ struct Render {
     tty: bool,
     timestamps: bool,
     details: bool,
+    /// Whether the details include those of the log driver, whose option `env` adds values of the environment.
+    shows_attributes: bool,
 }
 
 impl Render {
@@ -184,7 +193,12 @@ impl Render {
             output,
             time: Timestamp(chunk.timestamp),
             data: chunk.line,
-            attributes: chunk.attributes.into_iter().chain(ids).collect(),
+            attributes: chunk
+                .attributes
+                .into_iter()
+                .filter(|_| self.shows_attributes)
+                .chain(ids)
+                .collect(),
         };
         stdcopy::frame_if(
             !self.tty,

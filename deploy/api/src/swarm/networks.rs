@@ -21,6 +21,7 @@ use shoal_proto::task_state::TaskState;
 
 use super::access::{Cluster, unexpected};
 use super::{convert, find};
+use crate::access::Caller;
 use crate::error::ApiError;
 
 /// A worker does not know when a network was created. Go's clients need a time and show this one as unknown.
@@ -284,12 +285,13 @@ fn tasks(store: &Store, service: ServiceId, network: NetworkId) -> Vec<TaskInfo>
 /// Creates a cluster network.
 pub(crate) async fn create(
     cluster: &Cluster,
+    caller: &Caller,
     request: NetworkCreate,
 ) -> Result<NetworkCreateResponse, ApiError> {
     let spec = convert::network_spec(request)?;
     await_removal(cluster, &spec).await;
     match cluster
-        .control(ControlRequest::CreateNetwork(Box::new(spec)))
+        .control(caller, ControlRequest::CreateNetwork(Box::new(spec)))
         .await?
     {
         ControlResponse::Network(network) => {
@@ -333,9 +335,13 @@ async fn await_subnet(cluster: &Cluster, id: NetworkId) {
         .await;
 }
 
-pub(crate) async fn remove(cluster: &Cluster, id: NetworkId) -> Result<(), ApiError> {
+pub(crate) async fn remove(
+    cluster: &Cluster,
+    caller: &Caller,
+    id: NetworkId,
+) -> Result<(), ApiError> {
     cluster
-        .control(ControlRequest::RemoveNetwork(id))
+        .control(caller, ControlRequest::RemoveNetwork(id))
         .await
         .map(drop)
 }

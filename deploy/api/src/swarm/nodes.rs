@@ -92,7 +92,10 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = Cluster::open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(ControlRequest::UpdateNode { id, version, spec })
+        .control(
+            &request.caller,
+            ControlRequest::UpdateNode { id, version, spec },
+        )
         .await?;
     Ok(empty(StatusCode::OK))
 }
@@ -101,10 +104,13 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(ControlRequest::RemoveNode {
-            id,
-            force: request.query.flag("force"),
-        })
+        .control(
+            &request.caller,
+            ControlRequest::RemoveNode {
+                id,
+                force: request.query.flag("force"),
+            },
+        )
         .await?;
     Ok(empty(StatusCode::OK))
 }

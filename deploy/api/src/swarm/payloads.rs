@@ -12,6 +12,7 @@ use shoal_proto::spec::{ConfigSpec, Labels};
 
 use super::access::{Cluster, unexpected};
 use super::{convert, find, gate, model};
+use crate::access::{Caller, hide};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -31,6 +32,12 @@ pub(crate) trait Payload: Sized + Send + Sync + 'static {
 
     fn data(&self) -> &[u8];
     fn shown(&self) -> model::Payload;
+
+    fn shown_to(&self, caller: &Caller) -> model::Payload {
+        let mut shown = self.shown();
+        hide::payload(caller, &mut shown.spec);
+        shown
+    }
 
     fn create(spec: ConfigSpec) -> ControlRequest;
     /// Returns the id of the object that was created, or `None` if the response does not answer a
@@ -132,7 +139,7 @@ pub(crate) async fn list<P: Payload>(context: Arc<Context>, request: Request) ->
     let filters = request.query.filters()?;
     filters.check(&["id", "label", "name", "names"])?;
     let cluster = Cluster::open(&context).await?;
-    let shown = P::all(&cluster).map(|object| object.shown());
+    let shown = P::all(&cluster).map(|object| object.shown_to(&request.caller));
     let passing = shown.filter(|object| {
         filters.matches_prefix("id", &object.id)
             && has_name(&filters, &object.spec.name)
@@ -143,7 +150,7 @@ pub(crate) async fn list<P: Payload>(context: Arc<Context>, request: Request) ->
 
 pub(crate) async fn inspect<P: Payload>(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
-    json(&P::find(&cluster, request.id())?.shown())
+    json(&P::find(&cluster, request.id())?.shown_to(&request.caller))
 }
 
 /// Reads the body of a request to create or update an object.
@@ -156,7 +163,7 @@ async fn body(request: &mut Request) -> Result<model::PayloadSpec, ApiError> {
 pub(crate) async fn create<P: Payload>(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let spec = convert::payload_spec(P::SPEC, body(&mut request).await?)?;
-    let response = cluster.control(P::create(spec)).await?;
+    let response = cluster.control(&request.caller, P::create(spec)).await?;
     let id = P::created(&response).ok_or_else(|| unexpected(&response))?;
     json_status(StatusCode::CREATED, &serde_json::json!({ "ID": id }))
 }
@@ -175,7 +182,7 @@ pub(crate) async fn update<P: Payload>(context: Arc<Context>, mut request: Reque
     }
 
     cluster
-        .control(object.update(version, given.labels))
+        .control(&request.caller, object.update(version, given.labels))
         .await?;
     Ok(empty(StatusCode::OK))
 }
@@ -183,7 +190,7 @@ pub(crate) async fn update<P: Payload>(context: Arc<Context>, mut request: Reque
 pub(crate) async fn remove<P: Payload>(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let object = P::find(&cluster, request.id())?;
-    cluster.control(object.remove()).await?;
+    cluster.control(&request.caller, object.remove()).await?;
     Ok(no_content())
 }
 

@@ -14,6 +14,7 @@ use shoal_proto::spec::{Availability, ServiceSpec};
 
 use super::access::Cluster;
 use super::{convert, find, model};
+use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -32,7 +33,10 @@ async fn steer(context: &Context, request: Request, steering: Steering) -> Answe
     let cluster = open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
     cluster
-        .control(ControlRequest::SteerService { id, steering })
+        .control(
+            &request.caller,
+            ControlRequest::SteerService { id, steering },
+        )
         .await?;
     Ok(empty(StatusCode::OK))
 }
@@ -95,6 +99,9 @@ pub(crate) async fn history(context: Arc<Context>, request: Request) -> Answer {
     );
     let current = revision::current(&cluster, service, cluster.manager().now());
     all.push(shown(&current, &service.spec));
+    for revision in &mut all {
+        hide::service(&request.caller, &mut revision.spec);
+    }
     json(&all)
 }
 
@@ -108,7 +115,7 @@ pub(crate) async fn drain(context: Arc<Context>, request: Request) -> Answer {
     let cluster = open(&context).await?;
     let id = find::node(&cluster, request.id())?.id;
     cluster
-        .control(ControlRequest::DrainNode { id, deadline })
+        .control(&request.caller, ControlRequest::DrainNode { id, deadline })
         .await?;
     Ok(empty(StatusCode::OK))
 }

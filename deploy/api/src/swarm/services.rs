@@ -21,6 +21,8 @@ use shoal_proto::task_state::TaskState;
 use super::access::{Cluster, unexpected};
 use super::convert::Resolve;
 use super::{convert, find, gate, jobs, model};
+use crate::access::{Caller, hide, inherits_login};
+use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -31,8 +33,13 @@ type Answer = Result<Response, ApiError>;
 /// Longest time that the answer to an update waits for the leader to begin it.
 const UPDATE_START_LIMIT: Duration = Duration::from_secs(1);
 
-fn shown(store: &Store, service: &Service) -> model::Service {
-    convert::service(service, |id| store.network(id).map(AsRef::as_ref))
+fn shown(caller: &Caller, store: &Store, service: &Service) -> model::Service {
+    let mut shown = convert::service(service, |id| store.network(id).map(AsRef::as_ref));
+    hide::service(caller, &mut shown.spec);
+    if let Some(previous) = &mut shown.previous_spec {
+        hide::service(caller, previous);
+    }
+    shown
 }
 
 /// Returns whether a task counts as running. A task on a node that is down or disconnected does not
@@ -95,7 +102,7 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .services()
         .filter(|service| passes(service, &filters))
         .map(|service| {
-            let mut shown = shown(&cluster, service);
+            let mut shown = shown(&request.caller, &cluster, service);
             shown.service_status = with_status.then(|| status(&cluster, service));
             shown
         });
@@ -105,10 +112,10 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let service = find::service(&cluster, request.id())?;
-    let mut shown = shown(&cluster, service);
+    let mut shown = shown(&request.caller, &cluster, service);
     if request.query.flag("insertDefaults") {
         convert::insert_defaults(&mut shown.spec);
-    } else if request.is_of_docker_cli() {
+    } else if request.wants(Adaptation::DockerProgress) {
         tell_failure(service, &mut shown);
         jobs::end_wait(service, &mut shown);
     }
@@ -214,16 +221,16 @@ fn free_name(context: &Context, store: &Store) -> String {
     }
 }
 
-/// Settles the digest of a spec, and returns the warning for it. Only command lines get digests from the cluster.
+/// Settles the digest of a spec, and returns the warning for it.
 async fn settle_image(
     context: &Context,
     cluster: &Cluster,
-    is_of_cli: bool,
+    has_cluster_tags: bool,
     spec: &mut ServiceSpec,
     service: Option<&Service>,
 ) -> Result<Option<String>, ApiError> {
     let manager = cluster.manager();
-    let answers = is_of_cli.then_some(&context.tag_answers);
+    let answers = has_cluster_tags.then_some(&context.tag_answers);
     let answer = answers.and_then(|all| all.take(&spec.task.container.image, manager.now()));
     Ok(crate::tags::settle(manager, answer, spec, service).await?)
 }
@@ -242,9 +249,19 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     }
     let mut spec = converted(&context, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
-    let warning = settle_image(&context, &cluster, request.is_of_cli(), &mut spec, None).await?;
+    let warning = settle_image(
+        &context,
+        &cluster,
+        request.wants(Adaptation::ClusterTags),
+        &mut spec,
+        None,
+    )
+    .await?;
     match cluster
-        .control(ControlRequest::CreateService(Box::new(spec)))
+        .control(
+            &request.caller,
+            ControlRequest::CreateService(Box::new(spec)),
+        )
         .await?
     {
         ControlResponse::Service(service, warnings) => {
@@ -289,11 +306,12 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
                 "previous-spec" => service.previous_spec.as_deref(),
                 _ => Some(&service.spec),
             };
+            let known = known.filter(|known| inherits_login(&request.caller, &spec, known));
             add_credentials(&mut spec, request.header(AUTH_HEADER), known);
             warning = settle_image(
                 &context,
                 &cluster,
-                request.is_of_cli(),
+                request.wants(Adaptation::ClusterTags),
                 &mut spec,
                 Some(&service),
             )
@@ -307,7 +325,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             )));
         }
     };
-    match cluster.control(change).await? {
+    match cluster.control(&request.caller, change).await? {
         ControlResponse::Service(_, warnings) => {
             // A script that finds no status after its update would conclude that nothing is left to do.
             let is_pending = |store: &Store| {
@@ -337,7 +355,9 @@ fn awaits_update(store: &Store, service: &Arc<Service>) -> bool {
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     let id = find::service(&cluster, request.id())?.id;
-    cluster.control(ControlRequest::RemoveService(id)).await?;
+    cluster
+        .control(&request.caller, ControlRequest::RemoveService(id))
+        .await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -389,7 +409,7 @@ mod tests {
     fn a_service_in_dockers_shape() {
         let store = test_store::store();
         let service = store.service(SERVICE).expect("service");
-        let shown = serde_json::to_value(shown(&store, service)).expect("json");
+        let shown = serde_json::to_value(shown(&Caller::Tcp, &store, service)).expect("json");
         assert_eq!(shown["Endpoint"]["VirtualIPs"][0]["Addr"], "10.0.1.2/24");
         assert_eq!(shown["Endpoint"]["Spec"]["Mode"], "vip");
         assert_eq!(shown["Spec"]["Mode"]["Replicated"]["Replicas"], 2);
@@ -409,7 +429,7 @@ mod tests {
                 }),
                 ..Service::default()
             };
-            let mut shown = shown(&test_store::store(), &service);
+            let mut shown = shown(&Caller::Tcp, &test_store::store(), &service);
             tell_failure(&service, &mut shown);
             shown.update_status.expect("a status").state
         };

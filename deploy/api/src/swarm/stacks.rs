@@ -18,6 +18,7 @@ use shoal_proto::stack::NAMESPACE_LABEL;
 
 use super::access::{Cluster, unexpected};
 use super::model;
+use crate::access::Caller;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -35,8 +36,13 @@ async fn open(context: &Context) -> Result<Cluster, ApiError> {
 }
 
 /// Sends a request to the leader, and answers with the warnings of both daemons.
-async fn submit(cluster: &Cluster, request: ControlRequest, own_warnings: Vec<String>) -> Answer {
-    match cluster.control(request).await? {
+async fn submit(
+    cluster: &Cluster,
+    caller: &Caller,
+    request: ControlRequest,
+    own_warnings: Vec<String>,
+) -> Answer {
+    match cluster.control(caller, request).await? {
         ControlResponse::Stack {
             revision,
             mut warnings,
@@ -53,6 +59,7 @@ pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answe
     let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
     submit(
         &cluster,
+        &request.caller,
         ControlRequest::DeployStack(Box::new(wanted)),
         warnings,
     )
@@ -85,6 +92,7 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     let cluster = open(&context).await?;
     submit(
         &cluster,
+        &request.caller,
         ControlRequest::RollbackStack { name, to },
         Vec::new(),
     )
@@ -94,7 +102,13 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
 pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let name = request.id().to_owned();
     let cluster = open(&context).await?;
-    submit(&cluster, ControlRequest::RemoveStack(name), Vec::new()).await
+    submit(
+        &cluster,
+        &request.caller,
+        ControlRequest::RemoveStack(name),
+        Vec::new(),
+    )
+    .await
 }
 
 pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {

@@ -14,6 +14,8 @@ use shoal_proto::task_state::TaskState;
 
 use super::access::Cluster;
 use super::{convert, find, jobs, model};
+use crate::access::{Caller, hide};
+use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -32,25 +34,27 @@ const FILTERS: &[&str] = &[
     "service",
 ];
 
-fn shown(store: &Store, task: &Task) -> model::Task {
-    model::Task {
+fn shown(caller: &Caller, store: &Store, task: &Task) -> model::Task {
+    let mut shown = model::Task {
         volume_affinity: store.home_of(task).map(|(_, affinity)| affinity),
         job_iteration: jobs::iteration(store, task),
         desired_state: jobs::desired_state(store, task).to_string(),
         ..convert::task(task, |network| {
             store.network(network).map(|network| &**network)
         })
-    }
+    };
+    hide::task(caller, store, task.service_id, &mut shown.spec);
+    shown
 }
 
 pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     let cluster = Cluster::open(&context).await?;
     match find::task(&cluster, request.id()) {
-        Ok(task) => json(&shown(&cluster, task)),
+        Ok(task) => json(&shown(&request.caller, &cluster, task)),
         Err(missing) => {
             let id = request.id().parse().ok();
             let deleted = id.and_then(|id| context.named_tasks.deleted(id));
-            json(&shown(&cluster, &deleted.ok_or(missing)?))
+            json(&shown(&request.caller, &cluster, &deleted.ok_or(missing)?))
         }
     }
 }
@@ -63,13 +67,16 @@ pub(crate) async fn list(context: Arc<Context>, request: Request) -> Answer {
         .candidates(&cluster)
         .filter(|task| wanted.includes(&cluster, task))
         .collect();
-    let mut list: Vec<_> = tasks.iter().map(|task| shown(&cluster, task)).collect();
-    if wanted.up_to_date == Some(true) && request.is_of_cli() {
+    let mut list: Vec<_> = tasks
+        .iter()
+        .map(|task| shown(&request.caller, &cluster, task))
+        .collect();
+    if wanted.up_to_date == Some(true) && request.wants(Adaptation::ComingTasks) {
         let services = wanted.services.iter().flatten();
         let coming = services.flat_map(|id| coming(&cluster, *id, &tasks));
-        list.extend(coming.map(|task| shown(&cluster, &task)));
+        list.extend(coming.map(|task| shown(&request.caller, &cluster, &task)));
     }
-    if wanted.up_to_date == Some(true) && request.is_of_docker_cli() {
+    if wanted.up_to_date == Some(true) && request.wants(Adaptation::DockerProgress) {
         jobs::fit_progress(&mut list);
     }
     json(&list)
@@ -360,7 +367,7 @@ mod tests {
     fn a_task_in_dockers_shape() {
         let store = test_store::store();
         let task = store.tasks().nth(1).expect("task");
-        let shown = serde_json::to_value(shown(&store, task)).expect("json");
+        let shown = serde_json::to_value(shown(&Caller::Tcp, &store, task)).expect("json");
         assert_eq!(shown["Status"]["State"], "running");
         assert_eq!(shown["Status"]["PortStatus"], serde_json::json!({}));
         assert_eq!(shown["DesiredState"], "running");

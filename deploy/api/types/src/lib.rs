@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::object::Meta;
 
 mod admission;
+mod caller;
 pub mod capability;
 mod cluster;
 mod container;
@@ -29,6 +30,7 @@ mod usage;
 mod why;
 
 pub use admission::*;
+pub use caller::*;
 pub use cluster::*;
 pub use container::*;
 pub use document::Document;

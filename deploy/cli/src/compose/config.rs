@@ -210,7 +210,8 @@ async fn pin(context: &Context, name: &mut String) -> anyhow::Result<()> {
     let login = context.logins.for_image(name).await;
     let request = context
         .client
-        .get(format!("/distribution/{}/json", image::path(name)));
+        .get(format!("/distribution/{}/json", image::path(name)))
+        .query("cluster-tags", 1);
     let found = request.header(AUTH_HEADER, login.header()).json().await;
     let found = found.map_err(|error| login.explain(error))?;
 

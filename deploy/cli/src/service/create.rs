@@ -134,6 +134,7 @@ impl CreateArgs {
         let created = context
             .client
             .post("/services/create")
+            .query("cluster-tags", 1)
             .header(AUTH_HEADER, login)
             .body(serde_json::to_value(body)?)
             .json()

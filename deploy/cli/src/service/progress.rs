@@ -147,7 +147,8 @@ async fn observe(
     let filters = Filters::default()
         .with("service", &service.id)
         .with("_up-to-date", "true");
-    let tasks = crate::tasks::fetch(context, &filters).await?;
+    let request = context.client.get("/tasks").filters(&filters);
+    let tasks: Vec<Task> = request.query("coming-tasks", 1).decode().await?;
     let nodes = context.nodes().await?;
     let state = judge::State::new(service, &tasks, &nodes);
     Ok((state, tasks))

@@ -475,6 +475,7 @@ pub(super) async fn send(
         .post(format!("/services/{}/update", escape(&service.id)));
     let request = request
         .query("version", service.meta.version.index)
+        .query("cluster-tags", 1)
         .query_some("rollback", rollback.then_some("previous"));
     let answer = request.header(AUTH_HEADER, login).body(body).json().await?;
     super::warn(&answer);

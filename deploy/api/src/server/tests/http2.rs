@@ -16,7 +16,7 @@ pub(super) async fn upgrade(_: Arc<Probe>, mut request: ApiRequest) -> Answer {
     }))
 }
 
-async fn connect(stream: UnixStream) -> SendRequest<Empty<Bytes>> {
+pub(super) async fn connect(stream: impl Transport + 'static) -> SendRequest<Empty<Bytes>> {
     let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream))
         .await
         .expect("HTTP/2 handshake");
@@ -24,7 +24,7 @@ async fn connect(stream: UnixStream) -> SendRequest<Empty<Bytes>> {
     sender
 }
 
-async fn ask(
+pub(super) async fn ask(
     sender: &mut SendRequest<Empty<Bytes>>,
     path: &str,
     kind: &str,

@@ -10,6 +10,7 @@ use shoal_proto::spec::{NetworkSpec, ServiceSpec};
 use shoal_proto::stack::{Condition, Dependency, StackService};
 
 use super::images::{self, Lookup};
+use crate::access::{Caller, check_stack, inherits_login};
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::request::Request;
@@ -51,7 +52,9 @@ pub(super) async fn read(
     request: &mut Request,
 ) -> Result<(StackRequest, Vec<String>), ApiError> {
     let body = request.json_without_nulls_up_to(BODY_LIMIT_BYTES).await?;
-    let (mut wanted, lookups) = stack(context, cluster, request.id(), body)?;
+    let (mut wanted, lookups) = stack(context, &request.caller, cluster, request.id(), body)?;
+    check_stack(&request.caller, &cluster.manager().local(), &wanted)?;
+
     let warnings = Box::pin(images::resolve(
         context,
         cluster,
@@ -68,6 +71,7 @@ pub(super) async fn read(
 /// Returns the request, and for each of its services the lookup that its image still needs.
 fn stack(
     context: &Context,
+    caller: &Caller,
     store: &Store,
     name: &str,
     body: model::StackRequest,
@@ -106,7 +110,8 @@ fn stack(
         let known = known_spec(store, name, &given.spec.name);
         let mut converted =
             service(context, &names, given).map_err(|error| error.about(&subject))?;
-        services::add_credentials(&mut converted.spec, &given.registry_auth, known);
+        let with_login = known.filter(|known| inherits_login(caller, &converted.spec, known));
+        services::add_credentials(&mut converted.spec, &given.registry_auth, with_login);
         lookups.push(images::prepare(
             &mut converted.spec,
             known,

@@ -1,0 +1,273 @@
+//! Decides whether a caller may send a request to the leader.
+
+#[cfg(test)]
+mod tests;
+
+use shoal_engine::image::reference::Reference;
+use shoal_manager_core::store::Store;
+use shoal_proto::control::{ControlRequest, StackRequest};
+use shoal_proto::id::ServiceId;
+use shoal_proto::object::UserRole;
+use shoal_proto::rollout::Steering;
+use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec, TaskSpec};
+
+use super::confinement::{check_network, check_task};
+use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
+use super::{Caller, ports};
+use crate::error::ApiError;
+
+/// Fails unless the caller may make the change. A deployer's rollback to the last good revision gets the number of the
+/// checked revision, because the leader might choose another one.
+pub(crate) fn check_change(
+    caller: &Caller,
+    store: &Store,
+    request: &mut ControlRequest,
+) -> Result<(), ApiError> {
+    let Some(user) = caller.limits() else {
+        return Ok(());
+    };
+    change(Deployer { user, store }, request).map_err(|refusal| refusal.of(user))
+}
+
+/// Checks a deployment before its plan, which would tell whether a guess matches the secret of another stack.
+pub(crate) fn check_stack(
+    caller: &Caller,
+    store: &Store,
+    request: &StackRequest,
+) -> Result<(), ApiError> {
+    let Some(user) = caller.limits() else {
+        return Ok(());
+    };
+    deployment(Deployer { user, store }, request).map_err(|refusal| refusal.of(user))
+}
+
+/// Returns whether a new spec may take the registry login of a `known` one. A deployer could otherwise send an admin's
+/// password to any server.
+pub(crate) fn inherits_login(caller: &Caller, spec: &ServiceSpec, known: &ServiceSpec) -> bool {
+    caller.limits().is_none() || registry_of(spec) == registry_of(known)
+}
+
+fn registry_of(spec: &ServiceSpec) -> Option<String> {
+    let image = Reference::parse(&spec.task.container.image).ok()?;
+    Some(image.domain().to_owned())
+}
+
+fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
+    use ControlRequest as Request;
+
+    match request {
+        Request::CreateService(spec) => service(deployer.member(&spec.labels)?, spec, None, None),
+        Request::UpdateService {
+            id,
+            spec,
+            version: _,
+        } => {
+            let (scope, present) = deployer.service(*id)?;
+            service(scope, spec, Some(&present.spec), None)
+        }
+        Request::RollbackService { id, version: _ } => {
+            let (scope, present) = deployer.service(*id)?;
+            let previous = present.previous_spec.as_deref();
+            previous.map_or(Ok(()), |spec| {
+                service(scope, spec, Some(&present.spec), None)
+            })
+        }
+        Request::SteerService { id, steering } => steer(deployer, *id, steering),
+        Request::RunJob { id, replace: _ } | Request::RemoveService(id) => {
+            deployer.service(*id).map(drop)
+        }
+
+        Request::DeployStack(request) => deployment(deployer, request),
+        Request::RollbackStack { name, to } => stack_rollback(deployer.stack(name)?, to),
+        Request::RemoveStack(name) => deployer.stack(name).map(drop),
+
+        Request::CreateNetwork(spec) => network(deployer.member(&spec.labels)?, spec),
+        Request::RemoveNetwork(id) => deployer.network(*id),
+        Request::CreateSecret(spec) => secret(deployer.member(&spec.labels)?, spec),
+        Request::UpdateSecret {
+            id,
+            labels,
+            version: _,
+        } => relabel(deployer.secret(*id)?, labels),
+        Request::RemoveSecret(id) => deployer.secret(*id).map(drop),
+        Request::CreateConfig(spec) => config(deployer.member(&spec.labels)?, spec),
+        Request::UpdateConfig {
+            id,
+            labels,
+            version: _,
+        } => relabel(deployer.config(*id)?, labels),
+        Request::RemoveConfig(id) => deployer.config(*id).map(drop),
+
+        _ => Err(Refusal::needs(UserRole::Admin)),
+    }
+}
+
+/// Checks a spec that replaces `present`, or that is new. `file` is the deployment that brings the spec.
+fn service(
+    scope: Scope<'_>,
+    spec: &ServiceSpec,
+    present: Option<&ServiceSpec>,
+    file: Option<&StackRequest>,
+) -> Verdict {
+    let ServiceSpec {
+        name,
+        labels,
+        task,
+        endpoint,
+        digest_source: _,
+        mode: _,
+        schedule: _,
+        update: _,
+        rollback: _,
+        volume_affinity: _,
+        networks_beside: _,
+        lone_amount: _,
+        canaries: _,
+        rebalances: _,
+    } = spec;
+    scope.check_name(
+        "service",
+        name,
+        by_name(scope, name).map(|holder| &holder.labels),
+    )?;
+    // The leader gives the services of a deployment their label.
+    if file.is_none() {
+        scope.check_stays(labels)?;
+    }
+
+    if let Some(present) = present {
+        if file.is_none() && runs_the_same(present, spec) {
+            return Ok(());
+        }
+        // Another image, command or variable would run the deployer's code with the access that an admin has given.
+        check_task(scope, name, &present.task, None).map_err(|refusal| {
+            refusal.about("the service has access beyond its stack, so a deployer can only scale or remove it")
+        })?;
+    }
+
+    check_task(scope, name, task, file)?;
+    let held = present.map_or(&[][..], |present| &present.endpoint.ports);
+    endpoint
+        .ports
+        .iter()
+        .try_for_each(|port| ports::check(scope, port, held))
+}
+
+fn by_name<'a>(scope: Scope<'a>, name: &str) -> Option<&'a ServiceSpec> {
+    scope
+        .store
+        .service_by_name(name)
+        .map(|service| &service.spec)
+}
+
+/// Returns whether both specs give the same containers. Templates can read the name and the labels.
+fn runs_the_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let restarted = TaskSpec {
+        force_update: new.task.force_update,
+        ..TaskSpec::clone(&old.task)
+    };
+    restarted == *new.task
+        && old.name == new.name
+        && old.labels == new.labels
+        && old.endpoint == new.endpoint
+}
+
+fn steer(deployer: Deployer<'_>, id: ServiceId, steering: &mut Steering) -> Verdict {
+    let (scope, present) = deployer.service(id)?;
+    let mut history = present.history.iter();
+    let target = match *steering {
+        Steering::Pause | Steering::Resume | Steering::Promote | Steering::Rebalance => None,
+        Steering::RollBackTo(number) => history.find(|former| former.revision.number == number),
+        Steering::RollBackToLastGood => present.last_good(),
+    };
+    // The leader reports a missing revision.
+    let Some(target) = target else {
+        return Ok(());
+    };
+
+    *steering = Steering::RollBackTo(target.revision.number);
+    service(scope, &target.spec, Some(&present.spec), None)
+}
+
+fn deployment(deployer: Deployer<'_>, request: &StackRequest) -> Verdict {
+    let StackRequest {
+        name,
+        services,
+        networks,
+        secrets,
+        configs,
+        prune: _,
+    } = request;
+    let scope = deployer.stack(name)?;
+
+    networks
+        .values()
+        .try_for_each(|spec| network(scope, spec))?;
+    secrets.iter().try_for_each(|spec| secret(scope, spec))?;
+    configs.iter().try_for_each(|spec| config(scope, spec))?;
+    services
+        .iter()
+        .try_for_each(|one| stack_service(scope, &one.spec, Some(request)))
+}
+
+fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
+    let target = scope
+        .store
+        .stack_by_name(scope.stack)
+        .and_then(|stack| match *to {
+            Some(number) => stack.revisions().find(|revision| revision.number == number),
+            None => stack.last_good(),
+        });
+    // The leader reports a missing revision.
+    let Some(target) = target else {
+        return Ok(());
+    };
+
+    *to = Some(target.number);
+    target
+        .spec
+        .service_specs()
+        .try_for_each(|spec| stack_service(scope, spec, None))
+}
+
+fn stack_service(scope: Scope<'_>, spec: &ServiceSpec, file: Option<&StackRequest>) -> Verdict {
+    service(scope, spec, by_name(scope, &spec.name), file)
+        .map_err(|refusal| refusal.about(&format!("service {:?}", spec.name)))
+}
+
+fn network(scope: Scope<'_>, spec: &NetworkSpec) -> Verdict {
+    let holder = scope.store.network_by_name(&spec.name).map(|one| &one.spec);
+    let labels = holder.map(|holder| &holder.labels);
+    scope.check_name("network", &spec.name, labels)?;
+    check_sharing(labels, &spec.labels)?;
+    // A deployment uses the existing network of this name.
+    holder.into_iter().chain([spec]).try_for_each(check_network)
+}
+
+fn secret(scope: Scope<'_>, spec: &SecretSpec) -> Verdict {
+    let holder = scope
+        .store
+        .secret_by_name(&spec.name)
+        .map(|one| &one.spec.labels);
+    scope.check_name("secret", &spec.name, holder)?;
+    check_sharing(holder, &spec.labels)
+}
+
+fn config(scope: Scope<'_>, spec: &ConfigSpec) -> Verdict {
+    let holder = scope
+        .store
+        .config_by_name(&spec.name)
+        .map(|one| &one.spec.labels);
+    scope.check_name("config", &spec.name, holder)?;
+    check_sharing(holder, &spec.labels)
+}
+
+fn relabel((scope, old): (Scope<'_>, &Labels), new: &Labels) -> Verdict {
+    scope.check_stays(new)?;
+    check_sharing(Some(old), new)
+}
+
+fn check_sharing(old: Option<&Labels>, new: &Labels) -> Verdict {
+    let is_changed = old.and_then(|old| old.get(SHARED_LABEL)) != new.get(SHARED_LABEL);
+    refuse_any(&[(&format!("changing the label {SHARED_LABEL}"), is_changed)])
+}

@@ -1,0 +1,431 @@
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use shoal_manager_core::change::Change;
+use shoal_proto::id::{ConfigId, NetworkId, SecretId, TaskId};
+use shoal_proto::object::{Network, Service, Task};
+use shoal_proto::rollout::FormerSpec;
+use shoal_proto::spec::{
+    ConfigReference, Mount, NetworkAttachmentSpec, PortConfig, PublishMode, SecretReference,
+    ServiceMode,
+};
+use shoal_proto::stack::{Stack, StackRevision, StackService};
+
+use super::*;
+use crate::access::testing::{BLOG, SHARED, SHOP, apply, callers, member_of, spec_in, store, with};
+use crate::access::{Action, Identity, check};
+
+const OWN: ServiceId = ServiceId::from_bits(SHOP);
+const ALLOWED: &str = "is allowed";
+
+/// Asserts the deployer's verdict. A viewer never changes anything, and an admin always may.
+#[track_caller]
+fn expect(store: &Store, request: ControlRequest, expected: &str) {
+    let [viewer, deployer, admin] =
+        callers().map(|caller| check_change(&caller, store, &mut request.clone()));
+    assert!(viewer.is_err() && admin.is_ok());
+    let verdict = deployer
+        .as_ref()
+        .map_or_else(ApiError::message, |()| ALLOWED);
+    assert!(
+        verdict.contains(expected),
+        "{verdict:?} lacks {expected:?}: {request:?}"
+    );
+}
+
+fn update(spec: &ServiceSpec) -> ControlRequest {
+    ControlRequest::UpdateService {
+        id: OWN,
+        version: 0,
+        spec: Box::new(spec.clone()),
+    }
+}
+
+fn deploy(fill: impl FnOnce(&mut StackRequest)) -> ControlRequest {
+    ControlRequest::DeployStack(Box::new(StackRequest {
+        name: "shop".into(),
+        ..with(fill)
+    }))
+}
+
+fn in_file(spec: &ServiceSpec) -> StackService {
+    with(|service: &mut StackService| service.spec = spec.clone())
+}
+
+/// Asserts the same verdict on every way by which a spec becomes current.
+#[track_caller]
+fn expect_spec(mut store: Store, spec: &ServiceSpec, expected: &str) {
+    let mut service = Service::clone(store.service(OWN).unwrap());
+    service.previous_spec = Some(Arc::new(spec.clone()));
+    service
+        .history
+        .push(Arc::new(with(|former: &mut FormerSpec| {
+            former.spec = spec.clone()
+        })));
+    let mut good = with(|revision: &mut StackRevision| revision.has_worked = true);
+    Arc::make_mut(&mut good.spec)
+        .orphans
+        .insert(spec.name.clone(), in_file(spec));
+    let stack = Stack {
+        name: "shop".into(),
+        history: vec![good],
+        ..Stack::default()
+    };
+    apply(&mut store, &[Change::put(service), Change::put(stack)]);
+
+    for request in [
+        ControlRequest::CreateService(Box::new(spec.clone())),
+        update(spec),
+        deploy(|file| file.services.push(in_file(spec))),
+        ControlRequest::RollbackService {
+            id: OWN,
+            version: 0,
+        },
+        ControlRequest::SteerService {
+            id: OWN,
+            steering: Steering::RollBackTo(0),
+        },
+        ControlRequest::RollbackStack {
+            name: "shop".into(),
+            to: None,
+        },
+    ] {
+        expect(&store, request, expected);
+    }
+}
+
+fn running(fill: impl FnOnce(&mut TaskSpec)) -> ServiceSpec {
+    ServiceSpec {
+        task: Arc::new(with(fill)),
+        ..spec_in("shop")
+    }
+}
+
+fn with_container(container: Value) -> ServiceSpec {
+    running(|task| task.container = serde_json::from_value(container).unwrap())
+}
+
+fn with_volume(source: &str) -> ServiceSpec {
+    with_container(json!({"mounts": [{"kind": "volume", "source": source}]}))
+}
+
+fn store_with(spec: &ServiceSpec) -> Store {
+    let mut store = store();
+    let service = Service {
+        id: OWN,
+        spec: spec.clone(),
+        ..Service::default()
+    };
+    apply(&mut store, &[Change::put(service)]);
+    store
+}
+
+#[test]
+fn no_option_of_a_container_reaches_the_host() {
+    for (container, expected) in [
+        (
+            json!({"env": ["A=b"], "mounts": [{"kind": "tmpfs"}]}),
+            ALLOWED,
+        ),
+        (
+            json!({"mounts": [{"kind": "bind", "source": "shop_x"}]}),
+            "bind mount",
+        ),
+        (
+            json!({"mounts": [{"kind": "volume", "volume_options": {"o": "bind"}}]}),
+            "with options",
+        ),
+        (
+            json!({"mounts": [{"kind": "volume", "volume_driver": "lvm"}]}),
+            "volume driver",
+        ),
+        (json!({"capability_add": ["chown"]}), ALLOWED),
+        (json!({"capability_add": ["sys_admin"]}), "CAP_SYS_ADMIN"),
+        (json!({"capability_add": ["all"]}), "ALL"),
+        (
+            json!({"privileges": {"seccomp": {"custom": "{}"}}}),
+            "seccomp",
+        ),
+        (
+            json!({"privileges": {"apparmor_disabled": true}}),
+            "AppArmor",
+        ),
+        (json!({"privileges": {"selinux_disabled": true}}), "SELinux"),
+        (json!({"oom_score_adj": -1}), "OOM"),
+        (json!({"ulimits": [{"name": "rtprio"}]}), "ulimit"),
+        (json!({"host": {"privileged": true}}), "privileged"),
+        (json!({"host": {"devices": [{"cdi": "a/b=c"}]}}), "device"),
+        (json!({"host": {"gpus": "all"}}), "GPU"),
+        (
+            json!({"host": {"security": [{"seccomp": "unconfined"}]}}),
+            "security",
+        ),
+        (
+            json!({"host": {"security": [{"no_new_privileges": true}]}}),
+            ALLOWED,
+        ),
+        (json!({"labels": member_of("blog")}), "label"),
+        (
+            json!({"labels": {"com.docker.compose.project": "x"}}),
+            "label",
+        ),
+    ] {
+        expect_spec(store(), &with_container(container), expected);
+    }
+}
+
+#[test]
+fn logs_go_to_no_server_of_the_deployers_choice() {
+    for (driver, expected) in [
+        (
+            json!({"name": "local", "options": {"max-size": "1m"}}),
+            ALLOWED,
+        ),
+        (json!({"name": "fluentd"}), "log driver"),
+        (
+            json!({"options": {"syslog-address": "unix:///x"}}),
+            "log driver",
+        ),
+    ] {
+        let spec = running(|task| task.log_driver = serde_json::from_value(driver).unwrap());
+        expect_spec(store(), &spec, expected);
+    }
+}
+
+#[test]
+fn a_volume_belongs_to_one_stack() {
+    for (source, expected) in [
+        ("", ALLOWED),
+        ("shop_db_data", ALLOWED),
+        ("shop_db-{{.Task.Slot}}", ALLOWED),
+        ("{{.Service.Name}}-{{.Task.Slot}}", ALLOWED),
+        ("blog_data", "must begin with shop_"),
+        ("shopping_data", "must begin with shop_"),
+        ("{{.Service.Labels.x}}", "must begin with shop_"),
+        ("shop_eu_data", "stack shop_eu"),
+        ("shop_{{.Service.Labels.x}}", "stack shop_eu"),
+        ("shop_e {{- .Service.Labels.x}}", "stack shop_eu"),
+    ] {
+        expect_spec(store(), &with_volume(source), expected);
+    }
+
+    let store = store_with(&with_volume("shop_eu_data"));
+    let longer = Scope {
+        stack: "shop_eu",
+        store: &store,
+    };
+    assert!(longer.check_volume("shop_eu_data", "shop_eu_one").is_err());
+    assert!(longer.check_volume("shop_eu_logs", "shop_eu_one").is_ok());
+}
+
+fn on_network(bits: u128) -> ServiceSpec {
+    let attachment =
+        with(|one: &mut NetworkAttachmentSpec| one.target = NetworkId::from_bits(bits));
+    running(|task| task.networks.push(attachment))
+}
+
+fn with_secret(bits: u128, name: &str) -> ServiceSpec {
+    let secret = SecretReference {
+        id: SecretId::from_bits(bits),
+        name: name.into(),
+        ..SecretReference::default()
+    };
+    running(|task| task.container.secrets.push(secret))
+}
+
+#[test]
+fn objects_of_other_stacks_are_used_only_if_they_are_shared() {
+    for (bits, name, expected) in [
+        (SHOP, "shop_one", ALLOWED),
+        (SHARED, "shop_eu_one", ALLOWED),
+        (BLOG, "blog_one", "outside stack shop"),
+    ] {
+        let config = ConfigReference {
+            id: ConfigId::from_bits(bits),
+            name: name.into(),
+            ..ConfigReference::default()
+        };
+        expect_spec(
+            store(),
+            &running(|task| task.container.configs.push(config)),
+            expected,
+        );
+        expect_spec(store(), &with_secret(bits, name), expected);
+        expect_spec(store(), &on_network(bits), expected);
+    }
+    expect(&store(), update(&with_secret(BLOG, "shop_one")), "outside");
+    expect(
+        &store(),
+        ControlRequest::RemoveSecret(SecretId::from_bits(SHARED)),
+        "not among",
+    );
+}
+
+#[test]
+fn only_plain_overlay_networks_are_created_and_joined() {
+    for (settings, expected) in [
+        (json!({"driver_options": {"encrypted": ""}}), ALLOWED),
+        (json!({"driver_options": {"parent": "eth0"}}), "option"),
+        (json!({"driver": "macvlan"}), "driver"),
+        (json!({"ingress": true}), "ingress"),
+        (json!({"ipam": [{"subnet": "10.0.0.0/8"}]}), "subnet"),
+    ] {
+        let spec = NetworkSpec {
+            name: "shop_new".into(),
+            labels: member_of("shop"),
+            ..serde_json::from_value(settings).unwrap()
+        };
+        expect(
+            &store(),
+            ControlRequest::CreateNetwork(Box::new(spec.clone())),
+            expected,
+        );
+        expect(
+            &store(),
+            deploy(|file| file.networks = [(NetworkId::default(), spec)].into()),
+            expected,
+        );
+    }
+
+    for driver in ["host", "bridge", "macvlan"] {
+        let mut store = store();
+        let mut network = Network::clone(store.network(NetworkId::from_bits(SHOP)).unwrap());
+        network.spec.driver = driver.into();
+        apply(&mut store, &[Change::put(network)]);
+        expect_spec(store, &on_network(SHOP), "role admin");
+    }
+}
+
+#[test]
+fn ports_of_the_hosts_are_kept_but_not_taken() {
+    use PublishMode::{Host, Ingress};
+
+    for (published, mode, expected) in [
+        (0, Ingress, ALLOWED),
+        (8080, Ingress, ALLOWED),
+        (22, Ingress, "port 22"),
+        (2377, Ingress, "port 2377"),
+        (5000, Ingress, "port 5000"),
+        (8080, Host, "mode host"),
+    ] {
+        let mut spec = spec_in("shop");
+        spec.endpoint.ports.push(PortConfig {
+            published,
+            mode,
+            ..PortConfig::default()
+        });
+        expect_spec(store(), &spec, expected);
+
+        let granted = store_with(&spec);
+        Arc::make_mut(&mut spec.task).container.image = "next".into();
+        expect(&granted, update(&spec), ALLOWED);
+    }
+}
+
+#[test]
+fn names_outside_the_stack_stay_free() {
+    for (name, expected) in [
+        ("shop_key", ALLOWED),
+        (shoal_proto::spec::REGISTRY_USERS, "must begin"),
+        ("shop_EU_key", "stack shop_eu"),
+        ("blog_one", "exists outside"),
+    ] {
+        let secret = SecretSpec {
+            name: name.into(),
+            labels: member_of("shop"),
+            ..SecretSpec::default()
+        };
+        expect(
+            &store(),
+            ControlRequest::CreateSecret(secret.clone()),
+            expected,
+        );
+        expect(&store(), deploy(|file| file.secrets.push(secret)), expected);
+        let config = with(|config: &mut ConfigSpec| config.name = name.into());
+        expect(&store(), deploy(|file| file.configs.push(config)), expected);
+        expect_spec(
+            store(),
+            &ServiceSpec {
+                name: name.into(),
+                ..spec_in("shop")
+            },
+            expected,
+        );
+    }
+}
+
+#[test]
+fn labels_neither_move_nor_share_an_object() {
+    let relabel = |bits, labels| ControlRequest::UpdateSecret {
+        id: SecretId::from_bits(bits),
+        version: 0,
+        labels,
+    };
+    let mut shared = member_of("shop");
+    shared.insert(SHARED_LABEL.into(), "*".into());
+    let moved = ServiceSpec {
+        labels: member_of("blog"),
+        ..spec_in("shop")
+    };
+
+    expect(&store(), relabel(SHOP, member_of("shop")), ALLOWED);
+    expect(&store(), relabel(BLOG, member_of("shop")), "not among");
+    expect(&store(), relabel(SHOP, Labels::new()), "moving");
+    expect(&store(), relabel(SHOP, shared), SHARED_LABEL);
+    expect(&store(), update(&moved), "moving");
+    expect(
+        &store(),
+        ControlRequest::RemoveUser("admin".into()),
+        "role admin",
+    );
+}
+
+#[test]
+fn a_service_with_access_to_the_host_is_scaled_but_not_changed() {
+    let mut spec = running(|task| task.container.mounts.push(Mount::default()));
+    let store = store_with(&spec);
+    spec.mode = ServiceMode::Replicated { replicas: 3 };
+    expect(&store, update(&spec), ALLOWED);
+
+    let mut labelled = spec.clone();
+    labelled.labels.insert("path".into(), "/".into());
+    expect(&store, update(&labelled), "only scale");
+    Arc::make_mut(&mut spec.task).container.image = "own".into();
+    expect(&store, update(&spec), "only scale");
+}
+
+#[test]
+fn an_old_task_with_access_to_the_host_is_not_entered() {
+    let mut store = store();
+    let id = TaskId::from_bits(9);
+    let spec = running(|task| task.container.mounts.push(Mount::default())).task;
+    apply(
+        &mut store,
+        &[Change::put(Task {
+            id,
+            spec,
+            service_id: OWN,
+            slot: 2,
+            ..Task::default()
+        })],
+    );
+
+    let [_, caller, _] = callers();
+    let identity = Identity {
+        caller,
+        store: Some(store),
+    };
+    let enter = |id: TaskId| check(&identity, Action::EnterTask, &mut [id.to_string()]);
+    assert_eq!(enter(TaskId::from_bits(SHOP)), Ok(()));
+    assert!(enter(id).unwrap_err().message().contains("bind mount"));
+}
+
+#[test]
+fn a_stored_login_follows_a_deployer_to_no_other_registry() {
+    let [_, deployer, admin] = callers();
+    let [known, same, other] = ["a.example/x", "a.example/y:2", "b.example/x"]
+        .map(|image| with_container(json!({"image": image})));
+    assert!(inherits_login(&deployer, &same, &known));
+    assert!(!inherits_login(&deployer, &other, &known));
+    assert!(inherits_login(&admin, &other, &known));
+}

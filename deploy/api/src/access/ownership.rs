@@ -1,0 +1,264 @@
+//! The objects and names that belong to a deployer.
+//!
+//! An object belongs to the stack in its label. Volumes are not in the store, so they belong to a stack by their names.
+
+use shoal_manager_core::store::Store;
+use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
+use shoal_proto::object::{Service, UserRole, UserSpec};
+use shoal_proto::spec::Labels;
+use shoal_proto::stack::NAMESPACE_LABEL;
+
+use crate::error::ApiError;
+
+/// Label of a network, secret or config with the stacks that may use it, separated by commas, or `*` for all.
+pub(super) const SHARED_LABEL: &str = "shoal.shared-with";
+
+/// The reason why a user may not do something, as text for that user.
+#[derive(Debug)]
+pub(super) struct Refusal(pub String);
+
+pub(super) type Verdict<T = ()> = Result<T, Refusal>;
+
+impl Refusal {
+    pub(super) fn needs(role: UserRole) -> Self {
+        Self(format!("this request needs the role {}", role.as_str()))
+    }
+
+    pub(super) fn for_admins(option: &str) -> Self {
+        Self(format!("{option} needs the role admin"))
+    }
+
+    pub(super) fn missing(kind: &str) -> Self {
+        Self(format!("the {kind} does not exist"))
+    }
+
+    pub(super) fn about(self, subject: &str) -> Self {
+        Self(format!("{subject}: {}", self.0))
+    }
+
+    pub(super) fn of(self, user: &UserSpec) -> ApiError {
+        let role = user.role.as_str();
+        ApiError::forbidden(format!(
+            "permission denied for {role} {}: {}",
+            user.name, self.0
+        ))
+    }
+}
+
+/// Refuses the first option that is in use.
+pub(super) fn refuse_any(options: &[(&str, bool)]) -> Verdict {
+    let used = options.iter().find(|(_, is_used)| *is_used);
+    used.map_or(Ok(()), |(option, _)| Err(Refusal::for_admins(option)))
+}
+
+pub(super) fn stack_of(labels: &Labels) -> Option<&str> {
+    labels.get(NAMESPACE_LABEL).map(String::as_str)
+}
+
+pub(super) fn deploys(user: &UserSpec, stack: &str) -> bool {
+    user.role == UserRole::Deployer && user.stacks.contains(stack)
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Deployer<'a> {
+    pub user: &'a UserSpec,
+    pub store: &'a Store,
+}
+
+impl<'a> Deployer<'a> {
+    pub(super) fn stack(self, stack: &'a str) -> Verdict<Scope<'a>> {
+        if deploys(self.user, stack) {
+            return Ok(Scope {
+                stack,
+                store: self.store,
+            });
+        }
+        let own = Vec::from_iter(self.user.stacks.iter().map(String::as_str)).join(", ");
+        Err(Refusal(format!(
+            "stack {stack:?} is not among the user's stacks ({own})"
+        )))
+    }
+
+    /// Returns the stack of an object with these labels.
+    pub(super) fn member(self, labels: &'a Labels) -> Verdict<Scope<'a>> {
+        let outside =
+            || Refusal::for_admins(&format!("an object without the label {NAMESPACE_LABEL}"));
+        self.stack(stack_of(labels).ok_or_else(outside)?)
+    }
+
+    pub(super) fn service(self, id: ServiceId) -> Verdict<(Scope<'a>, &'a Service)> {
+        let service = self
+            .store
+            .service(id)
+            .ok_or_else(|| Refusal::missing("service"))?;
+        Ok((self.member(&service.spec.labels)?, service))
+    }
+
+    pub(super) fn network(self, id: NetworkId) -> Verdict {
+        let network = self
+            .store
+            .network(id)
+            .ok_or_else(|| Refusal::missing("network"))?;
+        self.member(&network.spec.labels).map(drop)
+    }
+
+    pub(super) fn secret(self, id: SecretId) -> Verdict<(Scope<'a>, &'a Labels)> {
+        let secret = self
+            .store
+            .secret(id)
+            .ok_or_else(|| Refusal::missing("secret"))?;
+        Ok((self.member(&secret.spec.labels)?, &secret.spec.labels))
+    }
+
+    pub(super) fn config(self, id: ConfigId) -> Verdict<(Scope<'a>, &'a Labels)> {
+        let config = self
+            .store
+            .config(id)
+            .ok_or_else(|| Refusal::missing("config"))?;
+        Ok((self.member(&config.spec.labels)?, &config.spec.labels))
+    }
+}
+
+/// One stack of a deployer. Two stacks of one deployer stay apart, because each may have further deployers.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub stack: &'a str,
+    pub store: &'a Store,
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn owns(self, labels: &Labels) -> bool {
+        stack_of(labels) == Some(self.stack)
+    }
+
+    pub(super) fn is_invited(self, labels: &Labels) -> bool {
+        let mut stacks = labels
+            .get(SHARED_LABEL)
+            .into_iter()
+            .flat_map(|list| list.split(','));
+        stacks.any(|stack| ["*", self.stack].contains(&stack.trim()))
+    }
+
+    /// Fails if new labels would take an object out of the stack.
+    pub(super) fn check_stays(self, labels: &Labels) -> Verdict {
+        refuse_any(&[("moving an object out of its stack", !self.owns(labels))])
+    }
+
+    /// Fails unless the stack may write the object with this name. `holder` has its labels if it exists.
+    pub(super) fn check_name(self, kind: &str, name: &str, holder: Option<&Labels>) -> Verdict {
+        match holder {
+            Some(labels) if self.owns(labels) => Ok(()),
+            Some(_) => Err(Refusal(format!(
+                "{kind} {name:?} exists outside stack {}",
+                self.stack
+            ))),
+            None => self.check_prefix(kind, &Name::exact(name)),
+        }
+    }
+
+    /// Fails unless every volume that `source` can name in the tasks of `service` belongs to the stack.
+    pub(super) fn check_volume(self, source: &str, service: &str) -> Verdict {
+        let name = Name::of_volume(source, service);
+        self.check_prefix("volume", &name)?;
+
+        // The volume `b_data` of stack `a` has the same name as the volume `data` of stack `a_b`.
+        for (end, _) in self.stack.match_indices('_') {
+            let shorter = &self.stack[..end];
+            for other in self.store.stack_services(shorter) {
+                let mut mounts = other.spec.task.container.mounts.iter();
+                if mounts
+                    .any(|mount| Name::of_volume(&mount.source, &other.spec.name).overlaps(&name))
+                {
+                    return Err(name.taken("volume", shorter));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_prefix(self, kind: &str, name: &Name) -> Verdict {
+        let prefix = format!("{}_", self.stack);
+        if !name.start.starts_with(&prefix) {
+            return Err(Refusal(format!(
+                "the name of {kind} {:?} must begin with {prefix}",
+                name.written
+            )));
+        }
+
+        let mut longer = self
+            .known_stacks()
+            .filter(|other| other.len() > self.stack.len());
+        let owner = longer.find(|other| name.overlaps(&Name::any_in(other)));
+        owner.map_or(Ok(()), |owner| Err(name.taken(kind, owner)))
+    }
+
+    /// Returns the stacks that exist or have a deployer, with repetitions.
+    fn known_stacks(self) -> impl Iterator<Item = &'a str> {
+        let store = self.store;
+        let users = store
+            .cluster()
+            .into_iter()
+            .flat_map(|cluster| &cluster.users);
+        users
+            .flat_map(|user| &user.spec.stacks)
+            .chain(store.stacks().map(|stack| &stack.name))
+            .map(String::as_str)
+            .chain(
+                store
+                    .services()
+                    .filter_map(|service| stack_of(&service.spec.labels)),
+            )
+    }
+}
+
+/// A name of which only the start may be known.
+struct Name {
+    written: String,
+    start: String,
+    /// Whether any text may follow `start`.
+    is_open: bool,
+}
+
+impl Name {
+    fn exact(name: &str) -> Self {
+        Self {
+            written: name.to_owned(),
+            start: name.to_owned(),
+            is_open: false,
+        }
+    }
+
+    fn any_in(stack: &str) -> Self {
+        Self {
+            is_open: true,
+            ..Self::exact(&format!("{stack}_"))
+        }
+    }
+
+    /// A template can yield any text, and can remove the blanks before it.
+    fn of_volume(source: &str, service: &str) -> Self {
+        let text = source.replacen("{{.Service.Name}}", service, 1);
+        let fixed = text.split_once("{{").map(|(start, _)| start.trim_end());
+        Self {
+            written: source.to_owned(),
+            start: fixed.unwrap_or(&text).to_owned(),
+            is_open: fixed.is_some(),
+        }
+    }
+
+    /// Returns whether both can be the same name. Like the store, this ignores the case of letters.
+    fn overlaps(&self, other: &Self) -> bool {
+        let own = self.start.to_ascii_lowercase();
+        let others = other.start.to_ascii_lowercase();
+        own == others
+            || self.is_open && others.starts_with(&own)
+            || other.is_open && own.starts_with(&others)
+    }
+
+    fn taken(&self, kind: &str, stack: &str) -> Refusal {
+        Refusal(format!(
+            "{kind} {:?} could belong to stack {stack}: choose another name",
+            self.written
+        ))
+    }
+}

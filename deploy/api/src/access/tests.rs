@@ -1,0 +1,121 @@
+//! Every route with every role. A route that these lists lack must refuse everybody but admins.
+
+use http::Method;
+use shoal_proto::id::ServiceId;
+
+use super::testing::{BLOG, SHOP, callers, store};
+use super::*;
+use crate::routes::router;
+
+const FOR_VIEWERS: &str = "
+    GET /_ping /version /info /events /shoal/v1/whoami /shoal/v1/images /shoal/v1/root-rotation
+    HEAD /_ping
+    GET /nodes /nodes/{id} /shoal/v1/nodes/{id}/drain
+    GET /networks /networks/ /networks/{id...} /secrets /secrets/{id} /configs /configs/{id}
+    GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
+    GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
+    GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";
+
+const FOR_DEPLOYERS: &str = "
+    GET /distribution/{name...}/json
+    POST /services/create /networks/create /secrets/create /configs/create";
+
+const FOR_THE_OWN_DEPLOYER: &str = "
+    DELETE /shoal/v1/stacks/{id} /services/{id} /networks/{id...} /secrets/{id} /configs/{id}
+    POST /shoal/v1/stacks/{id}/plan /shoal/v1/stacks/{id}/deploy /shoal/v1/stacks/{id}/rollback
+    POST /services/{id}/update /secrets/{id}/update /configs/{id}/update
+    POST /shoal/v1/services/{id}/run /shoal/v1/services/{id}/pause /shoal/v1/services/{id}/resume
+    POST /shoal/v1/services/{id}/promote /shoal/v1/services/{id}/rollback /shoal/v1/services/{id}/rebalance";
+
+fn listed(lists: &[&str]) -> Vec<String> {
+    let lines = lists.iter().flat_map(|list| list.lines());
+    let mut routes = Vec::new();
+    for (method, patterns) in lines.filter_map(|line| line.trim().split_once(' ')) {
+        routes.extend(
+            patterns
+                .split(' ')
+                .map(|pattern| format!("{method} {pattern}")),
+        );
+    }
+    routes.sort();
+    routes
+}
+
+/// Returns the routes that admit the caller to the objects of a stack.
+fn admitted(caller: &Caller, stack: &str, bits: u128) -> Vec<String> {
+    let identity = Identity {
+        caller: caller.clone(),
+        store: Some(store()),
+    };
+    let mut routes = Vec::new();
+    for route in router().routes() {
+        let object = match route.pattern.contains("/stacks/") {
+            true => stack.to_owned(),
+            false => ServiceId::from_bits(bits).to_string(),
+        };
+        match check(&identity, route.action, &mut [object]) {
+            Ok(()) => routes.push(format!("{} {}", route.method, route.pattern)),
+            Err(error) => assert_eq!(error.status(), 403, "{}", route.pattern),
+        }
+    }
+    routes.sort();
+    routes
+}
+
+#[test]
+fn viewers_and_deployers_get_exactly_their_routes() {
+    let [viewer, deployer, _] = callers();
+    assert_eq!(admitted(&viewer, "shop", SHOP), listed(&[FOR_VIEWERS]));
+    assert_eq!(
+        admitted(&deployer, "blog", BLOG),
+        listed(&[FOR_VIEWERS, FOR_DEPLOYERS])
+    );
+    assert_eq!(
+        admitted(&deployer, "shop", SHOP),
+        listed(&[FOR_VIEWERS, FOR_DEPLOYERS, FOR_THE_OWN_DEPLOYER])
+    );
+}
+
+#[test]
+fn admins_the_socket_and_operators_get_all_routes() {
+    let [_, _, admin] = callers();
+    let operator = Caller::Operator {
+        common_name: "viewer".to_owned(),
+    };
+    for caller in [
+        admin,
+        operator,
+        Caller::Socket { uid: Some(1000) },
+        Caller::Tcp,
+        Caller::Manager,
+    ] {
+        assert_eq!(
+            admitted(&caller, "blog", BLOG).len(),
+            router().routes().len()
+        );
+    }
+}
+
+#[test]
+fn every_route_that_changes_something_is_audited() {
+    for route in router().routes() {
+        let is_passive = matches!(route.method, Method::GET | Method::HEAD)
+            || matches!(
+                route.pattern.rsplit('/').next(),
+                Some("wait" | "resize" | "plan")
+            );
+        assert!(is_passive || route.action.is_audited(), "{}", route.pattern);
+    }
+}
+
+#[test]
+fn the_handler_gets_the_id_of_the_checked_object() {
+    let [_, caller, _] = callers();
+    let identity = Identity {
+        caller,
+        store: Some(store()),
+    };
+    let mut params = ["shop_one".to_owned()];
+    assert_eq!(check(&identity, Action::ChangeService, &mut params), Ok(()));
+    assert_eq!(params, [ServiceId::from_bits(SHOP).to_string()]);
+}
