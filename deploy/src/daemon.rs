@@ -50,6 +50,7 @@ use shoal_node::{Node, NodeOptions};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use executor::Servers;
 use files::{FolderLock, PidFile};
 use machine::RealMachine;
 use options::Settings;
@@ -124,12 +125,14 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         tokio::spawn(signals.obey(shutdown.clone(), reload, Arc::clone(&describe), folder));
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
-    let node = open_node(&settings, &engine, access, &shutdown).await;
+    let (servers, manager_streams) = Servers::new(settings.metrics_addr);
+    let node = open_node(&settings, &engine, servers, access, &shutdown).await;
     metrics::start(metrics, &engine, &node, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
         listeners,
+        manager_streams,
         shutdown: shutdown.clone(),
         version: shoal_api::VersionInfo {
             version: VERSION.to_owned(),
@@ -213,10 +216,11 @@ async fn start_registry(
 async fn open_node(
     settings: &Settings,
     engine: &Engine,
+    servers: Servers,
     access: ClusterAccess,
     shutdown: &CancellationToken,
 ) -> Node {
-    let node = Node::open(node_options(settings, engine)).await;
+    let node = Node::open(node_options(settings, engine, servers)).await;
     if let Some(options) = settings.backups.clone() {
         tokio::spawn(backups::run(options, node.clone(), shutdown.clone()));
     }
@@ -267,11 +271,14 @@ async fn tear_down(settings: &Settings) -> anyhow::Result<()> {
     torn_down.context("cannot remove all containers, networks and mounts")
 }
 
-fn node_options(settings: &Settings, engine: &Engine) -> NodeOptions {
+fn node_options(settings: &Settings, engine: &Engine, servers: Servers) -> NodeOptions {
     NodeOptions {
         data_dir: settings.engine.data_root.join("cluster"),
         default_advertise_addr: settings.default_advertise_addr.clone(),
-        machine: Arc::new(RealMachine(engine.clone())),
+        machine: Arc::new(RealMachine {
+            engine: engine.clone(),
+            servers,
+        }),
         transport: Transport::Tcp,
         clock: Arc::new(SystemClock),
         entropy: Entropy::from_system(),

@@ -31,6 +31,7 @@ use crate::container::{Containers, TaskContainer, defaults, restore, stop, unsav
 use crate::events::Events;
 use crate::exec::Exec;
 use crate::metrics::Metrics;
+use crate::usage::{self, HostUsage, RunningTask, Usage};
 use crate::volume::{VolumeStore, VolumeStoreOptions};
 use shoal_build::{Builder, BuilderOptions, Worker};
 use shoal_image::snapshot::Snapshots;
@@ -449,14 +450,19 @@ impl Engine {
         crate::container::task_containers(&self.inner)
     }
 
+    pub fn running_tasks(&self) -> Vec<RunningTask> {
+        let containers = self.inner.containers.all();
+        containers.iter().filter_map(usage::running_task).collect()
+    }
+
     /// Returns the resource usage of the running tasks.
-    pub async fn task_usage(&self) -> Vec<crate::usage::TaskUsage> {
-        crate::usage::of_tasks(&self.inner).await
+    pub async fn task_usage(&self) -> Vec<(RunningTask, Usage)> {
+        usage::of_tasks(&self.inner).await
     }
 
     /// Returns the resource usage of the whole machine.
-    pub async fn host_usage(&self) -> Result<crate::usage::HostUsage, Failure> {
-        crate::usage::of_host(self.options().data_root.clone()).await
+    pub async fn host_usage(&self) -> Result<HostUsage, Failure> {
+        usage::of_host(self.options().data_root.clone()).await
     }
 
     /// Finds the container that was created for a cluster task under the name `name`.

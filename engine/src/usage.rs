@@ -16,15 +16,15 @@ use crate::engine::Inner;
 use crate::stats::{self, TICK_NANOS};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TaskUsage {
+pub struct RunningTask {
     pub task: TaskId,
+    pub container: String,
     pub service: ServiceId,
     pub service_name: String,
     /// Number of the slot, or the node's id in a global service.
     pub slot: String,
     /// Empty outside of stacks.
     pub stack: String,
-    pub usage: Usage,
 }
 
 /// Times, periods and transferred bytes count from the container's start.
@@ -82,19 +82,19 @@ fn disk_bytes(stats: &Stats, operation: &str) -> u64 {
         .sum()
 }
 
-pub(crate) async fn of_tasks(inner: &Arc<Inner>) -> Vec<TaskUsage> {
+pub(crate) async fn of_tasks(inner: &Arc<Inner>) -> Vec<(RunningTask, Usage)> {
     let mut tasks = Vec::new();
     for container in inner.containers.all() {
         if let Some(task) = running_task(&container) {
             let usage = Usage::from(&stats::take(inner, &container).await);
-            tasks.push(TaskUsage { usage, ..task });
+            tasks.push((task, usage));
         }
     }
     tasks
 }
 
 /// Names the task of a running container by Swarm's labels, which the containers of all releases have.
-fn running_task(container: &Container) -> Option<TaskUsage> {
+pub(crate) fn running_task(container: &Arc<Container>) -> Option<RunningTask> {
     let record = container.record();
     let task = record.internal.task?;
     if !record.state.phase.has_process() {
@@ -103,13 +103,13 @@ fn running_task(container: &Container) -> Option<TaskUsage> {
 
     let label = |name: &str| record.config.labels.get(name);
     let slot = label("com.docker.swarm.task.name")?.rsplit('.').nth(1)?;
-    Some(TaskUsage {
+    Some(RunningTask {
         task,
+        container: container.id.clone(),
         service: label("com.docker.swarm.service.id")?.parse().ok()?,
         service_name: label("com.docker.swarm.service.name")?.clone(),
         slot: slot.to_owned(),
         stack: label(NAMESPACE_LABEL).cloned().unwrap_or_default(),
-        usage: Usage::default(),
     })
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use shoal_engine::Engine;
 use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
@@ -11,6 +12,7 @@ use tokio::sync::Notify;
 use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
 use crate::tags::Answers;
+use crate::usage::History;
 
 /// A function that describes the daemon's internal state: what its threads and containers are
 /// doing.
@@ -59,6 +61,7 @@ pub(crate) struct Context {
     pub outputs: Outputs,
     pub tag_answers: Answers,
     pub named_tasks: NamedTasks,
+    pub usage: Mutex<History>,
     /// Notified when this node has entered or left a cluster. The result of `NodeControl::manager`
     /// may then have changed.
     pub membership_changed: Notify,

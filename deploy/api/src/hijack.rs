@@ -153,7 +153,7 @@ enum InputEnd {
 }
 
 /// Waits until a client whose input has ended has left, see `ConnectionIo::take_over`.
-async fn until_left(reader: &mut (impl AsyncRead + Unpin)) {
+pub(crate) async fn until_left(reader: &mut (impl AsyncRead + Unpin)) {
     if reader.read(&mut [0]).await.is_ok() {
         std::future::pending().await
     }

@@ -6,6 +6,7 @@
 //!   handler. The handler asks the engine, the manager or the daemon, and returns a response or an
 //!   error.
 //! - `access` identifies the caller, and checks the action that the route names.
+//! - `remote` passes requests about tasks to their nodes, and `usage` collects figures from the nodes.
 //! - `error` alone maps kinds of errors to HTTP statuses.
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
 //!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
@@ -16,7 +17,9 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use http::HeaderValue;
 use shoal_engine::Engine;
+use shoal_kit::byte_stream::ByteStream;
 use shoal_kit::entropy::Entropy;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 mod access;
@@ -28,6 +31,7 @@ mod gate;
 mod hijack;
 mod outputs;
 mod query;
+mod remote;
 mod request;
 mod response;
 mod router;
@@ -36,6 +40,7 @@ mod server;
 mod stdcopy;
 mod swarm;
 mod tags;
+mod usage;
 mod version;
 mod websocket;
 
@@ -43,6 +48,7 @@ pub use context::{DaemonFacts, Dump, VersionInfo};
 pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;
+pub use swarm::services::status as service_status;
 pub use version::ApiVersion;
 
 /// Options of the API service.
@@ -52,6 +58,8 @@ pub struct ApiOptions {
     pub node: Arc<dyn NodeControl>,
     /// Sockets to serve, which the daemon has already bound.
     pub listeners: Vec<Listener>,
+    /// Streams on which the managers ask about this node and its tasks.
+    pub manager_streams: mpsc::Receiver<ByteStream>,
     pub shutdown: CancellationToken,
     pub version: VersionInfo,
     /// Options of the daemon that `info` shows.
@@ -68,6 +76,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         engine,
         node,
         listeners,
+        manager_streams,
         shutdown,
         version,
         facts,
@@ -92,9 +101,13 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         outputs: outputs::Outputs::default(),
         tag_answers: tags::Answers::default(),
         named_tasks: swarm::logs::NamedTasks::default(),
+        usage: parking_lot::Mutex::default(),
         membership_changed: tokio::sync::Notify::new(),
     });
     let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());
+    let recording = usage::services::record(Arc::clone(&context));
+    let recording = shutdown.clone().run_until_cancelled_owned(recording);
+    let managers = remote::serve(Arc::clone(&context), manager_streams, shutdown.clone());
     let server = server::Server {
         context,
         router: routes::router(),
@@ -103,6 +116,11 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         experimental,
     };
     async move {
-        tokio::join!(server::run(server, listeners, shutdown), events);
+        tokio::join!(
+            server::run(server, listeners, shutdown),
+            recording,
+            managers,
+            events
+        );
     }
 }

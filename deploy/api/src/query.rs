@@ -49,6 +49,13 @@ impl Query {
             .splice(..0, Self::parse(&String::from_utf8_lossy(form)).0);
     }
 
+    /// Returns a text that [`Self::parse`] reads as the same parameters.
+    pub(crate) fn encoded(&self) -> String {
+        let pair =
+            |one: &Parameter| format!("{}={}", encode(one.name.as_bytes()), encode(&one.bytes));
+        self.0.iter().map(pair).collect::<Vec<_>>().join("&")
+    }
+
     fn parameter(&self, key: &str) -> Option<&Parameter> {
         self.0.iter().find(|parameter| parameter.name == key)
     }
@@ -192,9 +199,20 @@ fn decode_bytes(text: &str, plus_is_space: bool) -> Vec<u8> {
     out
 }
 
+/// Encodes bytes as one segment of a path, or as a name or value of a query.
+pub(crate) fn encode(bytes: &[u8]) -> String {
+    percent_encoding::percent_encode(bytes, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encoding_keeps_every_byte() {
+        let query = Query::parse("path=/a+b%2B%26%FF%2525&path=&x");
+        assert_eq!(Query::parse(&query.encoded()), query);
+    }
 
     #[test]
     fn values_are_decoded() {

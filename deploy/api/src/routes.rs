@@ -3,10 +3,12 @@
 use shoal_proto::object::{Config, Secret};
 
 use crate::context::Context;
+use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
     admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks,
 };
+use crate::usage;
 
 type Route = crate::router::Route<Context>;
 
@@ -14,11 +16,11 @@ pub(crate) mod build;
 mod build_cache;
 mod checkpoints;
 mod classic;
-mod containers;
+pub(crate) mod containers;
 mod debug;
 mod distribution;
-mod exec;
-mod files;
+pub(crate) mod exec;
+pub(crate) mod files;
 mod images;
 mod networks;
 mod refused;
@@ -38,6 +40,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(network_and_volume_routes());
     routes.extend(cluster_routes());
     routes.extend(object_routes());
+    routes.extend(task_routes());
     routes.extend(stack_routes());
     routes.extend(build_routes());
     routes.extend(refused::routes());
@@ -53,6 +56,25 @@ fn stack_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/stacks/{id}/deploy", ChangeStack => stacks::deploy),
         route!(POST "/shoal/v1/stacks/{id}/rollback", ChangeStack => stacks::roll_back),
         route!(GET "/shoal/v1/stacks/{id}/history", Read => stacks::history),
+    ]
+}
+
+fn task_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/targets/{name}", Read => target::resolve),
+        route!(POST "/shoal/v1/tasks/{id}/exec", EnterTask => forward::create_exec),
+        route!(POST "/shoal/v1/tasks/{id}/exec/{exec}/start", InspectTask => forward::start_exec),
+        route!(POST "/shoal/v1/tasks/{id}/exec/{exec}/resize", InspectTask => forward::resize_exec),
+        route!(GET "/shoal/v1/tasks/{id}/exec/{exec}/json", InspectTask => forward::inspect_exec),
+        route!(HEAD "/shoal/v1/tasks/{id}/archive", InspectTask => forward::stat),
+        route!(GET "/shoal/v1/tasks/{id}/archive", EnterTask => forward::archive),
+        route!(PUT "/shoal/v1/tasks/{id}/archive", EnterTask => forward::extract),
+        route!(GET "/shoal/v1/tasks/{id}/top", InspectTask => forward::top),
+        route!(POST "/shoal/v1/tasks/{id}/connect", EnterTask => forward::connect),
+        route!(GET "/shoal/v1/usage/tasks", Read => usage::tasks::collect),
+        route!(GET "/shoal/v1/usage/nodes", Read => usage::nodes::list),
+        route!(GET "/shoal/v1/nodes/{id}/usage", Read => usage::nodes::inspect),
+        route!(GET "/shoal/v1/services/{id}/usage", Read => usage::services::collect),
     ]
 }
 

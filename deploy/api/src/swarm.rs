@@ -21,6 +21,6 @@ pub(crate) mod tasks;
 #[cfg(test)]
 mod convert_tests;
 #[cfg(test)]
-mod test_store;
+pub(crate) mod test_store;
 
 pub(crate) use shoal_api_types as model;

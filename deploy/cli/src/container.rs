@@ -11,6 +11,7 @@ pub(crate) mod list;
 pub(crate) mod options;
 pub(crate) mod run;
 pub(crate) mod stats;
+pub(crate) mod target;
 pub(crate) mod view;
 
 use clap::{Args, Subcommand};

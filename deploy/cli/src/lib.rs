@@ -49,6 +49,7 @@ mod parse;
 mod payload;
 mod project;
 mod proxies;
+mod refresh;
 mod refused;
 mod service;
 mod stack;

@@ -1,6 +1,7 @@
 //! The `node` command: shows and changes the nodes of the cluster.
 
 mod drain;
+mod stats;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -56,6 +57,7 @@ enum NodeCommand {
     Ps(PsArgs),
     #[command(alias = "remove")]
     Rm(RmArgs),
+    Stats(stats::StatsArgs),
     Update(UpdateArgs),
 }
 
@@ -172,6 +174,7 @@ impl NodeArgs {
             NodeCommand::Ls(args) => args.run(context).await,
             NodeCommand::Ps(args) => args.run(context).await,
             NodeCommand::Rm(args) => args.run(context).await,
+            NodeCommand::Stats(args) => args.run(context).await,
             NodeCommand::Update(args) => args.run(context).await,
         }
     }

@@ -5,6 +5,7 @@ pub(crate) mod flags;
 mod history;
 mod list;
 mod logs;
+mod port_forward;
 mod pretty;
 pub(crate) mod progress;
 mod rebalance;
@@ -14,6 +15,7 @@ mod run;
 mod scale;
 mod settings;
 pub(crate) mod spec;
+mod stats;
 mod steer;
 #[cfg(test)]
 mod tests;
@@ -24,6 +26,10 @@ use serde_json::Value;
 use shoal_api_types::{Document, Platform, Service, ServiceSpec};
 
 use super::client::{Filters, escape};
+use super::container::copy::CopyArgs;
+use super::container::exec::ExecArgs;
+use super::container::target::Kind;
+use super::container::view::TopArgs;
 use super::context::Context;
 use super::credentials::AUTH_HEADER;
 use super::exit::Failures;
@@ -46,13 +52,33 @@ pub(crate) struct ServiceArgs {
 
 #[derive(Debug, Subcommand)]
 enum ServiceCommand {
+    /// Copy files/folders between a task on any node and the local filesystem
+    #[command(
+        override_usage = "shoal service cp [OPTIONS] SERVICE[.SLOT]:SRC_PATH DEST_PATH|-
+       shoal service cp [OPTIONS] SRC_PATH|- SERVICE[.SLOT]:DEST_PATH",
+        mut_args = for_tasks,
+        after_help = "Example:
+  shoal service cp web.2:/etc/nginx/nginx.conf ."
+    )]
+    Cp(CopyArgs),
     Create(Box<create::CreateArgs>),
+    /// Execute a command in a task on any node
+    #[command(
+        override_usage = "shoal service exec [OPTIONS] SERVICE[.SLOT] COMMAND [ARG...]",
+        mut_args = for_tasks,
+        after_help = "Without a slot, the first running task is used. In a global service, the slot is a node.
+
+Example:
+  shoal service exec -it web.2 sh"
+    )]
+    Exec(ExecArgs),
     History(history::HistoryArgs),
     Inspect(InspectArgs),
     Logs(logs::LogsArgs),
     #[command(alias = "list")]
     Ls(list::ListArgs),
     Pause(steer::PauseArgs),
+    PortForward(port_forward::PortForwardArgs),
     Promote(steer::PromoteArgs),
     Ps(PsArgs),
     Rebalance(rebalance::RebalanceArgs),
@@ -62,7 +88,30 @@ enum ServiceCommand {
     Rollback(rollback::RollbackArgs),
     Run(run::RunArgs),
     Scale(scale::ScaleArgs),
+    Stats(stats::StatsArgs),
+    /// Display the running processes of a task on any node
+    #[command(
+        override_usage = "shoal service top SERVICE[.SLOT] [PS OPTIONS]",
+        mut_args = for_tasks,
+        after_help = "Example:
+  shoal service top web.2 -o pid,comm"
+    )]
+    Top(TopArgs),
     Update(Box<update::UpdateArgs>),
+}
+
+/// Rewrites the help of a container command's positional argument for tasks.
+fn for_tasks(argument: clap::Arg) -> clap::Arg {
+    const TASK: &str = "SERVICE[.SLOT]";
+    match argument.get_id().as_str() {
+        "command" => argument
+            .value_name(TASK)
+            .help("Task, then the command and its arguments"),
+        "container" => argument.value_name(TASK).help("Task, then options for ps"),
+        "source" => argument.help("SERVICE[.SLOT]:PATH, a local path, or - for STDIN"),
+        "destination" => argument.help("SERVICE[.SLOT]:PATH, a local path, or - for STDOUT"),
+        _ => argument,
+    }
 }
 
 /// Display detailed information on one or more services
@@ -107,12 +156,15 @@ struct RmArgs {
 impl ServiceArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
+            ServiceCommand::Cp(args) => args.run_in(context, Kind::Task).await,
             ServiceCommand::Create(args) => args.run(context).await,
+            ServiceCommand::Exec(args) => args.run_in(context, Kind::Task).await,
             ServiceCommand::History(args) => args.run(context).await,
             ServiceCommand::Inspect(args) => args.run(context).await,
             ServiceCommand::Logs(args) => args.run(context).await,
             ServiceCommand::Ls(args) => args.run(context).await,
             ServiceCommand::Pause(args) => args.run(context).await,
+            ServiceCommand::PortForward(args) => args.run(context).await,
             ServiceCommand::Promote(args) => args.run(context).await,
             ServiceCommand::Ps(args) => args.run(context).await,
             ServiceCommand::Rebalance(args) => args.run(context).await,
@@ -121,6 +173,8 @@ impl ServiceArgs {
             ServiceCommand::Rollback(args) => args.run(context).await,
             ServiceCommand::Run(args) => args.run(context).await,
             ServiceCommand::Scale(args) => args.run(context).await,
+            ServiceCommand::Stats(args) => args.run(context).await,
+            ServiceCommand::Top(args) => args.run_in(context, Kind::Task).await,
             ServiceCommand::Update(args) => args.run(context).await,
         }
     }

@@ -1,7 +1,7 @@
 //! Runs the agent's tasks as containers of this node's engine.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use shoal_engine::container::{
 };
 use shoal_engine::health::HealthStatus;
 use shoal_engine::network::{ClusterNetwork, ClusterNetworkState};
+use shoal_kit::byte_stream::ByteStream;
 use shoal_kit::identity::NodeIdentity;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::TaskId;
@@ -25,7 +26,7 @@ use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
 use shoal_proto::spec::{Platform, PortConfig, PublishMode, ResourceAmount};
 use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::attachments::{Held, HeldAttachments};
 use super::container_spec::{NetworkNames, create_request};
@@ -41,6 +42,22 @@ const EXIT_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Pause before the container of a finished task is checked again.
 const STOP_AGAIN: Duration = Duration::from_secs(1);
 
+/// The servers of the daemon that the cluster uses.
+#[derive(Debug, Clone)]
+pub(crate) struct Servers {
+    /// Passes the streams of managers to the API.
+    api: mpsc::Sender<ByteStream>,
+    metrics_addr: Option<SocketAddr>,
+}
+
+impl Servers {
+    /// Also returns the streams for the API.
+    pub(crate) fn new(metrics_addr: Option<SocketAddr>) -> (Self, mpsc::Receiver<ByteStream>) {
+        let (api, streams) = mpsc::channel(1);
+        (Self { api, metrics_addr }, streams)
+    }
+}
+
 /// State that the executor shares with the controllers of all tasks.
 #[derive(Debug)]
 struct Shared {
@@ -49,6 +66,7 @@ struct Shared {
     data_path_addr: Mutex<IpAddr>,
     data_path_port: u16,
     host: Arc<HostWatch>,
+    servers: Servers,
     /// The last state of the cluster networks. Locked while a state is applied.
     view: tokio::sync::Mutex<Option<Arc<NetworkView>>>,
     networks: Mutex<NetworkNames>,
@@ -71,6 +89,7 @@ impl EngineExecutor {
         data_path_addr: IpAddr,
         data_path_port: u16,
         host: Arc<HostWatch>,
+        servers: Servers,
     ) -> Self {
         let pulls = Arc::new(Pulls::new(engine.clone(), Arc::clone(&identity)));
         let networks = Mutex::new(NetworkNames::new());
@@ -82,6 +101,7 @@ impl EngineExecutor {
                 data_path_addr: Mutex::new(data_path_addr),
                 data_path_port,
                 host,
+                servers,
                 view: tokio::sync::Mutex::default(),
                 networks,
                 pulls,
@@ -228,6 +248,7 @@ impl Executor for EngineExecutor {
             data_path_addr: Some(self.data_path_addr()),
             host_network: Some(host_network),
             exchanges_images: true,
+            metrics_addr: self.shared.servers.metrics_addr,
             ..NodeDescription::default()
         })
     }
@@ -274,6 +295,11 @@ impl Executor for EngineExecutor {
             Some(container) => stop_and_remove(&self.shared.engine, &container.id).await,
             None => Ok(()),
         }
+    }
+
+    async fn serve_stream(&self, stream: ByteStream) {
+        // After the API has stopped, the manager sees a closed stream.
+        let _ = self.shared.servers.api.send(stream).await;
     }
 
     async fn logs(&self, task: TaskId, options: LogOptions) -> Result<LogItems, Failure> {

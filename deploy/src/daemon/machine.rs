@@ -22,14 +22,17 @@ use shoal_proto::id::NodeId;
 use super::attachments::Attachments;
 use super::copies::Copies;
 use super::exchange;
-use super::executor::EngineExecutor;
+use super::executor::{EngineExecutor, Servers};
 use super::host_network::HostWatch;
 use super::probes;
 use super::pulls::HelperLogins;
 use super::tags::EngineTags;
 
 #[derive(Debug)]
-pub(super) struct RealMachine(pub(super) Engine);
+pub(super) struct RealMachine {
+    pub(super) engine: Engine,
+    pub(super) servers: Servers,
+}
 
 impl Machine for RealMachine {
     fn interfaces(&self) -> Result<Interfaces, Failure> {
@@ -47,12 +50,12 @@ impl Machine for RealMachine {
     }
 
     fn configure_manager(&self, options: &mut ManagerOptions) {
-        options.logins = Some(Arc::new(HelperLogins(self.0.registry().clone())));
-        options.tags = Some(Arc::new(EngineTags(self.0.clone())));
+        options.logins = Some(Arc::new(HelperLogins(self.engine.registry().clone())));
+        options.tags = Some(Arc::new(EngineTags(self.engine.clone())));
     }
 
     fn start_agent(&self, start: AgentStart) -> (AgentHandle, Arc<dyn Overlays>) {
-        let engine = &self.0;
+        let engine = &self.engine;
         let entropy = start.options.entropy.clone();
         let host = HostWatch::new(engine.networks().controller().clone(), &start);
         let executor = EngineExecutor::new(
@@ -61,6 +64,7 @@ impl Machine for RealMachine {
             start.data_path_addr,
             start.data_path_port,
             Arc::clone(&host),
+            self.servers.clone(),
         );
         let (agent, handle) = Agent::new(start.options, Arc::new(executor.clone()));
         executor.pulls().set_agent(handle.clone());
@@ -100,15 +104,15 @@ impl Machine for RealMachine {
     }
 
     fn stay_outside(&self) {
-        self.0.stay_outside();
+        self.engine.stay_outside();
     }
 
     fn has_tasks(&self) -> bool {
-        !self.0.list_task_containers().is_empty()
+        !self.engine.list_task_containers().is_empty()
     }
 
     fn remove_tasks(&self) -> BoxFuture<'_, ()> {
-        remove_tasks(&self.0).boxed()
+        remove_tasks(&self.engine).boxed()
     }
 }
 

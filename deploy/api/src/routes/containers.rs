@@ -112,7 +112,7 @@ pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     json(&shown)
 }
 
-pub(super) async fn top(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn top(context: Arc<Context>, request: Request) -> Answer {
     json(
         &context
             .engine

@@ -19,7 +19,7 @@ use crate::response::{Response, empty, json, json_status};
 
 type Answer = Result<Response, ApiError>;
 
-pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
+pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let mut body: ExecCreate = request.json().await?;
     gate::exec_create(&mut body, request.version);
     if body.cmd.as_ref().is_none_or(Vec::is_empty) {
@@ -33,7 +33,7 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     json_status(StatusCode::CREATED, &serde_json::json!({ "Id": id }))
 }
 
-pub(super) async fn start(context: Arc<Context>, mut request: Request) -> Answer {
+pub(crate) async fn start(context: Arc<Context>, mut request: Request) -> Answer {
     let mut body: ExecStart = request.json_or_default().await?;
     gate::exec_start(&mut body, request.version);
     let attached = !body.detach;
@@ -93,7 +93,7 @@ async fn report_in_stream(
     ))
 }
 
-pub(super) async fn resize(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn resize(context: Arc<Context>, request: Request) -> Answer {
     let (height, width) = terminal_size(&request)?;
     context
         .engine
@@ -103,7 +103,7 @@ pub(super) async fn resize(context: Arc<Context>, request: Request) -> Answer {
     Ok(empty(StatusCode::OK))
 }
 
-pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn inspect(context: Arc<Context>, request: Request) -> Answer {
     json(
         &context
             .engine

@@ -19,7 +19,7 @@ use crate::response::{self, Response, empty, json, json_status};
 type Answer = Result<Response, ApiError>;
 
 /// Header that describes the requested path, as JSON in base64.
-const PATH_STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");
+pub(crate) const PATH_STAT: HeaderName = HeaderName::from_static("x-docker-container-path-stat");
 
 fn with_stat(mut response: Response, stat: &PathStat) -> Answer {
     let text = serde_json::to_vec(stat).map_err(|error| Failure::internal(&error))?;
@@ -29,7 +29,7 @@ fn with_stat(mut response: Response, stat: &PathStat) -> Answer {
     Ok(response)
 }
 
-pub(super) async fn stat(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn stat(context: Arc<Context>, request: Request) -> Answer {
     let stat = context
         .engine
         .containers()
@@ -45,7 +45,7 @@ fn tar(content_type: &'static str, archive: shoal_engine::image::ByteStream) -> 
     )
 }
 
-pub(super) async fn archive(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn archive(context: Arc<Context>, request: Request) -> Answer {
     let (stat, archive) = context
         .engine
         .containers()
@@ -54,7 +54,7 @@ pub(super) async fn archive(context: Arc<Context>, request: Request) -> Answer {
     with_stat(tar("application/x-tar", archive), &stat)
 }
 
-pub(super) async fn extract(context: Arc<Context>, request: Request) -> Answer {
+pub(crate) async fn extract(context: Arc<Context>, request: Request) -> Answer {
     let query = &request.query;
     let options = ExtractOptions {
         no_overwrite_dir_non_dir: query.flag("noOverwriteDirNonDir"),

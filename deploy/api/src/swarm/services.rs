@@ -49,13 +49,13 @@ fn runs(store: &Store, task: &Task) -> bool {
 }
 
 /// Returns whether a task has no node, or one that is down or disconnected.
-pub(super) fn lacks_node(store: &Store, task: &Task) -> bool {
+pub(crate) fn lacks_node(store: &Store, task: &Task) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
 /// Counts the running and the desired tasks of a service.
-pub(super) fn status(store: &Store, service: &Service) -> model::ServiceStatus {
+pub fn status(store: &Store, service: &Service) -> model::ServiceStatus {
     let mut status = model::ServiceStatus::default();
     // An update can keep the old task of a node until the new one is prepared.
     let mut nodes = BTreeSet::new();

@@ -91,7 +91,7 @@ fn service() -> Service {
 }
 
 /// Returns the store of the cluster. Task 11 has replaced task 10. Task 12 is being prepared.
-pub(super) fn store() -> Store {
+pub(crate) fn store() -> Store {
     let network = Network {
         id: NETWORK,
         spec: NetworkSpec {

@@ -19,7 +19,7 @@ pub struct TaskTarget {
 #[serde(rename_all = "PascalCase", default)]
 pub struct TaskStats {
     pub task: TaskTarget,
-    /// The answer of `/containers/{id}/stats`.
+    /// The answer of `/containers/{id}/stats`; `null` for a task that was not measured.
     pub stats: Value,
 }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use plan::{CopySource, Destination, directory_and_base};
 
-use crate::client::escape;
+use super::target::{Kind, Target};
 use crate::client::stream::Source;
 use crate::context::Context;
 use crate::exit::fail;
@@ -60,15 +60,30 @@ pub(crate) struct CopyArgs {
 
 impl CopyArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        self.run_in(context, Kind::Container).await
+    }
+
+    pub(crate) async fn run_in(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
         match (in_container(&self.source), in_container(&self.destination)) {
             (Some(_), Some(_)) => Err(fail(1, "copying between containers is not supported")),
             (None, None) => Err(fail(1, "must specify at least one container source")),
-            (Some((container, path)), None) => self.copy_out(context, container, path).await,
-            (None, Some((container, path))) => self.copy_in(context, container, path).await,
+            (Some((container, path)), None) => {
+                let container = kind.resolve(context, container).await?;
+                self.copy_out(context, &container, path).await
+            }
+            (None, Some((container, path))) => {
+                let container = kind.resolve(context, container).await?;
+                self.copy_in(context, &container, path).await
+            }
         }
     }
 
-    async fn copy_out(&self, context: &Context, container: &str, path: &str) -> anyhow::Result<()> {
+    async fn copy_out(
+        &self,
+        context: &Context,
+        container: &Target,
+        path: &str,
+    ) -> anyhow::Result<()> {
         let mut path = path.to_owned();
         let mut source = CopySource::default();
         if self.follow_link
@@ -81,7 +96,7 @@ impl CopyArgs {
 
         let request = context
             .client
-            .get(format!("/containers/{}/archive", escape(container)))
+            .get(container.path("archive"))
             .query("path", &path);
         if self.destination == "-" {
             let mut body = Source::Body(request.send().await?.into_body());
@@ -113,7 +128,13 @@ impl CopyArgs {
         Ok(())
     }
 
-    async fn copy_in(&self, context: &Context, container: &str, path: &str) -> anyhow::Result<()> {
+    async fn copy_in(
+        &self,
+        context: &Context,
+        container: &Target,
+        path: &str,
+    ) -> anyhow::Result<()> {
+        let shown = format!("{}:{path}", container.name);
         let mut destination = Destination {
             path: path.to_owned(),
             exists: false,
@@ -132,18 +153,15 @@ impl CopyArgs {
         if let Some(stat) = found {
             let mode = stat.number("mode");
             if mode & SPECIAL != 0 {
-                let message = format!(
-                    "destination \"{container}:{path}\" must be a directory or a regular file"
-                );
+                let message =
+                    format!("destination \"{shown}\" must be a directory or a regular file");
                 return Err(fail(1, message));
             }
             destination.exists = true;
             destination.is_directory = mode & DIRECTORY != 0;
         }
 
-        let request = context
-            .client
-            .put(format!("/containers/{}/archive", escape(container)));
+        let request = context.client.put(container.path("archive"));
         let request = request
             .query("noOverwriteDirNonDir", "true")
             .query_if("copyUIDGID", self.archive);
@@ -151,7 +169,7 @@ impl CopyArgs {
             if !destination.is_directory {
                 return Err(fail(
                     1,
-                    format!("destination \"{container}:{path}\" must be a directory"),
+                    format!("destination \"{shown}\" must be a directory"),
                 ));
             }
             return request
@@ -169,10 +187,7 @@ impl CopyArgs {
             .tar(stream)
             .done()
             .await?;
-        self.report(
-            bytes.load(std::sync::atomic::Ordering::Relaxed),
-            &format!("{container}:{path}"),
-        );
+        self.report(bytes.load(std::sync::atomic::Ordering::Relaxed), &shown);
         Ok(())
     }
 
@@ -196,10 +211,10 @@ pub(crate) fn in_container(argument: &str) -> Option<(&str, &str)> {
 
 /// Returns the daemon's information about a path in a container, or `None` if the daemon sends
 /// none. A later request for the content then reports the error.
-async fn stat(context: &Context, container: &str, path: &str) -> anyhow::Result<Option<Value>> {
+async fn stat(context: &Context, container: &Target, path: &str) -> anyhow::Result<Option<Value>> {
     let request = context
         .client
-        .head(format!("/containers/{}/archive", escape(container)))
+        .head(container.path("archive"))
         .query("path", path);
     Ok(request
         .send()

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use crate::attach::{self, Streams};
-use crate::client::{ApiError, escape};
+use super::target::Kind;
+use crate::attach::{self, Ended, Streams};
+use crate::client::ApiError;
 use crate::context::Context;
 use crate::exit::{fail, silent};
 use crate::look::{Look as _, set_some};
@@ -55,6 +56,10 @@ pub(crate) struct ExecArgs {
 
 impl ExecArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        self.run_in(context, Kind::Container).await
+    }
+
+    pub(crate) async fn run_in(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
         let (container, command) = self
             .command
             .split_first()
@@ -79,19 +84,20 @@ impl ExecArgs {
         set_some(&mut body, "User", self.user.clone());
         set_some(&mut body, "WorkingDir", self.workdir.clone());
         set_some(&mut body, "DetachKeys", keys);
-        let created = context
-            .client
-            .post(format!("/containers/{}/exec", escape(container)))
-            .body(body)
-            .json()
-            .await?;
-        let id = created.text("Id");
+
+        let target = kind.resolve(context, container).await?;
+        let request = context.client.post(target.path("exec")).body(body);
+        let exec = match request.json().await {
+            Ok(created) => target.exec_path(created.text("Id")),
+            Err(error) => return Err(target.suggest_service_exec(context, error).await),
+        };
+
         let mut start = json!({"Detach": self.detach, "Tty": self.tty});
         if let Some((rows, columns)) = terminal::size().filter(|_| self.tty) {
             start = json!({"Detach": self.detach, "Tty": self.tty, "ConsoleSize": [rows, columns]});
         }
 
-        let request = context.client.post(format!("/exec/{id}/start")).body(start);
+        let request = context.client.post(format!("{exec}/start")).body(start);
         if self.detach {
             return request.done().await.map_err(start_failed);
         }
@@ -107,32 +113,42 @@ impl ExecArgs {
         );
         let resize = async {
             match self.tty {
-                true => attach::follow_size(&context.client, format!("/exec/{id}/resize")).await,
+                true => attach::follow_size(&context.client, format!("{exec}/resize")).await,
                 false => std::future::pending().await,
             }
         };
 
-        tokio::select! {
-            ended = copy => drop(ended?),
-            () = resize => {}
-        }
-
-        // As with docker, a script can tell this from a failure of its command.
-        let unknown = |error| {
-            fail(
-                255,
-                format!("cannot get the exit code; the command may still run: {error:#}"),
-            )
+        let ended = tokio::select! {
+            ended = copy => ended?,
+            () = resize => Ended::Closed,
         };
-        let exec = context
-            .client
-            .fetch(format!("/exec/{id}/json"))
-            .await
-            .map_err(unknown)?;
-        match i32::try_from(exec.number("ExitCode")).unwrap_or(1) {
-            0 => Ok(()),
-            code => Err(silent(code)),
-        }
+        let may_be_cut = kind == Kind::Task && ended == Ended::Closed;
+        exit_as(context, &exec, may_be_cut).await
+    }
+}
+
+/// Returns the exit status of an exec. With `may_be_cut`, a command that still runs has lost its connection.
+async fn exit_as(context: &Context, exec: &str, may_be_cut: bool) -> anyhow::Result<()> {
+    // As with docker, a script can tell this from a failure of its command.
+    let unknown = |error| {
+        fail(
+            255,
+            format!("cannot get the exit code; the command may still run: {error:#}"),
+        )
+    };
+    let exec = context
+        .client
+        .fetch(format!("{exec}/json"))
+        .await
+        .map_err(unknown)?;
+    if may_be_cut && exec["Running"] == true {
+        return Err(unknown(anyhow::anyhow!(
+            "the connection to its node was lost"
+        )));
+    }
+    match i32::try_from(exec.number("ExitCode")).unwrap_or(1) {
+        0 => Ok(()),
+        code => Err(silent(code)),
     }
 }
 

@@ -1,7 +1,5 @@
 //! The `stats` command.
 
-use std::time::Duration;
-
 use clap::Args;
 use serde_json::Value;
 
@@ -10,7 +8,7 @@ use crate::context::Context;
 use crate::human::{binary_size, decimal_size3, short_id};
 use crate::listing::{Listing, Row, row};
 use crate::look::Look as _;
-use crate::{output, terminal};
+use crate::refresh::RefreshFlags;
 
 const LISTING: Listing = Listing {
     headers: &[
@@ -37,12 +35,8 @@ pub(crate) struct StatsArgs {
     /// Show all containers (default shows just running)
     #[arg(short, long)]
     all: bool,
-    /// Format output: table, json, or a Go template
-    #[arg(long)]
-    format: Option<String>,
-    /// Disable streaming stats and only pull the first result
-    #[arg(long)]
-    no_stream: bool,
+    #[command(flatten)]
+    refresh: RefreshFlags,
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
@@ -53,40 +47,32 @@ pub(crate) struct StatsArgs {
 
 impl StatsArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        loop {
-            let names = self.names(context).await?;
-            let one = |name: String| async move {
-                context
-                    .client
-                    .get(format!("/containers/{}/stats", escape(&name)))
-                    .query("stream", "false")
-                    .json()
-                    .await
-                    .map(|stats| (name, stats))
-            };
-            let results = futures::future::join_all(names.into_iter().map(one)).await;
-            let mut rows = Vec::new();
-            for result in results {
-                match result {
-                    Ok((name, stats)) => rows.push(stats_row(&name, &stats, self.no_trunc)),
-                    // If the user named no containers, all running ones were listed. Skip a
-                    // container that has exited since.
-                    Err(_) if self.containers.is_empty() => {}
-                    Err(error) => return Err(error),
-                }
+        self.refresh.show(&LISTING, || self.sample(context)).await
+    }
+
+    async fn sample(&self, context: &Context) -> anyhow::Result<(Vec<Row>, Vec<String>)> {
+        let names = self.names(context).await?;
+        let one = |name: String| async move {
+            context
+                .client
+                .get(format!("/containers/{}/stats", escape(&name)))
+                .query("stream", "false")
+                .json()
+                .await
+                .map(|stats| (name, stats))
+        };
+        let results = futures::future::join_all(names.into_iter().map(one)).await;
+        let mut rows = Vec::new();
+        for result in results {
+            match result {
+                Ok((name, stats)) => rows.push(stats_row(&name, &stats, self.no_trunc)),
+                // If the user named no containers, all running ones were listed. Skip a
+                // container that has exited since.
+                Err(_) if self.containers.is_empty() => {}
+                Err(error) => return Err(error),
             }
-            let text = LISTING
-                .render(self.format.as_deref(), false, rows)
-                .map_err(anyhow::Error::msg)?;
-            if !self.no_stream && terminal::stdout_is_terminal() {
-                output::text("\x1b[H\x1b[J")?;
-            }
-            output::text(text)?;
-            if self.no_stream {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        Ok((rows, Vec::new()))
     }
 
     async fn names(&self, context: &Context) -> anyhow::Result<Vec<String>> {
@@ -147,7 +133,7 @@ fn percentages(stats: &Value) -> (f64, i64, i64, f64) {
     (cpu_percent, used, limit, memory_percent)
 }
 
-fn stats_row(name: &str, stats: &Value, no_trunc: bool) -> Row {
+pub(crate) fn stats_row(name: &str, stats: &Value, no_trunc: bool) -> Row {
     let (cpu, used, limit, memory) = percentages(stats);
     let sum = |field: &str| {
         stats

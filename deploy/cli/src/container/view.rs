@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::Value;
 
+use super::target::Kind;
 use crate::attach::copy_output;
 use crate::client::escape;
 use crate::client::stream::Source;
@@ -121,6 +122,10 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        self.run_in(context, Kind::Container).await
+    }
+
+    pub(crate) async fn run_in(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
         let (name, options) = self
             .container
             .split_first()
@@ -128,7 +133,7 @@ impl TopArgs {
         let options = (!options.is_empty()).then(|| options.join(" "));
         let answer = context
             .client
-            .get(format!("/containers/{}/top", escape(name)))
+            .get(kind.resolve(context, name).await?.path("top"))
             .query_some("ps_args", options)
             .json()
             .await?;

@@ -1,0 +1,97 @@
+//! The manager's side of a request to a node.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use http::{Request, Response};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use shoal_manager::ManagerHandle;
+use shoal_proto::error::{Failure, chain};
+use shoal_proto::id::NodeId;
+
+use crate::error::ApiError;
+use crate::response::{Body, empty_body};
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_LIMIT_BYTES: usize = 32 << 20;
+/// Number of nodes that one request asks at the same time.
+const FAN_OUT: usize = 128;
+
+#[derive(Deserialize)]
+struct ErrorBody {
+    message: String,
+}
+
+/// Sends a request on a stream of its own, and returns when the head of the response has arrived.
+pub(super) async fn send(
+    manager: &ManagerHandle,
+    node: NodeId,
+    request: Request<Body>,
+) -> Result<Response<Incoming>, Failure> {
+    let broken = |error: hyper::Error| no_answer(manager, node, &chain(&error));
+    let stream = manager.connect_node(node).await?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(broken)?;
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request).await.map_err(broken)
+}
+
+/// Returns the JSON answer of a node to a `GET` request.
+pub(crate) async fn fetch<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    node: NodeId,
+    path: &str,
+) -> Result<T, ApiError> {
+    let answer = tokio::time::timeout(FETCH_TIMEOUT, read(manager, node, path)).await;
+    Ok(answer.map_err(|_| no_answer(manager, node, "timed out"))??)
+}
+
+async fn read<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    node: NodeId,
+    path: &str,
+) -> Result<T, Failure> {
+    let request = Request::get(path).body(empty_body());
+    let request = request.map_err(|error| Failure::internal(&error))?;
+    let (head, body) = send(manager, node, request).await?.into_parts();
+
+    let body = Limited::new(body, FETCH_LIMIT_BYTES).collect().await;
+    let body = body
+        .map_err(|error| no_answer(manager, node, &error.to_string()))?
+        .to_bytes();
+    let malformed = |error: serde_json::Error| no_answer(manager, node, &error.to_string());
+    if head.status.is_success() {
+        return serde_json::from_slice(&body).map_err(malformed);
+    }
+
+    let ErrorBody { message } = serde_json::from_slice(&body).map_err(malformed)?;
+    let name = manager.local().node_name(node);
+    Err(Failure::unavailable(format!("node {name}: {message}")))
+}
+
+fn no_answer(manager: &ManagerHandle, node: NodeId, reason: &str) -> Failure {
+    let name = manager.local().node_name(node);
+    Failure::unavailable(format!("no valid answer from node {name}: {reason}"))
+}
+
+/// Fetches the same path from several nodes. The answers are sorted by node.
+pub(crate) async fn from_each<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    nodes: Vec<NodeId>,
+    path: &str,
+) -> Vec<(NodeId, Result<T, ApiError>)> {
+    let ask = |node| async move { (node, fetch(manager, node, path).await) };
+    let mut answers: Vec<_> = stream::iter(nodes)
+        .map(ask)
+        .buffer_unordered(FAN_OUT)
+        .collect()
+        .await;
+    answers.sort_by_key(|(node, _)| *node);
+    answers
+}

@@ -1,0 +1,64 @@
+//! The routes that a node serves to the managers of its cluster.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use http::{HeaderValue, StatusCode};
+use shoal_kit::byte_stream::ByteStream;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::task;
+use crate::access::{Caller, Peer};
+use crate::context::Context;
+use crate::response::empty;
+use crate::router::{Router, route};
+use crate::server::{Server, Transport, serve_connection};
+use crate::usage;
+
+fn router() -> Router<Context> {
+    Router::new(vec![
+        route!(POST "/tasks/{id}/exec", EnterTask => task::create_exec),
+        route!(POST "/tasks/{id}/exec/{exec}/start", InspectTask => task::start_exec),
+        route!(POST "/tasks/{id}/exec/{exec}/resize", InspectTask => task::resize_exec),
+        route!(GET "/tasks/{id}/exec/{exec}/json", InspectTask => task::inspect_exec),
+        route!(HEAD "/tasks/{id}/archive", InspectTask => task::stat),
+        route!(GET "/tasks/{id}/archive", EnterTask => task::archive),
+        route!(PUT "/tasks/{id}/archive", EnterTask => task::extract),
+        route!(GET "/tasks/{id}/top", InspectTask => task::top),
+        route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
+        route!(GET "/stats", Read => usage::tasks::measure),
+        route!(GET "/usage", Read => usage::nodes::measure),
+        route!(GET "/services/{id}/usage", Read => usage::services::recall),
+    ])
+}
+
+impl Transport for ByteStream {
+    fn is_gone(&self) -> Option<bool> {
+        Some(self.is_abandoned())
+    }
+}
+
+/// Serves the streams that the agent has opened, until `shutdown` is cancelled.
+pub(crate) async fn serve(
+    context: Arc<Context>,
+    mut streams: mpsc::Receiver<ByteStream>,
+    shutdown: CancellationToken,
+) {
+    let server = Arc::new(Server {
+        context,
+        router: router(),
+        grpc: Arc::new(|_| async { empty(StatusCode::NOT_FOUND) }.boxed()),
+        name: HeaderValue::from_static("Shoal"),
+        experimental: false,
+    });
+    while let Some(Some(stream)) = shutdown.run_until_cancelled(streams.recv()).await {
+        let manager = Peer::Known(Caller::Manager);
+        tokio::spawn(serve_connection(
+            Box::new(stream),
+            manager,
+            Arc::clone(&server),
+            shutdown.clone(),
+        ));
+    }
+}

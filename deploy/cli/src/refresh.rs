@@ -1,0 +1,55 @@
+//! Tables that are printed again and again, for the `stats` commands.
+
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::Instant;
+
+use crate::listing::{Listing, Row};
+use crate::{output, terminal};
+
+/// Shortest time from one sample to the next.
+const PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub(crate) struct RefreshFlags {
+    /// Format output: table, json, or a Go template
+    #[arg(long)]
+    format: Option<String>,
+    /// Disable streaming stats and only pull the first result
+    #[arg(long)]
+    no_stream: bool,
+}
+
+impl RefreshFlags {
+    /// Prints the rows and the warnings of each sample.
+    pub(crate) async fn show<F>(
+        &self,
+        listing: &Listing,
+        sample: impl Fn() -> F,
+    ) -> anyhow::Result<()>
+    where
+        F: Future<Output = anyhow::Result<(Vec<Row>, Vec<String>)>>,
+    {
+        loop {
+            let next = Instant::now() + PERIOD;
+            let (rows, warnings) = sample().await?;
+            let text = listing
+                .render(self.format.as_deref(), false, rows)
+                .map_err(anyhow::Error::msg)?;
+
+            if !self.no_stream && terminal::stdout_is_terminal() {
+                output::text("\x1b[H\x1b[J")?;
+            }
+            output::text(text)?;
+            for warning in warnings {
+                output::note(format!("WARNING: {warning}"));
+            }
+
+            if self.no_stream {
+                return Ok(());
+            }
+            tokio::time::sleep_until(next).await;
+        }
+    }
+}
