@@ -84,23 +84,25 @@ need_python_clients() {
 # Prints the dependencies of Debian packages whose names match a pattern: dependencies PATTERN PACKAGE...
 dependencies() { LC_ALL=C apt-cache depends "${@:2}" | sed -n 's/^ *Depends: //p' | grep -E "$1" | sort -u; }
 
-# Unpacks PostgreSQL and nginx for the images of tests, and installs only their libraries. Installing the
-# packages themselves would start both servers on this machine.
+# Unpacks PostgreSQL, nginx and Prometheus for the tests, and installs only their libraries. Installing the
+# packages themselves would start the servers on this machine.
 need_servers() {
   local postgres packages libraries file
   SHOAL_SERVERS=$(target_folder)/tools/servers
   export SHOAL_SERVERS
-  if [ ! -e "$SHOAL_SERVERS/complete" ]; then
-    say "unpacking PostgreSQL and nginx"
+  if [[ ! -e $SHOAL_SERVERS/complete || ! -e $SHOAL_SERVERS/usr/bin/promtool ]]; then
+    say "unpacking PostgreSQL, nginx and Prometheus"
     apt-get update -qq
     postgres=$(dependencies '^postgresql-[0-9]+$' postgresql)
-    packages=("$postgres" "${postgres/-/-client-}" nginx)
+    packages=("$postgres" "${postgres/-/-client-}" nginx prometheus)
+    # Since Debian 13, promtool has a package of its own.
+    ! apt-cache show promtool 2>/dev/null | grep -q ^Package || packages+=(promtool)
     rm -rf "$SHOAL_SERVERS"
     mkdir -p "$SHOAL_SERVERS"
     (cd "$SHOAL_SERVERS" && apt-get download -qq "${packages[@]}")
     for file in "$SHOAL_SERVERS"/*.deb; do dpkg-deb --extract "$file" "$SHOAL_SERVERS"; done
-    # Only PostgreSQL's optional compiler of queries needs LLVM, which is large.
-    dependencies '^z?lib' "${packages[@]}" | grep -v llvm >"$SHOAL_SERVERS/libraries"
+    # Only PostgreSQL's optional compiler of queries needs LLVM, which is large. Only Prometheus' pages need libjs.
+    dependencies '^z?lib' "${packages[@]}" | grep -vE 'llvm|^libjs' >"$SHOAL_SERVERS/libraries"
     touch "$SHOAL_SERVERS/complete"
   fi
   mapfile -t libraries <"$SHOAL_SERVERS/libraries"

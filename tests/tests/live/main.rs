@@ -6,6 +6,7 @@
     reason = "a live test runs many steps on one lab, because a lab takes seconds to start"
 )]
 
+mod any_task;
 mod api;
 mod attach;
 mod attest;
@@ -43,6 +44,7 @@ mod package;
 mod parity;
 mod platforms;
 mod projects;
+mod prometheus;
 mod recovery;
 mod refuse;
 mod registry;
