@@ -102,7 +102,9 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     check_registry(&settings)?;
     let metrics = OptionFuture::from(settings.metrics_addr.map(metrics::bind));
     let metrics = metrics.await.transpose()?;
-    let listeners = sockets::bind(&settings).await?;
+    let node_cell = tls::policy::NodeCell::default();
+    let listeners = sockets::bind(&settings, &node_cell).await?;
+    let user_endpoint = tls::endpoint::for_users(&settings, &listeners)?;
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings, &listeners).await?;
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
@@ -127,12 +129,14 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let (servers, manager_streams) = Servers::new(settings.metrics_addr);
     let node = open_node(&settings, &engine, servers, access, &shutdown).await;
+    node_cell.get_or_init(|| node.clone());
     metrics::start(metrics, &engine, &node, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
         listeners,
         manager_streams,
+        user_endpoint,
         shutdown: shutdown.clone(),
         version: shoal_api::VersionInfo {
             version: VERSION.to_owned(),

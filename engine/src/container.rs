@@ -114,6 +114,11 @@ impl Containers {
         Ok(container)
     }
 
+    /// Returns the name of a container without waiting for its start; `None` if there is no such container.
+    pub fn name(&self, id: &str) -> Option<String> {
+        Some(self.inner.containers.find(id).ok()?.name())
+    }
+
     /// Creates a container. If `name` is `None`, the engine generates a name.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ pub mod rotation;
 pub(crate) mod service;
 mod signer;
 pub(crate) mod tokens;
+pub mod users;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -96,16 +97,24 @@ fn serial(entropy: &Entropy) -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
+/// Returns the SHA-256 in hexadecimal digits, under which the store knows a token or a user's certificate.
+pub fn digest(bytes: impl AsRef<[u8]>) -> String {
+    let digest = Sha256::digest(bytes);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Creates a root certificate with its key.
 pub fn create_root(now: Timestamp, entropy: &Entropy) -> Result<Root, CaError> {
+    named_root("swarm-ca", now, entropy)
+}
+
+fn named_root(name: &str, now: Timestamp, entropy: &Entropy) -> Result<Root, CaError> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(CaError::Issue)?;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "swarm-ca");
+    params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = date(before(now, BACKDATE))?;
     params.not_after = date(now.after(ROOT_LIFE))?;
     params.serial_number = Some(serial(entropy));

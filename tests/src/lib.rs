@@ -9,6 +9,7 @@ pub mod lab;
 pub mod mounts;
 pub mod registry;
 pub mod servers;
+pub mod users;
 pub mod wait;
 
 #[cfg(test)]

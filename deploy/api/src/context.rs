@@ -9,8 +9,10 @@ use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
+use crate::audit::AuditLog;
 use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
+use crate::swarm::users::UserEndpoint;
 use crate::tags::Answers;
 use crate::usage::History;
 
@@ -54,10 +56,12 @@ pub struct DaemonFacts {
 pub(crate) struct Context {
     pub engine: Engine,
     pub node: Arc<dyn NodeControl>,
+    pub user_endpoint: Option<UserEndpoint>,
     pub version: VersionInfo,
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,
     pub entropy: Entropy,
+    pub audit_log: Arc<AuditLog>,
     pub outputs: Outputs,
     pub tag_answers: Answers,
     pub named_tasks: NamedTasks,

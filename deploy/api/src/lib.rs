@@ -7,6 +7,7 @@
 //!   error.
 //! - `access` identifies the caller, and checks the action that the route names.
 //! - `remote` passes requests about tasks to their nodes, and `usage` collects figures from the nodes.
+//! - `audit` records changes and refusals.
 //! - `error` alone maps kinds of errors to HTTP statuses.
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
 //!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 mod access;
+mod audit;
 mod body;
 mod client;
 mod context;
@@ -49,6 +51,7 @@ pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;
 pub use swarm::services::status as service_status;
+pub use swarm::users::UserEndpoint;
 pub use version::ApiVersion;
 
 /// Options of the API service.
@@ -60,6 +63,8 @@ pub struct ApiOptions {
     pub listeners: Vec<Listener>,
     /// Streams on which the managers ask about this node and its tasks.
     pub manager_streams: mpsc::Receiver<ByteStream>,
+    /// `None` if no listener accepts users.
+    pub user_endpoint: Option<UserEndpoint>,
     pub shutdown: CancellationToken,
     pub version: VersionInfo,
     /// Options of the daemon that `info` shows.
@@ -77,6 +82,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         node,
         listeners,
         manager_streams,
+        user_endpoint,
         shutdown,
         version,
         facts,
@@ -91,13 +97,18 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     .unwrap_or(HeaderValue::from_static("Shoal"));
     let experimental = facts.load().experimental;
     let grpc = routes::build::grpc_of(engine.builder());
+    let audit_log = Arc::new(audit::AuditLog::new(
+        &engine.options().data_root.join("audit"),
+    ));
     let context = Arc::new(context::Context {
         engine,
         node,
+        user_endpoint,
         version,
         facts,
         dump,
         entropy,
+        audit_log: Arc::clone(&audit_log),
         outputs: outputs::Outputs::default(),
         tag_answers: tags::Answers::default(),
         named_tasks: swarm::logs::NamedTasks::default(),
@@ -109,6 +120,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     let recording = shutdown.clone().run_until_cancelled_owned(recording);
     let managers = remote::serve(Arc::clone(&context), manager_streams, shutdown.clone());
     let server = server::Server {
+        auditor: Some(audit::Auditor(Arc::clone(&context))),
         context,
         router: routes::router(),
         grpc,
@@ -117,9 +129,9 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     };
     async move {
         tokio::join!(
-            server::run(server, listeners, shutdown),
             recording,
             managers,
+            audit_log.write_during(server::run(server, listeners, shutdown)),
             events
         );
     }

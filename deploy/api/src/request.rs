@@ -4,6 +4,7 @@ use http::HeaderMap;
 use serde::de::DeserializeOwned;
 
 use crate::access::Caller;
+use crate::audit::Record;
 use crate::body::RequestBody;
 use crate::client::{Adaptation, Program};
 use crate::error::ApiError;
@@ -17,6 +18,8 @@ pub(crate) const JSON_LIMIT_BYTES: usize = 4 << 20;
 
 pub(crate) struct Request {
     pub caller: Caller,
+    /// The request's entry in the audit log.
+    pub record: Record,
     /// Values of the route's parameters in their order, percent-decoded.
     pub params: Vec<String>,
     pub query: Query,

@@ -2,11 +2,12 @@
 
 use shoal_proto::object::{Config, Secret};
 
+use crate::audit;
 use crate::context::Context;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks,
+    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks, users,
 };
 use crate::usage;
 
@@ -207,6 +208,10 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/join-tokens", AdminRead => admission::list_tokens),
         route!(POST "/shoal/v1/join-tokens", Admin => admission::create_token),
         route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => admission::remove_token),
+        route!(GET "/shoal/v1/users", AdminRead => users::list),
+        route!(POST "/shoal/v1/users", Admin => users::create),
+        route!(DELETE "/shoal/v1/users/{id}", Admin => users::remove),
+        route!(GET "/shoal/v1/audit", AdminRead => audit::routes::list),
         route!(GET "/nodes", Read => nodes::list),
         route!(GET "/nodes/{id}", Read => nodes::inspect),
         route!(POST "/nodes/{id}/update", Admin => nodes::update),

@@ -36,6 +36,7 @@ pub(crate) use self::connection::{ConnectionIo, Transport};
 pub use self::handshake::{TlsClient, TlsPolicy};
 pub(crate) use self::http2::{Grpc, serve_grpc};
 use crate::access::{self, Action, Caller, Directory, Peer};
+use crate::audit::{Auditor, Record, Target};
 use crate::body::RequestBody;
 use crate::error::ApiError;
 use crate::query::{self, Query};
@@ -298,6 +299,8 @@ async fn run_session(mut io: ConnectionIo, take_over: TakeOver) {
 pub(crate) struct Server<C> {
     pub context: Arc<C>,
     pub router: Router<C>,
+    /// `None` for requests from a manager, which has recorded them with their real caller.
+    pub auditor: Option<Auditor>,
     pub grpc: Grpc,
     /// Value of the `Server` header.
     pub name: HeaderValue,
@@ -358,7 +361,13 @@ impl<C: Directory> Server<C> {
         let Some((route, mut params)) = self.router.find(&method, path) else {
             return Err(ApiError::not_found("page not found"));
         };
-        let caller = self.admit(peer, route.action, &mut params).await?;
+        let target = Target {
+            method: &method,
+            pattern: route.pattern,
+            action: route.action,
+            params: &mut params,
+        };
+        let (caller, record) = self.admit(peer, target).await?;
 
         let mut query = Query::parse(request.uri().query().unwrap_or(""));
         let outlives_client = outlives_client(&method, path);
@@ -369,6 +378,7 @@ impl<C: Directory> Server<C> {
         }
         let request = Request {
             caller,
+            record: record.clone(),
             params,
             query,
             headers: parts.headers,
@@ -377,6 +387,11 @@ impl<C: Directory> Server<C> {
             upgrade,
         };
         let answer = (route.handler)(Arc::clone(&self.context), request);
+        let answer = async move {
+            let answer = answer.await;
+            record.finish(answer.as_ref().map(Response::status));
+            answer
+        };
         if !outlives_client {
             return answer.await;
         }
@@ -391,22 +406,42 @@ impl<C: Directory> Server<C> {
 
     /// Answers a call of the builder on a connection that began with HTTP/2.
     async fn answer_grpc(&self, peer: &Peer, request: http::Request<Incoming>) -> Response {
-        match self.admit(peer, Action::Admin, &mut []).await {
-            Ok(_) => (self.grpc)(request).await,
+        // A build makes many calls, and only these change something.
+        let (pattern, action) = match request.uri().path().rsplit('/').next() {
+            Some("Solve") => ("/build", Action::Admin),
+            Some("Prune") => ("/build/prune", Action::Admin),
+            Some("UpdateBuildHistory") => ("/build/history/update", Action::Admin),
+            _ => ("/grpc", Action::AdminRead),
+        };
+        let target = Target {
+            method: &Method::POST,
+            pattern,
+            action,
+            params: &mut [],
+        };
+
+        match self.admit(peer, target).await {
+            Ok((_, record)) => {
+                record.finish(Ok(http::StatusCode::OK));
+                (self.grpc)(request).await
+            }
             Err(error) => response::error(&error),
         }
     }
 
-    /// Identifies the caller and checks its rights. Every request passes here before its handler.
-    async fn admit(
-        &self,
-        peer: &Peer,
-        action: Action,
-        params: &mut [String],
-    ) -> Result<Caller, ApiError> {
-        let identity = peer.identify(&*self.context).await?;
-        access::check(&identity, action, params)?;
-        Ok(identity.caller)
+    /// Identifies the caller, checks its rights and begins its record. Every request passes here before its handler.
+    async fn admit(&self, peer: &Peer, target: Target<'_>) -> Result<(Caller, Record), ApiError> {
+        let identity = peer.identify(&*self.context).await;
+        let caller = identity.as_ref().ok().map(|identity| &identity.caller);
+        let record = match &self.auditor {
+            Some(auditor) => auditor.begin(peer, caller, &target).await,
+            None => Record::default(),
+        };
+
+        let refuse = |error: &ApiError| record.finish(Err(error));
+        let identity = identity.inspect_err(refuse)?;
+        access::check(&identity, target.action, target.params).inspect_err(refuse)?;
+        Ok((identity.caller, record))
     }
 
     /// Adds the headers that every response has.

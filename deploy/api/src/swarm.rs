@@ -17,6 +17,7 @@ pub(crate) mod rollouts;
 pub(crate) mod services;
 pub(crate) mod stacks;
 pub(crate) mod tasks;
+pub(crate) mod users;
 
 #[cfg(test)]
 mod convert_tests;

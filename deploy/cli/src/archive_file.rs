@@ -55,14 +55,14 @@ pub(crate) async fn save_to(
 /// A file that is being written. A regular file gets its name only when it is complete, so that a failure
 /// leaves no truncated archive.
 #[derive(Debug)]
-struct ArchiveFile {
-    file: File,
+pub(crate) struct ArchiveFile {
+    pub(crate) file: File,
     /// The temporary path and the final one; `None` for a device, a pipe, or a file that is already open.
     paths: Option<(PathBuf, PathBuf)>,
 }
 
 impl ArchiveFile {
-    fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         // Images and backups can contain secrets.
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600);
@@ -87,7 +87,7 @@ impl ArchiveFile {
         })
     }
 
-    fn finish(mut self, keep: Keep) -> io::Result<()> {
+    pub(crate) fn finish(mut self, keep: Keep) -> io::Result<()> {
         if let Some((partial, target)) = &self.paths {
             if keep == Keep::Synced {
                 self.file.sync_all()?;

@@ -1,7 +1,7 @@
 //! The `context` command: names for daemons, in the format and the folder of the docker CLI, so that
 //! both programs share them.
 
-mod archive;
+pub(crate) mod archive;
 mod change;
 mod show;
 pub(crate) mod store;

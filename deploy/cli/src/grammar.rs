@@ -2,6 +2,7 @@
 
 use clap::{Command, Parser, Subcommand};
 
+use super::audit::AuditArgs;
 use super::builder::BuilderArgs;
 use super::checkpoint::CheckpointArgs;
 use super::compose::ComposeArgs;
@@ -15,6 +16,7 @@ use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
 use super::refused::{self, RefusedArgs};
 use super::stack::StackArgs;
+use super::user::UserArgs;
 use super::{
     completion, image, login, logout, manifest, manual, network, node, service, swarm, system,
     volume,
@@ -50,6 +52,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 enum TopCommand {
     Attach(run::AttachArgs),
+    Audit(AuditArgs),
     Checkpoint(CheckpointArgs),
     Commit(files::CommitArgs),
     Completion(completion::CompletionArgs),
@@ -111,6 +114,7 @@ enum TopCommand {
     /// Unpause all processes within one or more containers
     Unpause(lifecycle::NamesArgs),
     Update(lifecycle::UpdateArgs),
+    User(UserArgs),
     Version(system::VersionArgs),
     Volume(volume::VolumeArgs),
     /// Block until one or more containers stop, then print their exit codes
@@ -145,6 +149,7 @@ impl Cli {
 
         let context = &Context::new(&self.host, &folder)?;
         match command {
+            TopCommand::Audit(args) => args.run(context).await,
             TopCommand::Checkpoint(args) => args.run(context).await,
             TopCommand::Config(args) => args.run(context, Kind::Config).await,
             TopCommand::Secret(args) => args.run(context, Kind::Secret).await,
@@ -170,6 +175,7 @@ impl Cli {
             TopCommand::Swarm(args) => args.run(context).await,
             TopCommand::System(args) => args.run(context).await,
             TopCommand::Tag(args) => args.run(context).await,
+            TopCommand::User(args) => args.run(context).await,
             TopCommand::Version(args) => args.run(context).await,
             TopCommand::Volume(args) => args.run(context).await,
             TopCommand::Build(args) => args.run(context).await,
@@ -221,7 +227,9 @@ impl TopCommand {
 const OVERVIEW: [(&str, &[&str]); 5] = [
     (
         "Cluster",
-        &["swarm", "node", "service", "stack", "secret", "config"],
+        &[
+            "swarm", "node", "service", "stack", "secret", "config", "user", "audit",
+        ],
     ),
     (
         "Containers",

@@ -132,6 +132,16 @@ pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     short
 }
 
+/// Formats the end of a validity period, as `in 2 hours` or `expired`.
+pub(crate) fn expiry(end: Timestamp, now: Timestamp) -> String {
+    if end <= now {
+        return "expired".to_owned();
+    }
+
+    let left = span(end.as_second() - now.as_second());
+    format!("in {}", left.to_lowercase())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

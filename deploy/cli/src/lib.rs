@@ -19,6 +19,7 @@
 
 mod archive_file;
 pub(crate) mod attach;
+mod audit;
 mod builder;
 pub(crate) mod checkpoint;
 pub mod client;
@@ -58,6 +59,7 @@ mod system;
 pub(crate) mod table;
 pub(crate) mod tasks;
 pub(crate) mod terminal;
+mod user;
 mod volume;
 
 use std::ffi::OsString;

@@ -20,6 +20,7 @@ mod resources;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub(super) mod users;
 mod value;
 
 use serde_json::{Map, Value};

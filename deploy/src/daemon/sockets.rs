@@ -9,13 +9,13 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use nix::unistd::{Gid, Group};
 use rustix::net::AddressFamily;
-use rustls::ServerConfig;
 use shoal_api::Listener;
 use shoal_engine_sys::process::adopt;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 
 use super::options::{Guard, Listen, Settings};
-use super::tls::{OperatorPolicy, TlsFiles};
+use super::tls::TlsFiles;
+use super::tls::policy::{NodeCell, Policy};
 
 /// First file descriptor that a service manager passes to a process (sd_listen_fds(3)).
 const FIRST_PASSED: i32 = 3;
@@ -32,12 +32,9 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
 
 /// Opens all sockets and fails if one of them cannot be opened. With TLS configured, all TCP
 /// sockets use it.
-pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
-    let tls = settings
-        .tls
-        .as_ref()
-        .map(TlsFiles::server_config)
-        .transpose()?;
+pub(crate) async fn bind(settings: &Settings, node: &NodeCell) -> anyhow::Result<Vec<Listener>> {
+    let policy = |files| Policy::of_files(files, Arc::clone(node)).map(Arc::new);
+    let tls = settings.tls.as_ref().map(policy).transpose()?;
     let group = group(settings.group.as_deref())?;
     let guard = settings.guard;
     let mut bound = Vec::new();
@@ -56,6 +53,16 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
             }
             Listen::Passed => bound.extend(passed(tls.as_ref(), guard)?),
         }
+    }
+
+    if let Some(addr) = settings.users.addr {
+        let socket = TcpListener::bind(addr).await;
+        let socket = socket.with_context(|| format!("cannot listen on users-addr {addr}"))?;
+        tracing::info!(%addr, "the API listens for users");
+
+        let host = settings.users.advertised.clone().map(|one| one.host);
+        let policy = Policy::for_users(host, Arc::clone(node));
+        bound.push(Listener::Tls(socket, Arc::new(policy)));
     }
     Ok(bound)
 }
@@ -97,11 +104,7 @@ pub(super) fn check_addresses(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
-fn tcp(
-    socket: TcpListener,
-    tls: Option<&Arc<ServerConfig>>,
-    guard: Guard,
-) -> anyhow::Result<Listener> {
+fn tcp(socket: TcpListener, tls: Option<&Arc<Policy>>, guard: Guard) -> anyhow::Result<Listener> {
     let addr = socket
         .local_addr()
         .context("cannot read the address of a socket")?;
@@ -112,7 +115,7 @@ fn tcp(
             connect has root access to this machine");
     }
     Ok(match tls {
-        Some(config) => Listener::Tls(socket, Arc::new(OperatorPolicy(Arc::clone(config)))),
+        Some(policy) => Listener::Tls(socket, Arc::<Policy>::clone(policy)),
         None => Listener::Tcp(socket),
     })
 }
@@ -135,7 +138,7 @@ fn group(named: Option<&str>) -> anyhow::Result<Option<Gid>> {
 
 /// Takes the sockets that a service manager such as systemd has opened for this process. The
 /// service manager, not the daemon, removes the files of these unix sockets.
-fn passed(tls: Option<&Arc<ServerConfig>>, guard: Guard) -> anyhow::Result<Vec<Listener>> {
+fn passed(tls: Option<&Arc<Policy>>, guard: Guard) -> anyhow::Result<Vec<Listener>> {
     let number = |name: &str| {
         std::env::var(name)
             .ok()

@@ -1,5 +1,9 @@
 //! TLS of the HTTP API. As with `dockerd --tlsverify`, clients need a certificate from the
-//! operator's own certificate authority.
+//! operator's own certificate authority, or that of a user.
+
+mod clients;
+pub(super) mod endpoint;
+pub(super) mod policy;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,8 +11,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
-use rustls_pki_types::CertificateDer;
-use shoal_api::{TlsClient, TlsPolicy};
+use rustls::server::{NoClientAuth, ResolvesServerCert};
 use shoal_kit::tls::{certificates, trust};
 
 /// Paths of the PEM files with certificates and keys.
@@ -32,13 +35,6 @@ impl TlsFiles {
     pub(crate) fn server_config(&self) -> anyhow::Result<Arc<ServerConfig>> {
         let verifier = self.authority.as_deref().map(verifier).transpose()?;
         let key = shoal_kit::tls::private_key(&self.key)?;
-        let builder = ServerConfig::builder_with_provider(shoal_kit::tls::provider())
-            .with_safe_default_protocol_versions()
-            .context("TLS versions")?;
-        let builder = match verifier {
-            Some(verifier) => builder.with_client_cert_verifier(verifier),
-            None => builder.with_no_client_auth(),
-        };
         let identity = shoal_kit::tls::identity(certificates(&self.certificate)?, key)
             .with_context(|| {
                 format!(
@@ -47,36 +43,24 @@ impl TlsFiles {
                     self.certificate.display()
                 )
             })?;
-        let mut config = builder.with_cert_resolver(identity);
-        // Offer only HTTP/1.1, which Docker's clients use. HTTP/2 does not allow a client to take
-        // over the connection for a container's streams.
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        config(verifier.unwrap_or_else(|| Arc::new(NoClientAuth)), identity).map(Arc::new)
     }
 }
 
-/// A listener whose only authority is the operator's.
-#[derive(Debug)]
-pub(crate) struct OperatorPolicy(pub(crate) Arc<ServerConfig>);
+fn config(
+    clients: Arc<dyn ClientCertVerifier>,
+    identity: Arc<dyn ResolvesServerCert>,
+) -> anyhow::Result<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(shoal_kit::tls::provider())
+        .with_safe_default_protocol_versions()
+        .context("TLS versions")?
+        .with_client_cert_verifier(clients)
+        .with_cert_resolver(identity);
 
-impl TlsPolicy for OperatorPolicy {
-    fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0)
-    }
-
-    fn client(&self, chain: &[CertificateDer<'_>]) -> Option<TlsClient> {
-        let Some(certificate) = chain.first() else {
-            return Some(TlsClient::Anonymous);
-        };
-        let common_name = common_name(certificate).unwrap_or_default();
-        Some(TlsClient::Operator { common_name })
-    }
-}
-
-fn common_name(certificate: &[u8]) -> Option<String> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = parsed.subject().iter_common_name().next()?;
-    name.as_str().ok().map(str::to_owned)
+    // Offer only HTTP/1.1, which Docker's clients use. HTTP/2 does not allow a client to take
+    // over the connection for a container's streams.
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
 }
 
 fn verifier(authority: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
@@ -96,7 +80,7 @@ mod tests {
     use super::*;
 
     /// Creates a certificate authority and returns it with its certificate in PEM.
-    fn authority() -> (Issuer<'static, KeyPair>, String) {
+    pub(super) fn authority() -> (Issuer<'static, KeyPair>, String) {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -132,7 +116,7 @@ mod tests {
     }
 
     /// Issues a certificate and returns it with its private key, both in PEM.
-    fn issue(authority: &Issuer<'static, KeyPair>) -> (String, String) {
+    pub(super) fn issue(authority: &Issuer<'static, KeyPair>) -> (String, String) {
         let key = KeyPair::generate().expect("key");
         let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("parameters");
         (

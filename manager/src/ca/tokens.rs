@@ -1,9 +1,7 @@
 //! Creates and recognises join tokens.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use shoal_kit::ca_client::{TOKEN_ROTATED, TOKEN_UNKNOWN};
 use shoal_kit::entropy::Entropy;
 use shoal_kit::join_token::JoinToken;
@@ -21,7 +19,7 @@ use subtle::ConstantTimeEq;
 use tonic::Status;
 
 use super::service::denied;
-use super::{CaError, root_der};
+use super::{CaError, digest, root_der};
 use crate::handle::ManagerHandle;
 
 /// Number of rotated and removed tokens to remember.
@@ -31,16 +29,6 @@ pub(super) fn new_token(root_pem: &str, entropy: &Entropy) -> Result<String, CaE
     let mut secret = [0; 16];
     entropy.fill(&mut secret);
     Ok(JoinToken::new(&root_der(root_pem)?, secret).to_string())
-}
-
-/// Returns the hash under which a limited or retired token is stored.
-fn token_digest(token: &str) -> String {
-    Sha256::digest(token.as_bytes())
-        .iter()
-        .fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
 }
 
 /// Returns the role and the labels that a token gives to a new node. Counts the use of a limited token in `cluster`.
@@ -54,7 +42,7 @@ pub(super) fn redeem(
     token
         .parse::<JoinToken>()
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let digest = token_digest(token);
+    let digest = digest(token);
     if let Some(limited) = cluster
         .limited_tokens
         .iter_mut()
@@ -84,10 +72,7 @@ pub(super) fn redeem(
 
 fn digests(cluster: &Cluster) -> Vec<String> {
     let ca = &cluster.root_ca;
-    let mut digests = vec![
-        token_digest(&ca.worker_token),
-        token_digest(&ca.manager_token),
-    ];
+    let mut digests = vec![digest(&ca.worker_token), digest(&ca.manager_token)];
     digests.extend(
         cluster
             .limited_tokens
@@ -124,7 +109,7 @@ impl ManagerHandle {
             .map_or("", |cluster| &cluster.root_ca.certificate_pem);
         let token = new_token(root, &self.inner.options.entropy)
             .map_err(|error| Failure::internal(&error))?;
-        let digest = token_digest(&token);
+        let digest = digest(&token);
         let request = ControlRequest::CreateJoinToken {
             digest: digest.clone(),
             spec,

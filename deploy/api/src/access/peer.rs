@@ -43,6 +43,8 @@ pub(crate) enum Peer {
     Known(Caller),
     /// The holder of a certificate from the users' CA.
     User {
+        /// The name in the certificate, by which the audit knows a removed user.
+        name: Arc<str>,
         digest: Arc<str>,
         /// Whether a request of this connection has found the user.
         accepted: watch::Sender<bool>,
@@ -50,10 +52,18 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    pub(crate) fn user(digest: &str) -> Self {
+    pub(crate) fn user(name: &str, digest: &str) -> Self {
         Self::User {
+            name: name.into(),
             digest: digest.into(),
             accepted: watch::Sender::new(false),
+        }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Known(caller) => caller.name(),
+            Self::User { name, .. } => name.to_string(),
         }
     }
 
@@ -63,7 +73,9 @@ impl Peer {
                 caller: caller.clone(),
                 store: None,
             }),
-            Self::User { digest, accepted } => {
+            Self::User {
+                digest, accepted, ..
+            } => {
                 let store = confirm(directory).await?;
                 let user = find(&store, digest, directory.now())?;
                 accepted.send_replace(true);
@@ -92,7 +104,10 @@ impl Peer {
     }
 
     async fn revoked(&self, directory: &impl Directory) {
-        let Self::User { digest, accepted } = self else {
+        let Self::User {
+            digest, accepted, ..
+        } = self
+        else {
             return pending().await;
         };
         drop(

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::response::empty;
 use crate::router::{Router, route};
 use crate::server::{Server, Transport, serve_connection};
-use crate::usage;
+use crate::{audit, usage};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -27,6 +27,7 @@ fn router() -> Router<Context> {
         route!(PUT "/tasks/{id}/archive", EnterTask => task::extract),
         route!(GET "/tasks/{id}/top", InspectTask => task::top),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
+        route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/stats", Read => usage::tasks::measure),
         route!(GET "/usage", Read => usage::nodes::measure),
         route!(GET "/services/{id}/usage", Read => usage::services::recall),
@@ -48,6 +49,7 @@ pub(crate) async fn serve(
     let server = Arc::new(Server {
         context,
         router: router(),
+        auditor: None,
         grpc: Arc::new(|_| async { empty(StatusCode::NOT_FOUND) }.boxed()),
         name: HeaderValue::from_static("Shoal"),
         experimental: false,

@@ -85,6 +85,7 @@ fn create_request(body: impl Into<Tree>) -> Result<CreateRequest, ApiError> {
 }
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
+    request.record.name_object(request.query.text("name"));
     let mut body = create_request(request.json::<Tree>().await?)?;
     body.platform = request.query.text("platform").to_owned();
     if body.config.image.is_empty() {
@@ -98,6 +99,9 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         .containers()
         .create(request.query.non_empty("name"), body)
         .await?;
+    if let Some(name) = context.engine.containers().name(&created.id) {
+        request.record.name_object(&name);
+    }
     created.warnings.extend(told);
     json_status(StatusCode::CREATED, &created)
 }

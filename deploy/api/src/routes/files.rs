@@ -88,6 +88,10 @@ pub(super) async fn commit(context: Arc<Context>, mut request: Request) -> Answe
     let config: Option<ContainerConfig> = request.json_or_default().await?;
     let query = &request.query;
     let container = query.text("container");
+    let name = context.engine.containers().name(container);
+    request
+        .record
+        .name_object(name.as_deref().unwrap_or(container));
     if container.is_empty() {
         return Err(ApiError::invalid("invalid name or ID supplied: \"\""));
     }

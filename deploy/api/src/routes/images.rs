@@ -160,12 +160,14 @@ pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
 
 /// Imports an archive if the request has `fromSrc`, else pulls `fromImage`.
 pub(super) async fn create(context: Arc<Context>, request: Request) -> Answer {
-    if request.query.non_empty("fromImage").is_some() {
+    if let Some(name) = request.query.non_empty("fromImage") {
+        request.record.name_object(&name);
         return pull(&context, &request).await;
     }
     if request.query.text("fromSrc").is_empty() {
         return Err(ApiError::invalid("neither fromImage nor fromSrc was given"));
     }
+    request.record.name_object(request.query.text("repo"));
     import(&context, request).await
 }
 
@@ -313,6 +315,7 @@ pub(super) async fn save_many(context: Arc<Context>, request: Request) -> Answer
             "no image was given: set the parameter names",
         ));
     }
+    request.record.name_object(&names.join(" "));
     save(&context, &request, &names).await
 }
 

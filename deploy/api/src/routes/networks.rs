@@ -131,6 +131,7 @@ fn add_instance(network: &mut NetworkInspect, instance: Option<NetworkInspect>) 
 
 pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answer {
     let mut body: NetworkCreate = request.json().await?;
+    request.record.name_object(&body.name);
     body.enable_ipv4 = body.enable_ipv4.filter(|_| request.version.at_least(48));
     if body.name.trim().is_empty() {
         return Err(ApiError::invalid("network name cannot be empty"));

@@ -27,10 +27,11 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         ));
     }
     let create: VolumeCreate = decode_value(body)?;
-    json_status(
-        StatusCode::CREATED,
-        &context.engine.volumes().create(create).await?,
-    )
+    request.record.name_object(&create.name);
+
+    let volume = context.engine.volumes().create(create).await?;
+    request.record.name_object(&volume.name);
+    json_status(StatusCode::CREATED, &volume)
 }
 
 pub(super) async fn inspect(context: Arc<Context>, request: Request) -> Answer {

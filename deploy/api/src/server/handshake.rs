@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ const NOT_TLS: &[u8] =
 
 /// Decides which clients a TLS listener accepts. The daemon implements it.
 pub trait TlsPolicy: Debug + Send + Sync {
-    /// Returns the configuration for the next connection.
-    fn config(&self) -> Arc<ServerConfig>;
+    /// Returns the configuration for a connection to the address `local`. `None` closes the connection.
+    fn config(&self, local: IpAddr) -> Option<Arc<ServerConfig>>;
 
     /// Classifies the chain that a handshake has verified, which is empty if the client showed no certificate.
     /// `None` closes the connection.
@@ -39,7 +40,7 @@ pub enum TlsClient {
     /// A certificate from the operator's own authority. It has all rights.
     Operator { common_name: String },
     /// A certificate from the users' CA. `digest` has the form of `User::certificate_digest`.
-    User { digest: String },
+    User { name: String, digest: String },
 }
 
 /// Completes the handshake. Logs why a client was refused, unless it has only disconnected, as probes do.
@@ -47,7 +48,8 @@ pub(super) async fn accept(
     stream: TcpStream,
     policy: &dyn TlsPolicy,
 ) -> Option<(TlsStream<TcpStream>, Peer)> {
-    let acceptor = TlsAcceptor::from(policy.config());
+    let local = stream.local_addr().ok()?.ip().to_canonical();
+    let acceptor = TlsAcceptor::from(policy.config(local)?);
     let client = stream.peer_addr().ok()?;
     let shaken = timeout(HANDSHAKE_TIMEOUT, shake(stream, &acceptor))
         .await
@@ -63,7 +65,7 @@ pub(super) async fn accept(
     let peer = match policy.client(chain)? {
         TlsClient::Anonymous => Peer::Known(Caller::Tcp),
         TlsClient::Operator { common_name } => Peer::Known(Caller::Operator { common_name }),
-        TlsClient::User { digest } => Peer::user(&digest),
+        TlsClient::User { name, digest } => Peer::user(&name, &digest),
     };
     Some((stream, peer))
 }

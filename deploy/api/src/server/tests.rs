@@ -157,6 +157,7 @@ fn test_server(probe: &Arc<Probe>) -> Server<Probe> {
     ];
     let name = HeaderValue::from_static("Shoal/test (linux)");
     Server {
+        auditor: None,
         context: Arc::clone(probe),
         router: Router::new(routes),
         grpc: Arc::new(grpc),

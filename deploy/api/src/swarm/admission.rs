@@ -49,6 +49,7 @@ pub(crate) async fn create_token(context: Arc<Context>, mut request: Request) ->
     };
     let cluster = Cluster::open(&context).await?;
     let (token, record) = cluster.manager().create_token(spec).await?;
+    request.record.name_object(record.id());
     json_status(
         StatusCode::CREATED,
         &model::LimitedToken {

@@ -247,6 +247,7 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
     if spec.name.is_empty() {
         spec.name = free_name(&context, &cluster);
     }
+    request.record.name_object(&spec.name);
     let mut spec = converted(&context, &cluster, &*cluster, spec, None)?;
     add_credentials(&mut spec, request.header(AUTH_HEADER), None);
     let warning = settle_image(

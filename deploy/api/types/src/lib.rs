@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::object::Meta;
 
 mod admission;
+mod audit;
 mod caller;
 pub mod capability;
 mod cluster;
@@ -27,9 +28,11 @@ mod service;
 mod stack;
 mod task;
 mod usage;
+mod user;
 mod why;
 
 pub use admission::*;
+pub use audit::*;
 pub use caller::*;
 pub use cluster::*;
 pub use container::*;
@@ -44,6 +47,7 @@ pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
 pub use stack::*;
 pub use task::*;
 pub use usage::*;
+pub use user::*;
 pub use why::*;
 
 pub type Labels = BTreeMap<String, String>;

@@ -6,8 +6,9 @@ use std::path::Component;
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
+use shoal_api_types::CreatedUser;
 
-use super::store::{Entry, TlsFile};
+use super::store::{DOCKER, Entry, TlsFile};
 use crate::look::set;
 
 /// Largest archive that is read, as with docker.
@@ -47,6 +48,26 @@ pub(super) fn pack(entry: &Entry) -> anyhow::Result<Vec<u8>> {
         add(&path, 0o600, tar::EntryType::Regular, &file.content)?;
     }
     Ok(archive.into_inner()?)
+}
+
+/// Returns the archive with the context of a new user.
+pub(crate) fn of_user(created: &CreatedUser, key_pem: &str) -> anyhow::Result<Vec<u8>> {
+    let file = |name: &str, pem: &str| TlsFile {
+        endpoint: DOCKER.to_owned(),
+        name: name.to_owned(),
+        content: pem.into(),
+    };
+    let files = vec![
+        file("ca.pem", &created.authorities),
+        file("cert.pem", &created.certificate),
+        file("key.pem", key_pem),
+    ];
+
+    let user = &created.user;
+    let mut entry = Entry::new(&user.name);
+    entry.set_description(&format!("{} ({})", user.name, user.role));
+    entry.set_docker(&created.host, false, files);
+    pack(&entry)
 }
 
 /// Reads a context from an archive and gives it a name.
@@ -116,7 +137,6 @@ pub(super) fn unpack(name: &str, input: impl Read) -> anyhow::Result<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contexts::store::DOCKER;
 
     fn entry() -> Entry {
         let mut entry = Entry::new("web");

@@ -224,11 +224,7 @@ fn token_row(token: LimitedToken, now: Timestamp) -> anyhow::Result<Row> {
         .transpose()?
     {
         None => "never".to_owned(),
-        Some(end) if end <= now => "expired".to_owned(),
-        Some(end) => format!(
-            "in {}",
-            human::span(end.as_second() - now.as_second()).to_lowercase()
-        ),
+        Some(end) => human::expiry(end, now),
     };
     let uses = token
         .uses_left

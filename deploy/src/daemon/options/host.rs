@@ -68,14 +68,14 @@ pub(super) fn parse(host: &str, guard: Guard) -> anyhow::Result<Listen> {
     Ok(Listen::Tcp(addr))
 }
 
-/// Parses `--metrics-addr`. As in dockerd, a port alone means all addresses.
-pub(super) fn parse_metrics(text: &str) -> anyhow::Result<SocketAddr> {
+/// Parses an option such as `metrics-addr`. As in dockerd, a port alone means all addresses.
+pub(super) fn parse_listener(option: &str, text: &str) -> anyhow::Result<SocketAddr> {
     let addr = match text.split_once(':') {
         Some(("", port)) => format!("0.0.0.0:{port}").parse().ok(),
         Some(_) => parse_tcp(text, false),
         None => None,
     };
-    addr.with_context(|| format!("invalid metrics-addr {text:?}: expected address:port"))
+    addr.with_context(|| format!("invalid {option} {text:?}: expected address:port"))
 }
 
 /// Parses the address of a TCP socket. As in dockerd, the default address is loopback, and the
@@ -109,7 +109,11 @@ mod tests {
 
     #[test]
     fn metrics_need_a_port() {
-        let parsed = |text| parse_metrics(text).ok().map(|addr| addr.to_string());
+        let parsed = |text| {
+            parse_listener("metrics-addr", text)
+                .ok()
+                .map(|addr| addr.to_string())
+        };
         assert_eq!(parsed(":9323").as_deref(), Some("0.0.0.0:9323"));
         assert_eq!(parsed("localhost:9323").as_deref(), Some("127.0.0.1:9323"));
         assert_eq!(parsed("127.0.0.1"), None);

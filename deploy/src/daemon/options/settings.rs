@@ -24,6 +24,7 @@ use shoal_engine::remap::{self, IdMap};
 use super::backups::BackupOptions;
 use super::host::{self, Guard, Listen};
 use super::registry::{Proxies, Registries};
+use super::users::{self, UserOptions};
 use super::value;
 use super::{backups, build_steps, builder};
 use crate::daemon::tls::TlsFiles;
@@ -43,6 +44,7 @@ pub(crate) struct Settings {
     pub(crate) guard: Guard,
     /// TLS files; `None` if TCP sockets do not use TLS.
     pub(crate) tls: Option<TlsFiles>,
+    pub(crate) users: UserOptions,
     /// Group of the unix sockets; `None` selects `docker` if that group exists.
     pub(crate) group: Option<String>,
     pub(crate) pidfile: PathBuf,
@@ -189,6 +191,7 @@ impl Settings {
             listen,
             guard,
             tls,
+            users: users::read(reader, guard)?,
             group: reader.text("group"),
             pidfile: reader.path("pidfile", default_pidfile)?,
             log_level: log_level(reader.text("log-level"), debug)?,
@@ -200,7 +203,7 @@ impl Settings {
             metrics_addr: reader
                 .text("metrics-addr")
                 .as_deref()
-                .map(host::parse_metrics)
+                .map(|text| host::parse_listener("metrics-addr", text))
                 .transpose()?,
             shutdown_timeout: match reader.number("shutdown-timeout") {
                 None => Some(Duration::from_secs(15)),

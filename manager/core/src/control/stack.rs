@@ -59,14 +59,19 @@ fn about(kind: &str, name: &str, failure: &Failure) -> Failure {
     Failure::new(failure.kind, format!("{kind} {name}: {failure}"))
 }
 
-fn check_names(request: &StackRequest) -> Result<(), Failure> {
-    let name = &request.name;
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if !(1..=63).contains(&name.len()) || !name.bytes().all(is_allowed) {
         return Err(Failure::invalid(format!(
             "invalid stack name {name:?}: use up to 63 letters, digits, '-' and '_'"
         )));
     }
+    Ok(())
+}
+
+fn check_names(request: &StackRequest) -> Result<(), Failure> {
+    let name = &request.name;
+    check_name(name)?;
 
     let services = request
         .services

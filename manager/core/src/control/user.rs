@@ -2,11 +2,47 @@
 
 use shoal_proto::error::Failure;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Cluster, User, UserCa};
+use shoal_proto::object::{Cluster, User, UserCa, UserRole, UserSpec};
 
 use super::{Planned, Reply, one};
 use crate::change::Change;
 use crate::store::Store;
+
+/// Each change of the cluster's object writes all users into one raft entry, so their size is bounded.
+const MAX_USERS: usize = 500;
+const MAX_STACKS: usize = 32;
+const LONGEST_NAME: usize = 64;
+
+/// A name has no colon, by which the audit tells other callers from users.
+fn check_name(name: &str) -> Result<(), Failure> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    let begins_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if begins_well && name.len() <= LONGEST_NAME && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+
+    Err(Failure::invalid(format!(
+        "invalid user name {name:?}: use up to {LONGEST_NAME} characters of [a-zA-Z0-9-_.@], and begin with a letter \
+         or a digit"
+    )))
+}
+
+fn check_stacks(spec: &UserSpec) -> Result<(), Failure> {
+    for stack in &spec.stacks {
+        super::stack::check_name(stack)?;
+    }
+
+    match (spec.role, spec.stacks.len()) {
+        (UserRole::Deployer, 1..=MAX_STACKS) | (UserRole::Viewer | UserRole::Admin, 0) => Ok(()),
+        (UserRole::Deployer, _) => Err(Failure::invalid(format!(
+            "a deployer needs 1 to {MAX_STACKS} stacks: name them with --stack"
+        ))),
+        (role, _) => Err(Failure::invalid(format!(
+            "the role {} covers the whole cluster: only a deployer has stacks",
+            role.as_str()
+        ))),
+    }
+}
 
 fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
     store.require(Feature::Users, "a user")?;
@@ -17,8 +53,16 @@ fn cluster_of(store: &Store) -> Result<Cluster, Failure> {
 pub(super) fn create(store: &Store, user: &User, ca: &UserCa) -> Result<Planned, Failure> {
     let mut cluster = cluster_of(store)?;
     let name = &user.spec.name;
+    check_name(name)?;
+    check_stacks(&user.spec)?;
+
     if cluster.users.iter().any(|other| other.spec.name == *name) {
         return Err(Failure::conflict(format!("user {name} already exists")));
+    }
+    if cluster.users.len() >= MAX_USERS {
+        return Err(Failure::conflict(format!(
+            "the cluster has its maximum of {MAX_USERS} users: remove one first"
+        )));
     }
     if cluster.user_ca.get_or_insert_with(|| ca.clone()) != ca {
         return Err(Failure::unavailable(
@@ -36,4 +80,81 @@ pub(super) fn remove(store: &Store, name: &str) -> Result<Planned, Failure> {
     let index = index.ok_or_else(|| Failure::not_found(format!("user {name} not found")))?;
     cluster.users.remove(index);
     Ok(one(Change::update(cluster), Reply::Done))
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::object::UserRole::{Admin, Deployer, Viewer};
+
+    use super::*;
+    use crate::testing::World;
+
+    fn add(
+        world: &mut World,
+        name: &str,
+        role: UserRole,
+        stacks: &[&str],
+        ca: &str,
+    ) -> Result<(), String> {
+        let spec = UserSpec {
+            name: name.to_owned(),
+            role,
+            stacks: stacks.iter().map(ToString::to_string).collect(),
+        };
+        let user = User {
+            spec,
+            ..User::default()
+        };
+        let ca = UserCa {
+            certificate_pem: ca.to_owned(),
+            ..UserCa::default()
+        };
+
+        let planned = create(&world.store, &user, &ca).map_err(|failure| failure.message)?;
+        world.apply(&planned.changes);
+        Ok(())
+    }
+
+    #[test]
+    fn invalid_users_are_refused_with_the_reason() {
+        let mut world = World::new(0);
+        add(&mut world, "ci@example.com", Deployer, &["shop"], "").unwrap();
+
+        for (name, role, stacks, reason) in [
+            ("ci@example.com", Admin, &[][..], "already exists"),
+            ("", Admin, &[], "user name"),
+            ("..", Admin, &[], "user name"),
+            ("unix:0", Admin, &[], "user name"),
+            (&"a".repeat(65), Admin, &[], "user name"),
+            ("ann", Deployer, &[], "--stack"),
+            ("ann", Deployer, &[""], "stack name"),
+            ("ann", Deployer, &["a,b"], "stack name"),
+            ("ann", Viewer, &["shop"], "only a deployer"),
+        ] {
+            let message = add(&mut world, name, role, stacks, "").unwrap_err();
+            assert!(message.contains(reason), "{message}");
+        }
+    }
+
+    #[test]
+    fn the_first_authority_outlasts_its_users() {
+        let mut world = World::new(0);
+        add(&mut world, "ann", Viewer, &[], "first").unwrap();
+        world.apply(&remove(&world.store, "ann").unwrap().changes);
+
+        assert!(remove(&world.store, "ann").is_err());
+        assert!(add(&mut world, "ann", Viewer, &[], "second").is_err());
+        assert_eq!(add(&mut world, "ann", Viewer, &[], "first"), Ok(()));
+    }
+
+    #[test]
+    fn the_number_of_users_is_bounded() {
+        let mut world = World::new(0);
+        for number in 0..MAX_USERS {
+            add(&mut world, &number.to_string(), Viewer, &[], "").unwrap();
+        }
+
+        let message = add(&mut world, "ann", Viewer, &[], "").unwrap_err();
+        assert!(message.contains("maximum"), "{message}");
+    }
 }

@@ -49,6 +49,25 @@ fn works(host: &Host, program: &str, flags: &str) -> anyhow::Result<()> {
     run("rm -f web", "")?.ok().map(drop)
 }
 
+/// Checks that a listener with `--tlsverify` serves users beside the operator, whose flags are `operator`.
+fn serves_users(host: &Host, shoal: &str, operator: &str) -> anyhow::Result<()> {
+    let operate = |line: &str| run(host, shoal, &format!("{operator} {line}"), "")?.ok();
+    let archive = host.path("ann.dockercontext");
+    operate("swarm init --advertise-addr 127.0.0.1")?;
+    operate(&format!("user create ann --role viewer -o {archive}"))?;
+    run(host, "docker", &format!("context import ann {archive}"), "")?.ok()?;
+
+    for program in [shoal, "docker"] {
+        run(host, program, "-c ann node ls", "")?.ok()?;
+        let refused = run(host, program, "-c ann swarm join-token worker", "")?.refused()?;
+        ensure!(refused.contains("viewer ann"), "{refused}");
+    }
+
+    let creator = operate("audit -f action=user.create --format {{.User}}")?;
+    ensure!(creator == "cert:client", "{creator}");
+    operate("swarm leave --force").map(drop)
+}
+
 #[test]
 fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
     let host = Host::new("own-client")?;
@@ -81,6 +100,7 @@ fn the_command_line_reaches_daemons_on_other_machines() -> anyhow::Result<()> {
          --tlskey {pem}/key.pem"
     );
     works(&host, &shoal, &tls)?;
+    serves_users(&host, &shoal, &tls)?;
     let plain = run(&host, &shoal, "-H tcp://127.0.0.1:2376 ps", "")?.refused()?;
     ensure!(plain.contains("use --tlsverify"), "{plain}");
 

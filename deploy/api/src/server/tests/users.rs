@@ -68,7 +68,7 @@ fn connect(probe: &Arc<Probe>, digest: &str) -> Pipe {
     let server = Arc::new(test_server(probe));
     tokio::spawn(serve_connection(
         Box::new(Pipe::new(far)),
-        Peer::user(digest),
+        Peer::user("ann", digest),
         server,
         CancellationToken::new(),
     ));

@@ -22,6 +22,9 @@ pub(super) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 const NO_TLS: &str = "the daemon does not use TLS on this port. Leave out --tls and --tlsverify, and \
                       unset DOCKER_TLS and DOCKER_TLS_VERIFY";
 
+const NO_USERS: &str = "the daemon denies access. A daemon accepts users only while it is an \
+                        unlocked manager of their cluster";
+
 /// PEM files for connections to a daemon.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
@@ -143,6 +146,7 @@ impl Server {
     /// Explains why the daemon closed the connection.
     fn alert(&self, alert: AlertDescription) -> String {
         match &self.settings.certificate {
+            _ if alert == AlertDescription::AccessDenied => NO_USERS.to_owned(),
             None => format!(
                 "the daemon requires a certificate of the client ({alert:?}). Name it with --tlscert \
                  and --tlskey"

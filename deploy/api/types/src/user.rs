@@ -1,0 +1,42 @@
+//! Types of Shoal's own routes for users.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// A misspelt limit would give a user more than was meant, so unknown members are refused.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct UserRequest {
+    pub name: String,
+    pub role: String,
+    pub stacks: BTreeSet<String>,
+    /// Validity period in nanoseconds; `None` for a year.
+    #[serde(rename = "TTL")]
+    pub ttl: Option<i64>,
+    /// A PKCS#10 request in PEM format, of which only the public key is used.
+    pub certificate_request: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct User {
+    pub name: String,
+    pub role: String,
+    pub stacks: BTreeSet<String>,
+    pub created_at: String,
+    pub expires_at: String,
+}
+
+/// A new user, and the contents of its context apart from the private key.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CreatedUser {
+    pub user: User,
+    /// Address of the manager, as `tcp://host:port`.
+    pub host: String,
+    /// The user's certificate in PEM format.
+    pub certificate: String,
+    /// Certificates by which the user recognises managers, in PEM format.
+    pub authorities: String,
+}

@@ -1,0 +1,95 @@
+//! The `user` command: people and programs that use the cluster with a role.
+
+mod create;
+
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use shoal_api_types::User;
+
+use crate::client::escape;
+use crate::context::Context;
+use crate::exit::Failures;
+use crate::listing::{Listing, Row, row};
+use crate::{human, output};
+
+const ROUTE: &str = "/shoal/v1/users";
+
+const LISTING: Listing = Listing {
+    headers: &[
+        ("Name", "NAME"),
+        ("Role", "ROLE"),
+        ("Stacks", "STACKS"),
+        ("Expires", "EXPIRES"),
+        ("CreatedAt", "CREATED AT"),
+        ("ExpiresAt", "EXPIRES AT"),
+    ],
+    table: "{{.Name}}\t{{.Role}}\t{{.Stacks}}\t{{.Expires}}",
+    quiet: "{{.Name}}",
+};
+
+/// Manage users: people and programs with a role
+#[derive(Debug, Args)]
+pub(crate) struct UserArgs {
+    #[command(subcommand)]
+    command: UserCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum UserCommand {
+    Create(create::CreateArgs),
+    /// List users
+    #[command(alias = "list", after_help = "Example:\n  shoal user ls")]
+    Ls {
+        /// Format output: table, json, or a Go template
+        #[arg(long)]
+        format: Option<String>,
+        /// Only display names
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    /// Remove one or more users, and close their connections
+    #[command(alias = "remove", after_help = "Example:\n  shoal user rm ci")]
+    Rm {
+        /// Names of users
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+}
+
+impl UserArgs {
+    pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
+        match self.command {
+            UserCommand::Create(args) => args.run(context).await,
+            UserCommand::Ls { format, quiet } => {
+                let users: Vec<User> = context.client.get(ROUTE).decode().await?;
+                let rows = users.into_iter().map(|user| user_row(user, context.now()));
+                let rows = rows.collect::<anyhow::Result<_>>()?;
+                LISTING.print(format.as_deref(), quiet, rows)
+            }
+            UserCommand::Rm { names } => {
+                let mut failures = Failures::default();
+                for name in &names {
+                    let removed = remove(context, name).await;
+                    failures.keep(removed.and_then(|()| output::line(name)));
+                }
+                failures.finish()
+            }
+        }
+    }
+}
+
+async fn remove(context: &Context, name: &str) -> anyhow::Result<()> {
+    let path = format!("{ROUTE}/{}", escape(name));
+    context.client.delete(path).done().await
+}
+
+fn user_row(user: User, now: Timestamp) -> anyhow::Result<Row> {
+    Ok(row([
+        ("Name", user.name),
+        ("Role", user.role),
+        ("Stacks", Vec::from_iter(user.stacks).join(",")),
+        ("Expires", human::expiry(user.expires_at.parse()?, now)),
+        ("CreatedAt", user.created_at),
+        ("ExpiresAt", user.expires_at),
+    ]))
+}
