@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use shoal_kit::byte_stream::ByteStream;
+use shoal_proto::cause::Cause;
 use shoal_proto::error::Failure;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{Config, ContainerStatus, NodeDescription, Secret, Task};
@@ -108,6 +109,8 @@ pub struct Exit {
     /// Additional reason for a failure, such as a lack of memory or a failed health check; empty if
     /// there is none.
     pub reason: String,
+    /// `None` unless the reason is one that managers know.
+    pub cause: Option<Cause>,
 }
 
 impl Exit {

@@ -233,6 +233,7 @@ impl Life {
         let success = exit.is_success() && !self.is_unhealthy();
         if !self.is_unhealthy() {
             self.error = exit.error();
+            self.cause = exit.cause;
         }
         self.container = Some(exit.container);
         if success {
@@ -376,6 +377,7 @@ mod tests {
         let exit = Exit {
             container: container(Some(0)),
             reason: String::new(),
+            cause: None,
         };
         life.finish(
             Operation::Observe,
@@ -403,10 +405,24 @@ mod tests {
         let exit = Exit {
             container: container(Some(0)),
             reason: String::new(),
+            cause: None,
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!((life.state, life.error.as_str()), (TaskState::Complete, ""));
         assert_eq!(life.next(), Operation::Idle);
+    }
+
+    #[test]
+    fn a_kill_for_memory_is_a_failure_with_a_cause() {
+        let mut life = running();
+        let exit = Exit {
+            container: container(Some(137)),
+            reason: "out of memory".to_owned(),
+            cause: Some(Cause::OutOfMemory),
+        };
+        step(&mut life, Operation::Wait, Outcome::Exited(exit));
+        assert_eq!(life.state, TaskState::Failed);
+        assert_eq!(life.cause, Some(Cause::OutOfMemory));
     }
 
     #[test]
@@ -415,6 +431,7 @@ mod tests {
         let exit = Exit {
             container: container(Some(3)),
             reason: String::new(),
+            cause: None,
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!(

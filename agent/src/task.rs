@@ -155,6 +155,7 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
     let mut life = Life::assigned(task.status.state, desired, task.status.container.clone());
     if life.state.is_terminal() {
         life.error.clone_from(&task.status.error);
+        life.cause = task.status.cause;
         // Only managers may call a task orphaned.
         if life.state == TaskState::Orphaned {
             life.state = TaskState::Shutdown;

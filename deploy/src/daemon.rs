@@ -5,6 +5,7 @@ mod attachments;
 mod backups;
 mod container_spec;
 mod copies;
+mod disk;
 mod dump;
 mod exchange;
 mod executor;
@@ -12,6 +13,7 @@ mod files;
 mod foreign;
 mod host_network;
 mod host_ports;
+mod image_claims;
 pub(crate) mod log;
 mod machine;
 mod metrics;
@@ -282,6 +284,7 @@ fn node_options(settings: &Settings, engine: &Engine, servers: Servers) -> NodeO
         machine: Arc::new(RealMachine {
             engine: engine.clone(),
             servers,
+            min_free_disk: settings.min_free_disk,
         }),
         transport: Transport::Tcp,
         clock: Arc::new(SystemClock),

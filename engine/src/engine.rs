@@ -71,6 +71,7 @@ pub(crate) struct Inner {
     current: ArcSwap<EngineOptions>,
     /// Notifies tasks that the options have changed.
     reconfigured: watch::Sender<()>,
+    disk_pressure: watch::Sender<Option<String>>,
     pub(crate) events: Events,
     pub(crate) entropy: Entropy,
     pub(crate) containers: Arc<Registry<Container>>,
@@ -270,6 +271,7 @@ impl Engine {
             id,
             current: ArcSwap::from_pointee(options.clone()),
             reconfigured: watch::Sender::new(()),
+            disk_pressure: watch::Sender::new(None),
             options,
         });
 
@@ -381,6 +383,20 @@ impl Engine {
     /// Returns a receiver that is notified after each change of the options.
     pub fn reconfigurations(&self) -> watch::Receiver<()> {
         self.inner.reconfigured.subscribe()
+    }
+
+    /// Follows the warning about a nearly full disk, which is `None` while there is enough space. Only its beginning
+    /// and its end notify the receiver.
+    pub fn disk_pressure(&self) -> watch::Receiver<Option<String>> {
+        self.inner.disk_pressure.subscribe()
+    }
+
+    /// Sets the warning about a nearly full disk, which `info` shows. Returns whether it has begun or ended.
+    pub fn set_disk_pressure(&self, warning: Option<String>) -> bool {
+        self.inner.disk_pressure.send_if_modified(|current| {
+            let before = std::mem::replace(current, warning);
+            before.is_some() != current.is_some()
+        })
     }
 
     /// Id of this engine, which remains the same after a restart.

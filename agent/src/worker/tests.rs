@@ -90,6 +90,7 @@ impl Controller for PretendedController {
             Some(code) => Ok(End::Exited(Exit {
                 container: self.status(Some(code)),
                 reason: String::new(),
+                cause: None,
             })),
             None => std::future::pending().await,
         }
@@ -101,6 +102,7 @@ impl Controller for PretendedController {
                 let exit = Exit {
                     container: self.status(Some(143)),
                     reason: String::new(),
+                    cause: None,
                 };
                 self.engine.set(self.task, Observed::Exited(exit));
                 Ok(self.status(Some(143)))

@@ -211,6 +211,7 @@ impl Controller for FakeController {
             Some(false) => Observed::Exited(Exit {
                 container: self.status(Some(0)),
                 reason: String::new(),
+                cause: None,
             }),
         })
     }

@@ -20,6 +20,7 @@ use shoal_engine::health::HealthStatus;
 use shoal_engine::network::{ClusterNetwork, ClusterNetworkState};
 use shoal_kit::byte_stream::ByteStream;
 use shoal_kit::identity::NodeIdentity;
+use shoal_proto::cause::Cause;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
@@ -32,6 +33,7 @@ use super::attachments::{Held, HeldAttachments};
 use super::container_spec::{NetworkNames, create_request};
 use super::host_network::HostWatch;
 use super::host_ports;
+use super::image_claims::Claim;
 use super::open_requests;
 use super::predecessors;
 use super::pulls::Pulls;
@@ -67,6 +69,8 @@ struct Shared {
     data_path_port: u16,
     host: Arc<HostWatch>,
     servers: Servers,
+    /// Remembers a change of the disk pressure that comes between two waits.
+    pressure: tokio::sync::Mutex<watch::Receiver<Option<String>>>,
     /// The last state of the cluster networks. Locked while a state is applied.
     view: tokio::sync::Mutex<Option<Arc<NetworkView>>>,
     networks: Mutex<NetworkNames>,
@@ -96,6 +100,7 @@ impl EngineExecutor {
         let held = watch::Sender::new(None);
         Self {
             shared: Arc::new(Shared {
+                pressure: engine.disk_pressure().into(),
                 engine,
                 identity,
                 data_path_addr: Mutex::new(data_path_addr),
@@ -249,12 +254,17 @@ impl Executor for EngineExecutor {
             host_network: Some(host_network),
             exchanges_images: true,
             metrics_addr: self.shared.servers.metrics_addr,
+            has_disk_pressure: self.shared.engine.disk_pressure().borrow().is_some(),
             ..NodeDescription::default()
         })
     }
 
     async fn description_changed(&self) {
-        self.shared.host.changed().await;
+        let mut pressure = self.shared.pressure.lock().await;
+        tokio::select! {
+            () = self.shared.host.changed() => {}
+            _ = pressure.changed() => {}
+        }
     }
 
     async fn apply_networks(&self, view: Arc<NetworkView>) -> Result<(), Failure> {
@@ -265,6 +275,7 @@ impl Executor for EngineExecutor {
 
     fn controller(&self, task: Arc<Task>, dependencies: Dependencies) -> TaskController {
         self.shared.pulls.used.note(&task.spec.container.image);
+        let claim = self.shared.pulls.claims.add(&task.spec.container);
         TaskController {
             shared: Arc::clone(&self.shared),
             task,
@@ -272,6 +283,7 @@ impl Executor for EngineExecutor {
             id: String::new(),
             ports: Vec::new(),
             has_shared_volumes: false,
+            _claim: claim,
         }
     }
 
@@ -376,6 +388,7 @@ pub(crate) struct TaskController {
     id: String,
     ports: Vec<PortConfig>,
     has_shared_volumes: bool,
+    _claim: Claim,
 }
 
 impl TaskController {
@@ -441,7 +454,8 @@ impl TaskController {
 
     fn exit(&self, found: &TaskContainer) -> Exit {
         // A job may succeed although the kernel has killed one of its processes.
-        let reason = if found.oom_killed && found.exit_code != Some(0) {
+        let is_out_of_memory = found.oom_killed && found.exit_code != Some(0);
+        let reason = if is_out_of_memory {
             "out of memory".to_owned()
         } else if found.interrupted {
             // Without a reason, the task would count as complete, and might never be replaced.
@@ -452,6 +466,7 @@ impl TaskController {
         Exit {
             container: status(found),
             reason,
+            cause: is_out_of_memory.then_some(Cause::OutOfMemory),
         }
     }
 

@@ -21,6 +21,7 @@ use shoal_proto::id::NodeId;
 
 use super::attachments::Attachments;
 use super::copies::Copies;
+use super::disk::{DiskWatch, MinFree};
 use super::exchange;
 use super::executor::{EngineExecutor, Servers};
 use super::host_network::HostWatch;
@@ -32,6 +33,8 @@ use super::tags::EngineTags;
 pub(super) struct RealMachine {
     pub(super) engine: Engine,
     pub(super) servers: Servers,
+    /// `None` if the node does not watch its disk.
+    pub(super) min_free_disk: Option<MinFree>,
 }
 
 impl Machine for RealMachine {
@@ -82,6 +85,10 @@ impl Machine for RealMachine {
             start.identity.node_id(),
         );
         tracker.spawn(stop.clone().run_until_cancelled_owned(copies.run()));
+        if let Some(min_free) = self.min_free_disk {
+            let disk = DiskWatch::new(engine.clone(), executor.pulls(), min_free);
+            tracker.spawn(stop.clone().run_until_cancelled_owned(disk.run()));
+        }
         tracker.spawn(exchange::run(
             start.listen_ip,
             start.identity,

@@ -22,9 +22,10 @@ use shoal_proto::spec::RegistryAuth;
 use tokio::time::{Instant, timeout};
 
 use super::copies::UsedImages;
+use super::image_claims::ImageClaims;
 
 /// Time in which a registry must tell the digest of an image that this node or other nodes have.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a registry that did not answer is not asked about images that this node has.
 const SILENCE: Duration = Duration::from_secs(60);
 
@@ -42,6 +43,7 @@ pub(crate) struct Pulls {
     /// Registries that did not answer, and when.
     silent: Mutex<HashMap<String, Instant>>,
     pub(super) used: UsedImages,
+    pub(super) claims: ImageClaims,
 }
 
 impl Pulls {
@@ -53,6 +55,7 @@ impl Pulls {
             running: Mutex::default(),
             silent: Mutex::default(),
             used: UsedImages::default(),
+            claims: ImageClaims::default(),
         }
     }
 
@@ -183,6 +186,21 @@ impl Pulls {
         let pull = pull.boxed().shared();
         running.extend(pull.downgrade().map(|weak| (key, weak)));
         pull
+    }
+
+    /// Fails unless the registry of a name with a digest has that image. A mirror does not count, because it may
+    /// drop the image at any time.
+    pub(super) async fn find_in_registry(&self, exact: &Reference) -> Result<(), Failure> {
+        let credentials = match self.claims.login_for(exact) {
+            Some(login) => self.credentials(&login.image, &login.auth).await,
+            None => Credentials::default(),
+        };
+        let name = exact.to_string();
+        self.engine
+            .registry()
+            .distribution_at_origin(&name, credentials)
+            .await
+            .map(drop)
     }
 
     /// Returns whether a task waits for an image with this name.

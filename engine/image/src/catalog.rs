@@ -35,6 +35,8 @@ pub(super) struct ImageEntry {
     pub(super) last_tag: Timestamp,
     /// Last time at which a container began or ended to use the image, to the hour.
     pub(super) last_used: Timestamp,
+    /// Whether the node has fetched the image for tasks, and no user has pulled, built, loaded or tagged it.
+    pub(super) is_for_tasks: bool,
 }
 
 impl ImageEntry {
@@ -64,6 +66,7 @@ impl ImageEntry {
             parent,
             last_tag,
             last_used: Timestamp::ZERO,
+            is_for_tasks: false,
         }
     }
 
@@ -97,7 +100,9 @@ impl ImageEntry {
 impl PartialEq for ImageEntry {
     fn eq(&self, other: &Self) -> bool {
         let stored = |image: &Self| (image.id(), image.parent, image.last_tag, image.last_used);
-        stored(self) == stored(other) && self.is_stand_in() == other.is_stand_in()
+        stored(self) == stored(other)
+            && self.is_for_tasks == other.is_for_tasks
+            && self.is_stand_in() == other.is_stand_in()
     }
 }
 

@@ -112,6 +112,7 @@ pub(super) fn commit(
             names,
             target: None,
             source: Source::Here,
+            is_for_tasks: false,
             packed: Vec::new(),
         }],
         created,

@@ -80,6 +80,7 @@ pub(super) fn import(
             names,
             target: None,
             source: Source::Here,
+            is_for_tasks: false,
             packed: Vec::new(),
         }],
         created,
@@ -151,6 +152,7 @@ pub(super) fn tag(inner: &Inner, source: &str, repository: &str, tag: &str) -> R
             parent: image.parent,
             last_tag: now,
             last_used: image.last_used,
+            is_for_tasks: false,
         });
         catalog.images.insert(image.id(), Arc::clone(&image));
         let target = catalog.target_of(source, &image.id());

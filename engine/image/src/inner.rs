@@ -206,6 +206,7 @@ impl Inner {
                             now
                         },
                         last_used: existing.last_used,
+                        is_for_tasks: existing.is_for_tasks && image.is_for_tasks,
                     }),
                     None => {
                         let layers = image.document.layers().iter().copied();
@@ -218,6 +219,7 @@ impl Inner {
                         };
                         Arc::new(ImageEntry {
                             last_used: now,
+                            is_for_tasks: image.is_for_tasks,
                             ..ImageEntry::new(id, image.document, image.parent, tagged)
                         })
                     }
@@ -329,6 +331,7 @@ pub(super) struct NewImage {
     /// Original manifest or index of the image, if there is one.
     pub(super) target: Option<Digest>,
     pub(super) source: Source,
+    pub(super) is_for_tasks: bool,
     /// Manifests and packed layers. The pins protect them until the catalog names them.
     pub(super) packed: Vec<ContentPin>,
 }

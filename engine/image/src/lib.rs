@@ -65,6 +65,7 @@ pub mod snapshot;
 mod stand_in;
 mod store;
 pub mod tar;
+mod task_images;
 pub mod types;
 mod variant;
 mod verify;
@@ -74,6 +75,7 @@ pub use compress::{Compression, LayerForm, OnLayer};
 pub use digest::Digest;
 pub use scrub::Finding;
 pub use store::ImageStore;
+pub use task_images::TaskImage;
 pub use types::{
     ByteStream, ImageEvent, ImageObserver, ImageRecord, ImageRemoveOptions, ImageStoreOptions,
     ImageUser, ImageUsers, ImportRequest, LayersUsage, ProgressStream,

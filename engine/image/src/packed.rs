@@ -41,6 +41,8 @@ pub struct PulledImage {
     pub content: Vec<ContentPin>,
     /// Whether the image comes from its registry, and not from another node.
     pub is_from_registry: bool,
+    /// Whether the cluster has asked for the image, and not a user.
+    pub is_for_tasks: bool,
 }
 
 /// Tells whether packed layers count that this node has dropped.
@@ -74,6 +76,7 @@ pub(super) fn add_pulled(inner: &Arc<Inner>, image: PulledImage) -> Result<(), F
             Source::Peer
         },
         packed: image.content,
+        is_for_tasks: image.is_for_tasks,
     };
     inner.add(vec![new], inner.options.clock.now())?;
     Ok(())

@@ -64,7 +64,7 @@ fn prune_one(inner: &Inner, seen: &Catalog, name: &str, id: &Digest) -> Result<R
 }
 
 /// Changes the catalog, and deletes the layers of the removed images.
-fn remove_by(
+pub(super) fn remove_by(
     inner: &Inner,
     plan: impl FnOnce(&mut Catalog) -> Result<Vec<Step>, Failure>,
 ) -> Result<Removed, Failure> {
@@ -131,7 +131,7 @@ fn release_layers(inner: &Inner, layers: &[Digest], removed: &mut Removed) {
 }
 
 /// Returns the IDs of the images that no prune removes.
-fn protected(inner: &Inner, catalog: &Catalog) -> BTreeSet<Digest> {
+pub(super) fn protected(inner: &Inner, catalog: &Catalog) -> BTreeSet<Digest> {
     let names = inner.protected.load();
     let found = names.iter().filter_map(|name| catalog.find(name).ok());
     found.map(|image| image.id()).collect()

@@ -52,7 +52,7 @@ impl std::fmt::Debug for ImageStore {
 }
 
 /// Runs blocking work on a thread of the runtime's blocking pool.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     tokio::task::spawn_blocking(work)

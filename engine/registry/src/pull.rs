@@ -65,7 +65,14 @@ pub(crate) async fn pull(
             } else {
                 reference
             };
-            take(&operation, &reference, found, &reporter).await?;
+            take(
+                &operation,
+                &reference,
+                found,
+                request.is_for_task,
+                &reporter,
+            )
+            .await?;
             if let Some(wanted) = &wanted {
                 warn(&operation, &reference, wanted, &reporter).await;
             }
@@ -124,6 +131,7 @@ async fn take(
     operation: &Operation,
     reference: &Reference,
     found: Resolution,
+    is_for_tasks: bool,
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let shown = match (reference.digest(), reference.tag()) {
@@ -150,6 +158,9 @@ async fn take(
         }
         Resolution::Current(digest) => {
             add_name(operation, reference).await?;
+            if !is_for_tasks {
+                operation.shared.images.keep_for_user(reference).await?;
+            }
             (digest, true)
         }
         Resolution::New(new) => {
@@ -159,7 +170,7 @@ async fn take(
                 image.ok().map(|image| image.id)
             };
             let before = image_of_name();
-            download(operation, reference, *new, reporter).await?;
+            download(operation, reference, *new, is_for_tasks, reporter).await?;
             // The name may have meant this image already, with another manifest or none.
             (digest, before.is_some() && before == image_of_name())
         }
@@ -224,6 +235,7 @@ async fn download(
     operation: &Operation,
     reference: &Reference,
     new: New,
+    is_for_tasks: bool,
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let shared = &operation.shared;
@@ -288,6 +300,7 @@ async fn download(
             layers,
             content,
             is_from_registry,
+            is_for_tasks,
         })
     });
     added.await.map_err(|error| Failure::internal(&error))?

@@ -16,5 +16,6 @@ mod registry {
     mod pushes;
     mod searches;
     mod server;
+    mod task_images;
     mod tls;
 }

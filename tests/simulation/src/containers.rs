@@ -93,6 +93,7 @@ impl Container {
             Some(code) => Observed::Exited(Exit {
                 container: self.status(Some(code)),
                 reason: String::new(),
+                cause: None,
             }),
             None if self.started => Observed::Running(self.status(None)),
             None => Observed::Created(self.status(None)),

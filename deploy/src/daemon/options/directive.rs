@@ -312,6 +312,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive("node-generic-resources", List, Start,
         "Resource that this node provides for services, as kind=number or kind=name")
         .flag("node-generic-resource"),
+    directive("min-free-disk", Text, Start,
+        "Free space below which a node of a cluster removes unused task images and takes no new \
+         tasks: a size, a percentage or off [default: 5%, at most 2GB]"),
     directive("backup-to", Text, Start,
         "Folder for regular backups of the cluster, which this node writes while it is a manager"),
     directive("backup-every", Text, Start, "Time between two backups [default: 24h]"),

@@ -27,6 +27,7 @@ use super::registry::{Proxies, Registries};
 use super::users::{self, UserOptions};
 use super::value;
 use super::{backups, build_steps, builder};
+use crate::daemon::disk::MinFree;
 use crate::daemon::tls::TlsFiles;
 use crate::registry::RegistryConfig;
 
@@ -52,6 +53,8 @@ pub(crate) struct Settings {
     /// Whether the log is JSON instead of text.
     pub(crate) log_json: bool,
     pub(crate) default_advertise_addr: String,
+    /// `None` if the node does not watch its disk.
+    pub(crate) min_free_disk: Option<MinFree>,
     /// Regular backups of the cluster; `None` if there are none.
     pub(crate) backups: Option<BackupOptions>,
     pub(crate) metrics_addr: Option<SocketAddr>,
@@ -199,6 +202,7 @@ impl Settings {
             default_advertise_addr: reader
                 .text("swarm-default-advertise-addr")
                 .unwrap_or_default(),
+            min_free_disk: MinFree::parse(reader.text("min-free-disk").as_deref())?,
             backups: backups::read(reader)?,
             metrics_addr: reader
                 .text("metrics-addr")

@@ -55,6 +55,30 @@ pub async fn prune(
     blocking(move || delete(&services, &request)).await
 }
 
+/// Returns the entries whose deletion frees space, in the order of a prune. Returns none if the cache must not
+/// shrink by itself.
+///
+/// # Errors
+/// Fails if the disk cannot be read.
+pub async fn dispensable(services: &Arc<Services>) -> Result<Vec<Usage>, BuildError> {
+    if rules(services).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let services = Arc::clone(services);
+    let now = services.options.clock.now();
+    blocking(move || Ok(plan(list(&services), &PruneRequest::default(), now, 0))).await
+}
+
+/// Deletes an entry unless a build uses it by now. Returns whether it was deleted.
+///
+/// # Errors
+/// Fails if the disk cannot be written.
+pub async fn remove(services: &Arc<Services>, entry: Usage) -> Result<bool, BuildError> {
+    let services = Arc::clone(services);
+    blocking(move || delete_one(&services, &entry)).await
+}
+
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, BuildError> {
@@ -107,17 +131,23 @@ fn delete(services: &Services, request: &PruneRequest) -> Result<Vec<Usage>, Fai
     let now = services.options.clock.now();
     let mut deleted = Vec::new();
     for entry in plan(list(services), request, now, free) {
-        let is_deleted = match entry.kind.as_str() {
-            "exec.cachemount" => services.cache_mounts.remove(&entry.id).map_err(cannot)?,
-            "source.local" => services.sessions.folders().remove(&entry.id),
-            _ => services.cache.remove(&entry.id),
-        };
         // A build may have begun to use the entry.
-        if is_deleted {
+        if delete_one(services, &entry)? {
             deleted.push(entry);
         }
     }
     Ok(deleted)
+}
+
+fn delete_one(services: &Services, entry: &Usage) -> Result<bool, Failure> {
+    match entry.kind.as_str() {
+        "exec.cachemount" => services
+            .cache_mounts
+            .remove(&entry.id)
+            .map_err(|error| Failure::internal(&error)),
+        "source.local" => Ok(services.sessions.folders().remove(&entry.id)),
+        _ => Ok(services.cache.remove(&entry.id)),
+    }
 }
 
 /// Returns the rules by which the cache shrinks by itself, in the order in which they are applied.

@@ -11,7 +11,7 @@ use super::{Cache, Outputs, RecordId};
 use crate::Tree;
 
 /// A result of a step, a kept folder of a client, or a cache mount.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Usage {
     pub id: String,
     /// Entries on whose layers this one lies. They can only be deleted after it.

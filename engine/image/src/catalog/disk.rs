@@ -80,6 +80,9 @@ struct StoredImage {
     /// Later versions of Shoal than 485eb5d write this field, which older versions ignore.
     #[serde(default, skip_serializing_if = "Timestamp::is_zero")]
     last_used: Timestamp,
+    /// Releases before 0.3 drop this field, and the image then counts as a user's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_for_tasks: bool,
     #[serde(flatten)]
     outline: Outline,
 }
@@ -90,6 +93,7 @@ impl StoredImage {
             parent: image.parent,
             last_tag: image.last_tag,
             last_used: image.last_used,
+            is_for_tasks: image.is_for_tasks,
             outline: Outline::of(image),
         }
     }
@@ -345,6 +349,7 @@ impl Catalog {
             };
             let entry = ImageEntry {
                 last_used: image.last_used,
+                is_for_tasks: image.is_for_tasks,
                 ..ImageEntry::new(id, document, image.parent, image.last_tag)
             };
             // An older version of Shoal has written no outline. Without a file, the user may still restore it.

@@ -317,6 +317,7 @@ impl Archive {
             names: Vec::new(),
             target: None,
             source: Source::Here,
+            is_for_tasks: false,
             packed: Vec::new(),
         })
     }

@@ -148,6 +148,7 @@ fn unnamed(
         names: Vec::new(),
         target: None,
         source: Source::Here,
+        is_for_tasks: false,
         packed: Vec::new(),
     })
 }

@@ -1,0 +1,115 @@
+//! Watches the disk of a cluster's node. While it is nearly full, the node takes no new tasks, and removes data that
+//! it can get again.
+//!
+//! ## Design notes
+//! Images share layers with each other and with the build cache, so their sizes do not tell what a removal frees. The
+//! plan therefore only orders the candidates, and the disk is measured again before each removal.
+//!
+//! Measuring and cleaning run side by side, because a registry may take long to answer.
+
+mod cleaner;
+mod limit;
+mod plan;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_engine::Engine;
+
+use self::cleaner::Cleaner;
+pub(crate) use self::limit::MinFree;
+use self::limit::{Shortage, Space};
+use super::pulls::Pulls;
+
+const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause between two attempts to free space. Each one measures the whole build cache.
+const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct DiskWatch {
+    engine: Engine,
+    pulls: Arc<Pulls>,
+    min_free: MinFree,
+}
+
+/// The images may be on another file system than the rest of the data root.
+struct Shortages {
+    of_data_root: Option<Shortage>,
+    of_images: Option<Shortage>,
+}
+
+impl DiskWatch {
+    pub(super) const fn new(engine: Engine, pulls: Arc<Pulls>, min_free: MinFree) -> Self {
+        Self {
+            engine,
+            pulls,
+            min_free,
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) {
+        tokio::join!(self.measure_regularly(), self.clean_under_pressure());
+    }
+
+    async fn measure_regularly(&self) {
+        let mut has_failed = false;
+        loop {
+            let measured = self.measure().await;
+            if !has_failed && let Err(error) = &measured {
+                tracing::warn!(%error, "cannot measure the free space of the data root");
+            }
+            has_failed = measured.is_err();
+            tokio::time::sleep(MEASURE_INTERVAL).await;
+        }
+    }
+
+    async fn clean_under_pressure(&self) {
+        let mut cleaner = Cleaner::new(self);
+        let mut pressure = self.engine.disk_pressure();
+        while pressure.wait_for(Option::is_some).await.is_ok() {
+            cleaner.clean().await;
+            let _ = tokio::time::timeout(CLEAN_INTERVAL, pressure.changed()).await;
+        }
+    }
+
+    /// Measures the disk, and begins or ends the pressure.
+    async fn measure(&self) -> io::Result<Shortages> {
+        let engine = self.engine.clone();
+        let (data_root, images) = tokio::task::spawn_blocking(move || spaces(&engine)).await??;
+
+        let has_pressure = self.engine.disk_pressure().borrow().is_some();
+        let shortages = Shortages {
+            of_data_root: self.min_free.shortage(data_root, has_pressure),
+            of_images: self.min_free.shortage(images, has_pressure),
+        };
+        self.report(shortages.of_data_root.or(shortages.of_images));
+        Ok(shortages)
+    }
+
+    fn report(&self, shortage: Option<Shortage>) {
+        let warning = shortage.map(|shortage| {
+            format!("the disk is nearly full, so this node takes no new tasks: {shortage}")
+        });
+        if self.engine.set_disk_pressure(warning.clone()) {
+            match warning {
+                Some(warning) => tracing::warn!("{warning}"),
+                None => tracing::info!("the disk has space again, so this node takes new tasks"),
+            }
+        }
+    }
+}
+
+/// A node that has left its cluster has no tasks to refuse.
+impl Drop for DiskWatch {
+    fn drop(&mut self) {
+        self.engine.set_disk_pressure(None);
+    }
+}
+
+/// Measures the file systems of the data root and of the images. Blocks.
+fn spaces(engine: &Engine) -> io::Result<(Space, Space)> {
+    let data_root = rustix::fs::statvfs(&engine.options().data_root)?;
+    let images = rustix::fs::fstatvfs(engine.images().layers().root())?;
+    Ok((data_root.into(), images.into()))
+}

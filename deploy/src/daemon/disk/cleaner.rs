@@ -1,0 +1,139 @@
+//! Removes images of past tasks and build cache until the disk has enough space.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use shoal_engine::builder::cache::{Usage, collect};
+use shoal_engine::image::reference::Reference;
+use shoal_engine::image::{Digest, TaskImage};
+use tokio::time::{Instant, timeout};
+
+use super::DiskWatch;
+use super::plan::{Removal, plan};
+use crate::daemon::pulls::REGISTRY_TIMEOUT;
+
+/// Time after which a registry is asked again for an image that it did not confirm. Registries limit their requests.
+const ASK_AGAIN: Duration = Duration::from_secs(300);
+
+pub(super) struct Cleaner<'a> {
+    disk: &'a DiskWatch,
+    /// The unused images that their registries did not confirm, with the time of the last question.
+    unconfirmed: HashMap<Digest, Instant>,
+    /// Registries that did not answer in this round. They must not delay it once for each image.
+    silent: HashSet<String>,
+}
+
+impl<'a> Cleaner<'a> {
+    pub(super) fn new(disk: &'a DiskWatch) -> Self {
+        Self {
+            disk,
+            unconfirmed: HashMap::new(),
+            silent: HashSet::new(),
+        }
+    }
+
+    pub(super) async fn clean(&mut self) {
+        if !self.needs_space().await {
+            return;
+        }
+
+        self.silent.clear();
+        let removals = self.observe().await.unwrap_or_else(|error| {
+            tracing::warn!("cannot list unused images and build cache: {error:#}");
+            Vec::new()
+        });
+        for removal in removals {
+            let removed = match removal {
+                Removal::Image(image) => self.remove_image(image).await,
+                Removal::Cache(entry) => self.remove_cache(entry).await,
+            };
+            if let Err(error) = removed {
+                tracing::warn!("{error:#}");
+            }
+            if !self.needs_space().await {
+                return;
+            }
+        }
+    }
+
+    /// Removals only help the file system of the images, which also has the layers of the build cache.
+    async fn needs_space(&self) -> bool {
+        self.disk
+            .measure()
+            .await
+            .is_ok_and(|shortages| shortages.of_images.is_some())
+    }
+
+    async fn observe(&mut self) -> anyhow::Result<Vec<Removal>> {
+        let engine = &self.disk.engine;
+        let cache = collect::dispensable(engine.builder().services()).await?;
+        let store = engine.images().clone();
+        let images = tokio::task::spawn_blocking(move || store.unused_task_images()).await?;
+
+        self.unconfirmed
+            .retain(|id, _| images.iter().any(|image| image.id == *id));
+        Ok(plan(images, cache))
+    }
+
+    async fn remove_cache(&self, entry: Usage) -> anyhow::Result<()> {
+        let id = entry.id.clone();
+        let bytes = entry.bytes;
+        let removed = collect::remove(self.disk.engine.builder().services(), entry).await;
+        if removed.with_context(|| format!("cannot remove {id} from the build cache"))? {
+            tracing::info!(id, bytes, "removed build cache to free disk space");
+        }
+        Ok(())
+    }
+
+    async fn remove_image(&mut self, image: TaskImage) -> anyhow::Result<()> {
+        // A task may arrive while the registry answers.
+        if self.is_claimed(&image) || !self.is_in_registry(&image).await || self.is_claimed(&image)
+        {
+            return Ok(());
+        }
+
+        let name = Vec::from_iter(image.sources.iter().map(Reference::familiar)).join(", ");
+        let removed = self.disk.engine.images().remove_task_image(image).await;
+        if let Some(bytes) = removed.with_context(|| format!("cannot remove the image {name}"))? {
+            tracing::info!(image = name, bytes, "removed an image to free disk space");
+        }
+        Ok(())
+    }
+
+    fn is_claimed(&self, image: &TaskImage) -> bool {
+        let store = self.disk.engine.images();
+        let claimed = self.disk.pulls.claims.names();
+        claimed.iter().any(|name| store.is_name_of(name, &image.id))
+    }
+
+    /// A service may use any name of the image, so each name has to be confirmed.
+    async fn is_in_registry(&mut self, image: &TaskImage) -> bool {
+        let asked = self.unconfirmed.get(&image.id);
+        if asked.is_some_and(|at| at.elapsed() < ASK_AGAIN) {
+            return false;
+        }
+
+        for source in &image.sources {
+            if let Err(reason) = self.ask_registry(source).await {
+                if self.unconfirmed.insert(image.id, Instant::now()).is_none() {
+                    let image = source.familiar();
+                    tracing::info!(image, %reason, "keeping an image that no registry confirms");
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn ask_registry(&mut self, source: &Reference) -> anyhow::Result<()> {
+        const SILENT: &str = "the registry does not answer";
+        ensure!(!self.silent.contains(source.domain()), SILENT);
+
+        let answer = timeout(REGISTRY_TIMEOUT, self.disk.pulls.find_in_registry(source)).await;
+        if answer.is_err() {
+            self.silent.insert(source.domain().to_owned());
+        }
+        Ok(answer.context(SILENT)??)
+    }
+}
