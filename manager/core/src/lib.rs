@@ -22,6 +22,7 @@ pub mod autolock;
 pub mod change;
 pub mod constraint;
 pub mod control;
+pub mod diagnosis;
 mod direction;
 pub mod dispatch;
 mod draft;

@@ -14,7 +14,7 @@ use crate::change::{Change, ObjectKey};
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::restart::has_ended_by_itself;
-use crate::slot::{began, is_finished, newest};
+use crate::slot::{began, is_finished, last_on_full_disk, newest};
 use crate::store::Store;
 
 /// Time for which the last task of a slot stays after its start, however short the history is.
@@ -81,6 +81,7 @@ pub(crate) fn reap_slot(
     // Without its last task, a finished slot would look new and be filled again.
     let last = newest(slot).filter(|_| is_finished(slot, draft.now));
     evidence.extend(last.map(|task| task.id));
+    evidence.extend(last_on_full_disk(&draft.store, slot).map(|task| task.id));
     if let Some(task) = history.last()
         && let Some(end) = end_of_reading(task).filter(|end| *end > draft.now)
     {

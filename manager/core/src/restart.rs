@@ -24,7 +24,7 @@ use crate::plan::{Due, SlotKey};
 use crate::store::{Event, Store};
 
 /// A task that fails within this time after its start counts as crashed.
-const CRASH_WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const CRASH_WINDOW: Duration = Duration::from_secs(10);
 /// Longest restart delay, unless the restart policy itself demands a longer one.
 pub(crate) const LONGEST_DELAY: Duration = Duration::from_secs(60);
 /// Initial delay for a crashing task whose policy has no delay; it doubles with every crash.
@@ -40,7 +40,7 @@ pub(crate) fn is_gone(node: Option<&Node>) -> bool {
     node.is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
 }
 
-fn policy(task: &Task) -> RestartPolicy {
+pub(crate) fn policy(task: &Task) -> RestartPolicy {
     task.spec.restart.clone().unwrap_or_default()
 }
 

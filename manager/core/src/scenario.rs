@@ -3,6 +3,8 @@
 
 mod attachment;
 mod deployment;
+mod diagnosis;
+mod disk_pressure;
 mod global;
 mod hosts;
 mod job;

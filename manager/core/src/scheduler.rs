@@ -19,12 +19,16 @@
 //! because its cause usually lies in the node. A crash does not.
 //!
 //! A slot with local volumes skips this order and returns to its [`home`].
+//!
+//! A node with disk [`pressure`] gets no new slots.
 
 mod balance;
+mod exclusion;
 mod explain;
 mod home;
 mod named;
 mod node;
+mod pressure;
 mod tree;
 
 use std::sync::Arc;
@@ -45,6 +49,9 @@ use crate::plan::{Due, SlotKey};
 use crate::slot::{outgoing, predecessor};
 use crate::store::Store;
 pub(crate) use balance::balance;
+pub use exclusion::Exclusion;
+pub(crate) use exclusion::exclusions;
+pub(crate) use explain::bytes;
 use node::{Cluster, Needs};
 use tree::Tree;
 pub(crate) use tree::{is_spread_descriptor, spread_value};
@@ -160,7 +167,7 @@ fn place_group(
     }
 
     let waiting: Vec<_> = free
-        .filter(|task| !place_beside(draft, cluster, &needs, task))
+        .filter(|task| !place_as_successor(draft, cluster, &needs, task))
         .collect();
     if let Some(first) = waiting.first() {
         wake_for_image(draft, cluster);
@@ -194,7 +201,7 @@ fn place_bound(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task
             let node = cluster.take(index, needs);
             assign(draft, task, node);
         }
-        None if place_beside(draft, cluster, needs, task) => {}
+        None if place_as_successor(draft, cluster, needs, task) => {}
         None => {
             wake_for_image(draft, cluster);
             let reason = explain::explain(cluster, needs, Some(index));
@@ -202,6 +209,16 @@ fn place_bound(draft: &mut Draft<'_>, cluster: &mut Cluster, needs: &Needs, task
             explain_to(draft, task, &reason);
         }
     }
+}
+
+/// Places a task for which no node has room by the rights of its slot. Returns false if this is not possible.
+fn place_as_successor(
+    draft: &mut Draft<'_>,
+    cluster: &mut Cluster,
+    needs: &Needs,
+    task: &Arc<Task>,
+) -> bool {
+    place_beside(draft, cluster, needs, task) || pressure::keeps_slot(draft, cluster, needs, task)
 }
 
 /// Places a task that is only prepared on the node of its predecessor, whose resources it will take over.

@@ -64,6 +64,19 @@ pub(crate) fn newest(slot: &[Arc<Task>]) -> Option<&Arc<Task>> {
         .max_by_key(|task| (task.meta.created_at, task.meta.version, task.id))
 }
 
+/// Returns the slot's last task on a node with disk pressure. This task entitles the slot to stay there.
+pub(crate) fn last_on_full_disk<'a>(store: &Store, slot: &'a [Arc<Task>]) -> Option<&'a Arc<Task>> {
+    slot.iter()
+        .filter(|task| {
+            task.status.state >= TaskState::Assigned && task.desired_state != TaskState::Remove
+        })
+        .filter(|task| {
+            task.node_id
+                .is_some_and(|node| store.has_disk_pressure(node))
+        })
+        .max_by_key(|task| (task.meta.created_at, task.id))
+}
+
 /// Returns the running task that `task` will replace, if an update keeps it until `task` is prepared.
 pub(crate) fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
     (task.desired_state == TaskState::Ready).then(|| outgoing(store, task))?

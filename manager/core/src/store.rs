@@ -119,6 +119,12 @@ impl Store {
         known.unwrap_or_else(|| id.to_string())
     }
 
+    /// Returns whether a node has reported that its disk is nearly full.
+    pub fn has_disk_pressure(&self, id: NodeId) -> bool {
+        let description = self.node(id).and_then(|node| node.description.as_ref());
+        description.is_some_and(|known| known.has_disk_pressure)
+    }
+
     /// All nodes, ordered by id.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Arc<Node>> {
         self.nodes.values()
@@ -464,6 +470,11 @@ impl Store {
         }
 
         self.log.since(version)
+    }
+
+    /// Returns the latest changes, as far as this manager remembers them, the oldest first.
+    pub fn recent_changes(&self) -> impl Iterator<Item = Event> + use<> {
+        self.log.oldest_first()
     }
 
     /// Returns the earlier states of an object that the store remembers, the newest first.

@@ -169,6 +169,15 @@ impl World {
         self.change_node(number, |node| node.spec.availability = availability);
     }
 
+    pub(crate) fn disk_pressure(&mut self, number: u128, is_full: bool) {
+        self.change_node(number, |node| {
+            node.description
+                .as_mut()
+                .expect("described")
+                .has_disk_pressure = is_full;
+        });
+    }
+
     pub(crate) fn make_manager(&mut self, number: u128) {
         self.change_node(number, |node| {
             node.spec.role = NodeRole::Manager;

@@ -13,7 +13,7 @@ use crate::store::Store;
 /// A fault of a node that is ready nevertheless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Name for scripts: `suspect`, `blocked`, `family`, `mtu`, `port` or `encryption`.
+    /// Name for scripts: `suspect`, `disk`, `blocked`, `family`, `mtu`, `port` or `encryption`.
     pub kind: &'static str,
     /// The fault and its cure.
     pub message: String,
@@ -28,6 +28,14 @@ pub fn problems(store: &Store, node: &Node) -> Vec<Problem> {
         problems.push(Problem {
             kind: "suspect",
             message: format!("suspect: {}", node.status.message),
+            service: None,
+        });
+    }
+    if node.status.is_responsive() && store.has_disk_pressure(node.id) {
+        problems.push(Problem {
+            kind: "disk",
+            message: "the disk is nearly full, so the node takes no new tasks: free some space"
+                .to_owned(),
             service: None,
         });
     }

@@ -132,6 +132,12 @@ impl Dirty {
 
         self.nodes.insert(id);
         self.capacity = true;
+        // The reaper has spared a task of each slot while the disk was full.
+        if before.is_some_and(has_disk_pressure) {
+            self.slots
+                .extend(store.tasks_of_node(id).map(|task| SlotKey::of(task)));
+        }
+
         // With the last node, the drains of the other nodes stop waiting for replacements.
         let was_open = before.is_some_and(|old| old.spec.availability != Availability::Drain);
         self.everything |= was_open && drain::is_total(store);
@@ -199,7 +205,9 @@ impl Dirty {
         let may_start = moved
             && after.desired_state == TaskState::Ready
             && service.is_some_and(|service| service.spec.mode.is_job());
-        if (!same && !well) || may_start || takes_over {
+        // On a full disk, the reaper has spared the predecessor until now.
+        let has_stayed = moved && node.flatten().is_some_and(has_disk_pressure);
+        if (!same && !well) || may_start || takes_over || has_stayed {
             self.slots.insert(SlotKey::of(after));
         }
 
@@ -305,7 +313,14 @@ fn matters(old: &Node, new: &Node) -> bool {
         || resources(old) != resources(new)
         || words(old) != words(new)
         || offers(old) != offers(new)
+        || has_disk_pressure(old) != has_disk_pressure(new)
         || (old.ingress_address.is_some() && new.ingress_address.is_none())
+}
+
+fn has_disk_pressure(node: &Node) -> bool {
+    node.description
+        .as_ref()
+        .is_some_and(|known| known.has_disk_pressure)
 }
 
 fn as_node(object: &Object) -> Option<&Node> {

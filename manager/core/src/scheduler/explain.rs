@@ -9,7 +9,7 @@ use crate::constraint;
 
 /// The first check that a node fails.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Obstacle {
+pub(super) enum Obstacle {
     NotAvailable,
     Cpu,
     Memory,
@@ -21,13 +21,14 @@ enum Obstacle {
     Image,
     Port(String),
     MaxReplicas,
+    Disk,
 }
 
 /// Number of nodes with the same obstacle, and the largest free amount among them.
 #[derive(Default)]
-struct Count {
-    nodes: usize,
-    most_free: i64,
+pub(super) struct Count {
+    pub(super) nodes: usize,
+    pub(super) most_free: i64,
 }
 
 /// Explains why a task cannot be placed. `bound` is `None` if the task may run on any node, and
@@ -77,7 +78,7 @@ pub(super) fn explain_node(candidate: &Candidate, needs: &Needs) -> Option<Strin
     Some(predicate("the node", &obstacle, &count, needs))
 }
 
-fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
+pub(super) fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
     if !candidate.ready {
         return Some((Obstacle::NotAvailable, 0));
     }
@@ -136,11 +137,15 @@ fn obstacle(candidate: &Candidate, needs: &Needs) -> Option<(Obstacle, i64)> {
         return Some((Obstacle::Port(format!("{port}/{}", protocol.as_str())), 0));
     }
 
-    (needs.max_replicas > 0 && u64::from(candidate.of_service()) >= needs.max_replicas)
-        .then_some((Obstacle::MaxReplicas, 0))
+    if needs.max_replicas > 0 && u64::from(candidate.of_service()) >= needs.max_replicas {
+        return Some((Obstacle::MaxReplicas, 0));
+    }
+
+    // A slot may stay on a full disk, so any other obstacle is the better explanation.
+    candidate.has_disk_pressure.then_some((Obstacle::Disk, 0))
 }
 
-fn sentence(obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
+pub(super) fn sentence(obstacle: &Obstacle, count: &Count, needs: &Needs) -> String {
     let many = count.nodes != 1;
     let nodes = format!("{} node{}", count.nodes, if many { "s" } else { "" });
     predicate(&nodes, obstacle, count, needs)
@@ -197,6 +202,7 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
             let lack = if many { "lack" } else { "lacks" };
             format!("{nodes} {lack} image {}", needs.image)
         }
+        Obstacle::Disk => format!("{nodes} {have} a nearly full disk"),
         Obstacle::Port(port) => format!("{nodes} {have} port {port} in use"),
         Obstacle::MaxReplicas => {
             let most = needs.max_replicas;
@@ -209,13 +215,13 @@ fn predicate(nodes: &str, obstacle: &Obstacle, count: &Count, needs: &Needs) -> 
 }
 
 /// Formats billionths of a CPU, for example as `0.5` or `2`.
-fn cores(nano_cpus: i64) -> String {
+pub(super) fn cores(nano_cpus: i64) -> String {
     let nano_cpus = nano_cpus.max(0);
     decimal(nano_cpus, 1_000_000_000)
 }
 
 /// Formats a size, for example as `512 MiB` or `1.5 GiB`.
-fn bytes(bytes: i64) -> String {
+pub(crate) fn bytes(bytes: i64) -> String {
     let bytes = bytes.max(0);
     for (unit, size) in [
         ("TiB", 1i64 << 40),

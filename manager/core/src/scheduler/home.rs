@@ -55,7 +55,7 @@ pub(super) fn claims(
     let placed = match cluster.index_of(home.node) {
         None => Err(Obstacle::new("the node was removed", Some(draft.now))),
         Some(index) => {
-            cluster.ignoring_pause(index, |cluster| place(draft, cluster, index, needs, task))
+            cluster.returning_to(index, |cluster| place(draft, cluster, index, needs, task))
         }
     };
     let Err(Obstacle { reason, moves_at }) = placed else {

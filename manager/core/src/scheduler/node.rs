@@ -78,6 +78,7 @@ pub(super) struct Candidate {
     pub(super) node: Arc<Node>,
     usage: Option<Arc<NodeUsage>>,
     pub(super) ready: bool,
+    pub(super) has_disk_pressure: bool,
     pub(super) nano_cpus: i64,
     pub(super) memory_bytes: i64,
     /// Generic resources and host ports used by tasks placed in this pass.
@@ -155,6 +156,7 @@ impl Candidate {
     /// does not depend on the load, so it is the same for all tasks of a group.
     pub(super) fn suits(&self, needs: &Needs) -> bool {
         self.ready
+            && !self.has_disk_pressure
             && !self.lacks_image
             && !self.is_too_old(needs)
             && self.missing_plugin(needs).is_none()
@@ -220,6 +222,8 @@ impl Rank {
 
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Candidate>,
+    /// Whether any node has disk pressure.
+    pub(super) has_disk_pressure: bool,
     index: HashMap<NodeId, usize>,
     /// Nodes whose values for the current group have to be reset before the next group.
     touched: Vec<usize>,
@@ -236,6 +240,7 @@ impl Cluster {
             .map(|(index, candidate)| (candidate.node.id, index))
             .collect();
         Self {
+            has_disk_pressure: nodes.iter().any(|node| node.has_disk_pressure),
             nodes,
             index,
             touched: Vec::new(),
@@ -339,14 +344,16 @@ impl Cluster {
     }
 
     /// Runs `check` as if a responsive node were active. A slot that returns to its volumes is no new work for a
-    /// paused node.
-    pub(super) fn ignoring_pause<T>(
+    /// node that is paused or has disk pressure.
+    pub(super) fn returning_to<T>(
         &mut self,
         index: usize,
         check: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let was_ready = std::mem::replace(&mut self.nodes[index].ready, true);
+        let had_pressure = std::mem::take(&mut self.nodes[index].has_disk_pressure);
         let result = check(self);
+        self.nodes[index].has_disk_pressure = had_pressure;
         self.nodes[index].ready = was_ready;
         result
     }
@@ -390,6 +397,10 @@ fn candidate(store: &Store, node: &Arc<Node>) -> Candidate {
     Candidate {
         node: Arc::clone(node),
         ready: ready && node.description.is_some(),
+        has_disk_pressure: node
+            .description
+            .as_ref()
+            .is_some_and(|known| known.has_disk_pressure),
         nano_cpus,
         memory_bytes,
         taken_generic: BTreeMap::new(),

@@ -64,6 +64,10 @@ impl ChangeLog {
         }
     }
 
+    pub(crate) fn oldest_first(&self) -> impl Iterator<Item = Event> + use<> {
+        self.events.clone().into_iter()
+    }
+
     pub(crate) fn newest_first(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().rev()
     }

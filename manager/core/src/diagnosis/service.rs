@@ -1,0 +1,158 @@
+//! The findings about a whole service: its update, its run, its nodes and its ports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::id::NodeId;
+use shoal_proto::job::RunState;
+use shoal_proto::object::{Node, Task, UpdateState, UpdateStatus};
+use shoal_proto::rollout::Hold;
+use shoal_proto::spec::Availability;
+
+use super::{Case, Finding, Kind, failure};
+use crate::hosts::problems;
+use crate::restart::has_ended_by_itself;
+use crate::scheduler::exclusions;
+use crate::slot::{Eligible, is_alive};
+
+/// Returns the nodes on which a global service has or should have a task. Other services have none.
+pub(super) fn global_nodes(case: Case<'_>) -> BTreeSet<NodeId> {
+    if !case.service.spec.mode.is_global() {
+        return BTreeSet::new();
+    }
+
+    let eligible = Eligible::new(case.service);
+    let is_open =
+        |node: &Node| node.status.is_responsive() && node.spec.availability == Availability::Active;
+    let open = case
+        .store
+        .nodes()
+        .filter(|node| is_open(node) && eligible.matches(node));
+    let alive = case
+        .store
+        .tasks_of_service(case.service.id)
+        .filter(|task| is_alive(task));
+    open.map(|node| node.id)
+        .chain(alive.filter_map(|task| task.node_id))
+        .collect()
+}
+
+pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<Finding> {
+    let service = case.service;
+    let mut findings = of_ports(case);
+
+    if let Some(status) = &service.update_status {
+        findings.extend(of_update(&service.spec.name, status));
+        findings.extend(culprit(case, status).map(failure::describe));
+    }
+    if let Some(run) = service
+        .job
+        .run()
+        .filter(|run| run.state == RunState::Failed)
+    {
+        findings.push(Finding::problem(
+            Kind::JobFailed,
+            format!("the last run failed: {}", run.error),
+        ));
+    }
+
+    let needs_nodes = !service.spec.mode.is_job() || service.job.is_running();
+    if service.spec.mode.is_global() && needs_nodes {
+        findings.extend(of_skipped_nodes(case, global_nodes));
+    }
+    findings
+}
+
+fn of_update(name: &str, status: &UpdateStatus) -> Option<Finding> {
+    let message = &status.message;
+    Some(match (status.hold, status.state) {
+        (Some(Hold::Canary), _) => Finding::waiting(Kind::Canary, message),
+        (Some(Hold::User), _) => {
+            Finding::waiting(Kind::UpdatePaused, "a user has paused the update")
+                .advise(format!("`shoal service resume {name}` continues it"))
+        }
+        (None, UpdateState::Paused) => Finding::problem(Kind::UpdatePaused, message).advise(
+            format!("update the service again, or run `shoal service rollback {name}`"),
+        ),
+        (None, UpdateState::RollbackPaused) => Finding::problem(Kind::UpdatePaused, message)
+            .advise(format!(
+                "`shoal service history {name}` shows the specs that have worked"
+            )),
+        _ if !status.rollback_reason.is_empty() => Finding::problem(Kind::RolledBack, message)
+            .advise(format!(
+                "`shoal service history {name}` shows the change that failed"
+            )),
+        (None, state) if state.is_running() => Finding::waiting(Kind::Updating, message),
+        _ => return None,
+    })
+}
+
+/// Returns the last failed task of a failed update. Its slot may look well, because an old task runs there.
+fn culprit<'a>(case: Case<'a>, status: &UpdateStatus) -> Option<&'a Arc<Task>> {
+    let is_paused = matches!(
+        status.state,
+        UpdateState::Paused | UpdateState::RollbackPaused
+    );
+    let failed_version = if is_paused && status.hold.is_none() {
+        case.service.spec_version
+    } else if status.rollback_reason.is_empty() {
+        return None;
+    } else {
+        case.service.spec_version.checked_sub(1)?
+    };
+
+    case.store
+        .tasks_of_service(case.service.id)
+        .filter(|task| task.spec_version == failed_version && has_ended_by_itself(task))
+        .max_by_key(|task| task.ended_at)
+}
+
+/// A global service creates no task for a node that it skips, so the scheduler is asked about imagined tasks.
+fn of_skipped_nodes(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Option<Finding> {
+    let mut skipped = Vec::from_iter(
+        case.store
+            .nodes()
+            .filter(|node| !global_nodes.contains(&node.id)),
+    );
+    let mut finding = if global_nodes.is_empty() {
+        Finding::problem(Kind::NoNode, "no node suits the service")
+    } else {
+        let eligible = Eligible::new(case.service);
+        skipped.retain(|node| eligible.matches(node));
+        Finding::note(
+            Kind::NoNode,
+            "some nodes that match the service have no task",
+        )
+    };
+
+    let tasks = Vec::from_iter(skipped.iter().map(|node| imagined_task(case, node.id)));
+    finding.exclusions = exclusions(case.store, &tasks, case.now);
+    (!skipped.is_empty()).then_some(finding)
+}
+
+fn imagined_task(case: Case<'_>, node: NodeId) -> Arc<Task> {
+    Arc::new(Task {
+        service_id: case.service.id,
+        spec: Arc::clone(&case.service.spec.task),
+        spec_version: case.service.spec_version,
+        node_id: Some(node),
+        ..Task::default()
+    })
+}
+
+/// Returns the problems that nodes have with the published ports of the service.
+fn of_ports(case: Case<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for node in case.store.nodes() {
+        for problem in problems(case.store, node) {
+            if problem.service == Some(case.service.id) {
+                let name = case.store.node_name(node.id);
+                findings.push(Finding::problem(
+                    Kind::Port,
+                    format!("node {name}: {}", problem.message),
+                ));
+            }
+        }
+    }
+    findings
+}
