@@ -231,7 +231,8 @@ async fn next(
     }
 }
 
-fn event(
+/// Creates an event without publishing it.
+pub fn event(
     scope: &str,
     kind: &str,
     action: &str,
@@ -297,15 +298,16 @@ fn is_of(event: &Event, kind: &str, filters: &Filters) -> bool {
     if !filters.contains(kind) {
         return true;
     }
-    let name = event
-        .actor
-        .attributes
-        .get("name")
-        .map_or("", String::as_str);
-    event.kind == kind
-        && filters.get(kind).any(|wanted| {
-            event.actor.id.starts_with(wanted) || name == wanted.trim_start_matches('/')
-        })
+    let attribute = |key: &str| event.actor.attributes.get(key).map_or("", String::as_str);
+    let (id, name) = match (event.kind.as_str(), kind) {
+        ("task", "service") => (attribute("service.id"), attribute("service")),
+        ("task", "node") => (attribute("node.id"), attribute("node")),
+        (own, _) if own == kind => (event.actor.id.as_str(), attribute("name")),
+        _ => return false,
+    };
+    filters
+        .get(kind)
+        .any(|wanted| id.starts_with(wanted) || name == wanted.trim_start_matches('/'))
 }
 
 fn image_passes(event: &Event, filters: &Filters) -> bool {

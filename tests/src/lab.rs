@@ -49,6 +49,13 @@ impl Lab {
         let managers = managers.to_string();
         let workers = workers.to_string();
         let mut args = vec!["up", "--managers", &managers, "--workers", &workers];
+        // The free space of this machine must not decide a test. Other daemons do not know the option.
+        let has_own_rule = |word: &&str| {
+            matches!(*word, "--engine" | "--program") || word.contains("--min-free-disk")
+        };
+        if !more.iter().any(has_own_rule) {
+            args.push("--daemon-argument=--min-free-disk=off");
+        }
         args.extend(more);
         lab.shoal(&args)?.ok().context("lab up")?;
         Ok(lab)

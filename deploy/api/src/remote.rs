@@ -6,6 +6,7 @@
 //! rights. The node serves only the table in [`routes`], which reaches no container outside of tasks.
 
 mod client;
+mod evidence;
 pub(crate) mod forward;
 mod routes;
 mod splice;

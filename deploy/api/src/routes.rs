@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks, users,
+    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks, users, why,
 };
 use crate::usage;
 
@@ -234,6 +234,7 @@ fn object_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/services/{id}/promote", ChangeService => rollouts::promote),
         route!(POST "/shoal/v1/services/{id}/rollback", ChangeService => rollouts::roll_back),
         route!(GET "/shoal/v1/services/{id}/history", Read => rollouts::history),
+        route!(GET "/shoal/v1/services/{id}/why", ReadLogs => why::diagnose),
         route!(POST "/shoal/v1/services/{id}/rebalance", ChangeService => rollouts::rebalance),
         route!(GET "/shoal/v1/services/{id}/rebalance", Read => rollouts::rebalance_status),
         route!(GET "/services/{id}/logs", ReadLogs => logs::of_service),

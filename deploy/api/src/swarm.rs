@@ -16,8 +16,10 @@ pub(crate) mod payloads;
 pub(crate) mod rollouts;
 pub(crate) mod services;
 pub(crate) mod stacks;
+pub(crate) mod task_events;
 pub(crate) mod tasks;
 pub(crate) mod users;
+pub(crate) mod why;
 
 #[cfg(test)]
 mod convert_tests;

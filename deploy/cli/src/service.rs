@@ -20,6 +20,7 @@ mod steer;
 #[cfg(test)]
 mod tests;
 mod update;
+mod why;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -98,6 +99,7 @@ Example:
     )]
     Top(TopArgs),
     Update(Box<update::UpdateArgs>),
+    Why(why::WhyArgs),
 }
 
 /// Rewrites the help of a container command's positional argument for tasks.
@@ -176,6 +178,7 @@ impl ServiceArgs {
             ServiceCommand::Stats(args) => args.run(context).await,
             ServiceCommand::Top(args) => args.run_in(context, Kind::Task).await,
             ServiceCommand::Update(args) => args.run(context).await,
+            ServiceCommand::Why(args) => args.run(context).await,
         }
     }
 }

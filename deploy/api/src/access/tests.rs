@@ -14,6 +14,7 @@ const FOR_VIEWERS: &str = "
     GET /networks /networks/ /networks/{id...} /secrets /secrets/{id} /configs /configs/{id}
     GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
+    GET /shoal/v1/services/{id}/why
     GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";
 
 const FOR_DEPLOYERS: &str = "

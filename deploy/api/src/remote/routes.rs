@@ -8,7 +8,7 @@ use shoal_kit::byte_stream::ByteStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::task;
+use super::{evidence, task};
 use crate::access::{Caller, Peer};
 use crate::context::Context;
 use crate::response::empty;
@@ -26,6 +26,7 @@ fn router() -> Router<Context> {
         route!(GET "/tasks/{id}/archive", EnterTask => task::archive),
         route!(PUT "/tasks/{id}/archive", EnterTask => task::extract),
         route!(GET "/tasks/{id}/top", InspectTask => task::top),
+        route!(GET "/tasks/{id}/evidence", ReadLogs => evidence::of_task),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/stats", Read => usage::tasks::measure),

@@ -244,6 +244,10 @@ pub(super) async fn events(context: Arc<Context>, request: Request) -> Answer {
         .engine
         .events()
         .subscribe(since, until, filters.clone())?;
+    if filters.get("type").any(|kind| kind == "task") {
+        let of_tasks = swarm::task_events::subscribe(&context, since, until, filters.clone());
+        events = futures::stream::select(events, of_tasks).boxed();
+    }
     let caller = request.caller;
     // The pace of such a reader delays containers.
     if outputs::is_compose(&filters) && caller.limits().is_none() {

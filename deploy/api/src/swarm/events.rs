@@ -15,7 +15,7 @@ use crate::context::Context;
 
 /// Pause between two checks whether this node has a manager. A notification through
 /// `membership_changed` ends the pause early.
-const LOOK_FOR_MANAGER: Duration = Duration::from_millis(500);
+pub(super) const LOOK_FOR_MANAGER: Duration = Duration::from_millis(500);
 
 /// Publishes events while this node has a manager. Returns when `shutdown` is cancelled.
 pub(crate) async fn follow(context: Arc<Context>, shutdown: CancellationToken) {
@@ -272,6 +272,17 @@ fn node_changes(before: &Node, after: &Node) -> Option<Attributes> {
         "suspect",
         before.status.is_suspect(),
         after.status.is_suspect(),
+    );
+    let is_full = |node: &Node| {
+        node.description
+            .as_ref()
+            .is_some_and(|known| known.has_disk_pressure)
+    };
+    differ(
+        &mut attributes,
+        "diskpressure",
+        is_full(before),
+        is_full(after),
     );
     (!attributes.is_empty() || old != new).then_some(attributes)
 }

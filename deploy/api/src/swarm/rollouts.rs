@@ -141,10 +141,15 @@ pub(crate) async fn drain_status(context: Arc<Context>, request: Request) -> Ans
 fn drained_task(task: &Task, step: &Step) -> model::DrainedTask {
     model::DrainedTask {
         id: task.id.to_string(),
-        name: match task.slot() {
-            Slot::OnNode(_) => task.service_name.to_string(),
-            Slot::Numbered(number) => format!("{}.{number}", task.service_name),
-        },
+        name: slot_name(task),
         message: step.to_string(),
+    }
+}
+
+/// Returns the name of a task's service, with the number of the slot if it has one.
+pub(super) fn slot_name(task: &Task) -> String {
+    match task.slot() {
+        Slot::OnNode(_) => task.service_name.to_string(),
+        Slot::Numbered(number) => format!("{}.{number}", task.service_name),
     }
 }

@@ -76,7 +76,7 @@ pub struct ExcludedNode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Evidence {
-    /// The last health check that failed; `None` if there is none, or if the container was healthy at its end.
+    /// The last health check that failed; `None` if there is none, or if the finding is not about health.
     pub health_check: Option<FailedCheck>,
     /// The last lines of the log, the oldest first.
     pub log_lines: Vec<String>,

@@ -122,7 +122,9 @@ impl Host {
         if !Path::new(&file).exists() {
             std::fs::write(&file, "{}")?;
         }
-        let words = self.words(&self.dockerd()?, name, more);
+        let mut words = self.words(&self.dockerd()?, name, more);
+        // The free space of this machine must not decide a test.
+        words.push("--min-free-disk=off".to_owned());
         let log = std::fs::File::options()
             .create(true)
             .append(true)
