@@ -140,11 +140,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         manager_streams,
         user_endpoint,
         shutdown: shutdown.clone(),
-        version: shoal_api::VersionInfo {
-            version: VERSION.to_owned(),
-            git_commit: env!("SHOAL_GIT_COMMIT").to_owned(),
-            build_time: build_time(env!("SHOAL_BUILD_TIME")).unwrap_or_default(),
-        },
+        version: version_info(),
         facts,
         dump: describe,
         entropy: Entropy::from_system(),
@@ -310,6 +306,14 @@ async fn stop(node: &Node, engine: &Engine, settings: &Settings) {
         node.stop().await;
     }
     engine.shutdown().await;
+}
+
+fn version_info() -> shoal_api::VersionInfo {
+    shoal_api::VersionInfo {
+        version: VERSION.to_owned(),
+        git_commit: env!("SHOAL_GIT_COMMIT").to_owned(),
+        build_time: build_time(env!("SHOAL_BUILD_TIME")).unwrap_or_default(),
+    }
 }
 
 /// Formats the build time as dockerd does. Returns `None` if `seconds`, the time since 1970, is

@@ -49,7 +49,7 @@ pub fn create_authority(now: Timestamp, entropy: &Entropy) -> Result<UserCa, CaE
 }
 
 /// Signs certificates at one point in time.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct UserSigner {
     pub ca: UserCa,
     pub now: Timestamp,

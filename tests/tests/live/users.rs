@@ -46,6 +46,7 @@ fn a_context_works_with_both_clients_until_its_user_is_removed() -> anyhow::Resu
 
     lab.own_cli("m1", "user rm ann")?.ok()?;
     let successor = lab.user("m1", "ann", "--role admin")?;
+    fails_with(successor.shoal("user rm ann")?, "cannot remove itself")?;
     successor.shoal("user ls")?.ok()?;
     fails_with(ann.shoal("node ls")?, "was removed")?;
     fails_with(ann.docker("node ls")?, "was removed")?;

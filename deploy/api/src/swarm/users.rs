@@ -113,6 +113,14 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     cluster.require(Feature::Users, "a user")?;
 
     let name = request.id().to_owned();
+
+    // The removal would close this connection before the answer, and might lock the only admin out.
+    if name == request.caller.name() {
+        return Err(ApiError::invalid(format!(
+            "user {name} cannot remove itself: use another admin, or the socket of a manager"
+        )));
+    }
+
     cluster
         .control(&request.caller, ControlRequest::RemoveUser(name))
         .await?;

@@ -162,7 +162,8 @@ impl RestoreArgs {
         ))?;
         output::note(
             "The join tokens of the backup may be valid again, even if you have rotated them since. To replace them, run \
-             `shoal swarm join-token --rotate worker` and `shoal swarm join-token --rotate manager`.",
+             `shoal swarm join-token --rotate worker` and `shoal swarm join-token --rotate manager`. Removed users may \
+             be back, too: check `shoal user ls`.",
         );
 
         // The backup may bring back a key that the operator no longer has.
