@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 use shoal_api_types::{AuditEntry, AuditList};
 
 use crate::context::Context;
+use crate::human::printable;
 use crate::listing::{Listing, Row, row};
 use crate::output;
 use crate::parse::time;
@@ -121,18 +122,6 @@ fn entry_row(entry: &AuditEntry) -> anyhow::Result<Row> {
         ("Status", entry.status.to_string()),
         ("Reason", printable(&entry.reason)),
     ]))
-}
-
-/// A refused caller chooses the name of the object, so the name must not move the cursor or begin another row.
-fn printable(text: &str) -> String {
-    let mut shown = String::new();
-    for character in text.chars() {
-        match character {
-            '"' | '\'' => shown.push(character),
-            _ => shown.extend(character.escape_debug()),
-        }
-    }
-    shown
 }
 
 #[cfg(test)]

@@ -115,6 +115,18 @@ pub(crate) fn binary_size(bytes: i64) -> String {
     )
 }
 
+/// Escapes control characters, with which a text could command the terminal or forge a line.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::new();
+    for character in text.chars() {
+        match character {
+            '"' | '\'' => shown.push(character),
+            _ => shown.extend(character.escape_debug()),
+        }
+    }
+    shown
+}
+
 /// Returns the short form of an id: the first twelve characters after the digest's algorithm.
 pub(crate) fn short_id(id: &str) -> &str {
     let bare = id.split_once(':').map_or(id, |(_, rest)| rest);

@@ -5,6 +5,7 @@ use shoal_api_types::{DiagnosedTask, Diagnosis, Evidence, ExcludedNode, Finding}
 
 use super::steer::path;
 use crate::context::Context;
+use crate::human::printable;
 use crate::output;
 use crate::tasks::capitalized;
 
@@ -94,7 +95,7 @@ fn finding_lines(finding: &Finding, most_nodes: usize) -> Vec<String> {
 }
 
 fn evidence_lines(evidence: &Evidence, task: &str) -> Vec<String> {
-    let quote = |line: &str| format!("    | {line}");
+    let quote = |line: &str| format!("    | {}", line.replace('\t', "    "));
     let mut lines = Vec::new();
 
     if let Some(check) = &evidence.health_check {
@@ -139,19 +140,6 @@ fn some_of(names: impl Iterator<Item = String>, total: u64) -> String {
         0 => names.join(", "),
         rest => format!("{} and {rest} more", names.join(", ")),
     }
-}
-
-/// Escapes control characters, with which a container could command the terminal or forge a finding.
-fn printable(line: &str) -> String {
-    let mut text = String::new();
-    for character in line.chars() {
-        if character.is_control() && character != '\t' {
-            text.extend(character.escape_default());
-        } else {
-            text.push(character);
-        }
-    }
-    text
 }
 
 #[cfg(test)]
