@@ -7,7 +7,8 @@ use crate::context::Context;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::swarm::{
-    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, tasks, users, why,
+    admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
+    users, why,
 };
 use crate::usage;
 
@@ -238,6 +239,9 @@ fn object_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/services/{id}/rebalance", ChangeService => rollouts::rebalance),
         route!(GET "/shoal/v1/services/{id}/rebalance", Read => rollouts::rebalance_status),
         route!(GET "/services/{id}/logs", ReadLogs => logs::of_service),
+        route!(GET "/shoal/v1/summary", Read => summary::show),
+        route!(GET "/shoal/v1/services/{id}/tasks", Read => summary::tasks::of_service),
+        route!(GET "/shoal/v1/nodes/{id}/tasks", Read => summary::tasks::of_node),
         route!(GET "/tasks", Read => tasks::list),
         route!(GET "/tasks/{id}", Read => tasks::inspect),
         route!(GET "/tasks/{id}/logs", ReadLogs => logs::of_task),

@@ -16,6 +16,7 @@ pub(crate) mod payloads;
 pub(crate) mod rollouts;
 pub(crate) mod services;
 pub(crate) mod stacks;
+pub(crate) mod summary;
 pub(crate) mod task_events;
 pub(crate) mod tasks;
 pub(crate) mod users;

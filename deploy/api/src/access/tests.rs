@@ -12,6 +12,7 @@ const FOR_VIEWERS: &str = "
     HEAD /_ping
     GET /nodes /nodes/{id} /shoal/v1/nodes/{id}/drain
     GET /networks /networks/ /networks/{id...} /secrets /secrets/{id} /configs /configs/{id}
+    GET /shoal/v1/summary /shoal/v1/services/{id}/tasks /shoal/v1/nodes/{id}/tasks
     GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
     GET /shoal/v1/services/{id}/why

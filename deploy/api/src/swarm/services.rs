@@ -78,18 +78,21 @@ pub fn status(store: &Store, service: &Service) -> model::ServiceStatus {
     status
 }
 
-fn passes(service: &Service, filters: &Filters) -> bool {
-    let mode = match service.spec.mode {
+pub(super) fn mode_name(service: &Service) -> &'static str {
+    match service.spec.mode {
         ServiceMode::Replicated { .. } => "replicated",
         ServiceMode::Global => "global",
         ServiceMode::ReplicatedJob { .. } => "replicated-job",
         ServiceMode::GlobalJob => "global-job",
-    };
+    }
+}
+
+fn passes(service: &Service, filters: &Filters) -> bool {
     !service.pending_delete
         && filters.matches_prefix("id", &service.id.to_string())
         && filters.matches_prefix("name", &service.spec.name)
         && filters.matches_labels("label", &service.spec.labels)
-        && filters.matches_exactly("mode", mode)
+        && filters.matches_exactly("mode", mode_name(service))
         && filters.matches_exactly("runtime", "container")
 }
 
