@@ -94,10 +94,13 @@ has_no_warnings() {
 lints() {
   need shellcheck
   need_cargo deny 0.19.0
+  need_script_tools
   step clippy has_no_warnings
   step format cargo fmt --all --check
   step shellcheck shellcheck .ci/run deploy/{debian/{postinst,postrm,prerm},package,quickstart} \
     tests/{run,*.sh,vm,vm-*} tests/builds/toolchain/bin/*
+  step "dashboard: types, lints, format and libraries" npm --prefix deploy/dashboard run --silent check
+  step "dashboard: unit tests" npm --prefix deploy/dashboard test --silent
   step "licenses and sources" cargo deny --log-level error --locked check licenses bans sources
 }
 

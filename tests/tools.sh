@@ -81,6 +81,21 @@ need_python_clients() {
   fi
 }
 
+# Installs the pinned tools for the dashboard's scripts. They work with Node.js 18, which Debian 12 has.
+need_script_tools() {
+  has npm || need nodejs npm
+  if ! cmp --silent deploy/dashboard/{,node_modules/}package-lock.json; then
+    say "installing the tools for the dashboard"
+    (cd deploy/dashboard && npm ci --include dev --no-audit --no-fund --loglevel error)
+    cp deploy/dashboard/{,node_modules/}package-lock.json
+  fi
+}
+
+need_browser() {
+  need chromium
+  need_script_tools
+}
+
 # Prints the dependencies of Debian packages whose names match a pattern: dependencies PATTERN PACKAGE...
 dependencies() { LC_ALL=C apt-cache depends "${@:2}" | sed -n 's/^ *Depends: //p' | grep -E "$1" | sort -u; }
 
@@ -116,6 +131,7 @@ need_live() {
   need runc docker.io docker-registry skopeo umoci podman containerd criu git golang-cfssl wireguard-go wireguard-tools
   need_servers
   need_python_clients
+  need_browser
   if has micromamba; then
     need_build_clients
     need_traefik

@@ -130,9 +130,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-compose",
         &["shoal-proto", "shoal-model", "shoal-api-types"],
     ),
+    ("shoal-dashboard", &["shoal-kit"]),
     (
         "shoal-cli",
         &[
+            "shoal-dashboard",
             "shoal-compose",
             "shoal-api-types",
             "shoal-proto",

@@ -11,6 +11,7 @@ use super::container::{
 };
 use super::context::Context;
 use super::contexts::ContextArgs;
+use super::dashboard::DashboardArgs;
 use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
@@ -65,6 +66,7 @@ enum TopCommand {
     Context(ContextArgs),
     Cp(copy::CopyArgs),
     Create(Box<run::CreateArgs>),
+    Dashboard(DashboardArgs),
     Diff(files::DiffArgs),
     Events(system::EventsArgs),
     Exec(exec::ExecArgs),
@@ -154,6 +156,7 @@ impl Cli {
             TopCommand::Config(args) => args.run(context, Kind::Config).await,
             TopCommand::Secret(args) => args.run(context, Kind::Secret).await,
             TopCommand::Container(args) => args.run(context).await,
+            TopCommand::Dashboard(args) => args.run(context).await,
             TopCommand::Events(args) => args.run(context).await,
             TopCommand::History(args) => args.run(context).await,
             TopCommand::Image(args) => args.run(context).await,
@@ -228,7 +231,15 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
     (
         "Cluster",
         &[
-            "swarm", "node", "service", "stack", "secret", "config", "user", "audit",
+            "swarm",
+            "node",
+            "service",
+            "stack",
+            "secret",
+            "config",
+            "user",
+            "audit",
+            "dashboard",
         ],
     ),
     (

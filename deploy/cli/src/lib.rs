@@ -29,6 +29,7 @@ pub(crate) mod container;
 pub(crate) mod context;
 mod contexts;
 mod credentials;
+mod dashboard;
 pub mod exit;
 mod flags;
 mod grammar;

@@ -213,6 +213,14 @@ async fn update(context: &Context, node: &Value, spec: Value) -> anyhow::Result<
         .await
 }
 
+/// Lets a drained or paused node take tasks again.
+pub(crate) async fn activate(context: &Context, name: &str) -> anyhow::Result<()> {
+    let node = node(context, name).await?;
+    let mut spec = node.at("Spec").clone();
+    set(&mut spec, "Availability", "active");
+    update(context, &node, spec).await
+}
+
 async fn set_role(context: &Context, names: &[String], role: &str) -> anyhow::Result<()> {
     let mut failures = Failures::default();
     for name in names {

@@ -1,6 +1,7 @@
 //! The `service` command: creates, changes and shows services.
 
 mod create;
+pub(crate) mod edit;
 pub(crate) mod flags;
 mod history;
 mod list;
@@ -200,11 +201,20 @@ async fn registry_auth(context: &Context, flags: &SpecFlags, body: &ServiceSpec)
 /// Adds the digest and the platforms that the registry has for a service's image, so that all tasks run the same
 /// image. Warns if the registry does not tell it.
 async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec) {
+    if flags.no_resolve_image {
+        set_platforms(body, &Value::Null);
+    } else if let Some(warning) = resolve_image(context, body).await {
+        output::note(warning);
+    }
+}
+
+/// Looks up the digest and the platforms of a service's image. Returns a warning if that fails.
+async fn resolve_image(context: &Context, body: &mut ServiceSpec) -> Option<String> {
     let image = body.task_template.image().to_owned();
     // The platforms of an earlier image must not stay if the lookup fails.
     set_platforms(body, &Value::Null);
-    if flags.no_resolve_image || image.contains('@') {
-        return;
+    if image.contains('@') {
+        return None;
     }
 
     let login = context.logins.for_image(&image).await;
@@ -223,8 +233,9 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec)
                 body.container_mut().image = format!("{image}@{digest}");
             }
             set_platforms(body, &found);
+            None
         }
-        Err(_) => output::note(format!(
+        Err(_) => Some(format!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will \
              access {image} independently,\npossibly leading to different nodes running \
              different\nversions of the image.\n"

@@ -1,4 +1,4 @@
-//! HTTP connections to the daemon. An idle connection is kept for the next request.
+//! HTTP connections to the daemon. Idle connections are kept for later requests.
 
 use anyhow::Context as _;
 use http_body_util::BodyExt as _;
@@ -13,18 +13,23 @@ use super::request::Payload;
 
 pub(super) type Body = UnsyncBoxBody<bytes::Bytes, std::io::Error>;
 
-/// Opens connections to one daemon and keeps at most one idle connection.
+/// Most connections that are kept. The dashboard sends several requests at a time, and over ssh each
+/// new connection is a login.
+const KEPT_LIMIT: usize = 8;
+
+/// Opens connections to one daemon, and uses them again.
 #[derive(Debug)]
 pub(super) struct Connections {
     endpoint: Endpoint,
-    idle: Mutex<Option<SendRequest<Body>>>,
+    /// The connection that was used last is at the end. Some may still be receiving a body.
+    kept: Mutex<Vec<SendRequest<Body>>>,
 }
 
 impl Connections {
     pub(super) fn new(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
-            idle: Mutex::new(None),
+            kept: Mutex::default(),
         }
     }
 
@@ -58,17 +63,23 @@ impl Connections {
             .send_request(request)
             .await
             .map_err(|error| self.endpoint.explain(error.into()))?;
-        *self.idle.lock().await = Some(sender);
+
+        let mut kept = self.kept.lock().await;
+        if kept.len() == KEPT_LIMIT {
+            kept.remove(0);
+        }
+        kept.push(sender);
         Ok(response)
     }
 
-    /// Returns the idle connection if it can take a request, otherwise opens a new connection.
+    /// Returns a kept connection if one can take a request, otherwise opens a new connection.
     async fn sender(&self) -> anyhow::Result<SendRequest<Body>> {
-        if let Some(sender) = self.idle.lock().await.take()
-            && sender.is_ready()
-        {
-            return Ok(sender);
+        let mut kept = self.kept.lock().await;
+        kept.retain(|sender| !sender.is_closed());
+        if let Some(index) = kept.iter().rposition(SendRequest::is_ready) {
+            return Ok(kept.remove(index));
         }
+        drop(kept);
 
         start(self.endpoint.connect().await?).await
     }

@@ -93,7 +93,7 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn new(client: &'a Client, method: http::Method, path: String) -> Self {
+    pub(crate) fn new(client: &'a Client, method: http::Method, path: String) -> Self {
         Self {
             client,
             method,

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use clap::Args;
+use shoal_api_types::ServiceSpec;
 
 use super::update::send;
 use crate::context::Context;
@@ -56,11 +57,16 @@ impl ScaleArgs {
 
 async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<String> {
     let service = context.service(name).await?;
-    let mut body = service.spec.clone();
+    let body = scaled(&service.spec, name, replicas)?;
+    send(context, &service, body, false, None).await?;
+    Ok(service.id.clone())
+}
+
+pub(super) fn scaled(spec: &ServiceSpec, name: &str, replicas: u64) -> anyhow::Result<ServiceSpec> {
+    let mut body = spec.clone();
     let Some(count) = super::spec::replicas(&mut body.mode) else {
         bail!("{name}: scale can only be used with replicated or replicated-job mode");
     };
     *count = Some(replicas);
-    send(context, &service, body, false, None).await?;
-    Ok(service.id.clone())
+    Ok(body)
 }

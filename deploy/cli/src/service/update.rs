@@ -464,6 +464,18 @@ pub(super) async fn send(
     rollback: bool,
     login: Option<String>,
 ) -> anyhow::Result<()> {
+    super::warn(&submit(context, service, spec, rollback, login).await?);
+    Ok(())
+}
+
+/// Like [`send`], but returns the daemon's answer instead of printing its warnings.
+pub(super) async fn submit(
+    context: &Context,
+    service: &Document<Service>,
+    spec: ServiceSpec,
+    rollback: bool,
+    login: Option<String>,
+) -> anyhow::Result<serde_json::Value> {
     let changed = Service {
         spec,
         ..Service::clone(service)
@@ -477,7 +489,5 @@ pub(super) async fn send(
         .query("version", service.meta.version.index)
         .query("cluster-tags", 1)
         .query_some("rollback", rollback.then_some("previous"));
-    let answer = request.header(AUTH_HEADER, login).body(body).json().await?;
-    super::warn(&answer);
-    Ok(())
+    request.header(AUTH_HEADER, login).body(body).json().await
 }

@@ -1,0 +1,32 @@
+//! The dashboard: web pages, and the server on loopback that connects them to the API.
+//!
+//! | route | purpose | needs the token |
+//! |---|---|---|
+//! | `GET /`, `GET /FILE` | the files below `web` | no |
+//! | `POST /session` | trades the code of a link for the token | no |
+//! | `/api/PATH` | one of the API's routes in `routes.rs` | yes |
+//! | `GET /stream/PATH` | events, logs or a terminal, as a websocket | yes |
+//! | `POST /edit` | an [`Edit`] | yes |
+//!
+//! ## Design notes
+//! - The server runs in the command line and has only the rights of its context. The daemon checks
+//!   each request, so neither the server nor the pages enforce roles.
+//! - Browsers send a cookie to all ports of a host, and so to the servers of other local users. The
+//!   pages therefore keep the token in the storage of their origin, and send it in a header.
+//! - A browser opens six connections to an origin, for all tabs together. Websockets do not count,
+//!   so they carry everything that lasts.
+//! - The pages are ES modules that the browser loads as they are written, so the build needs no
+//!   Node.js. `web/main.js` is their entry.
+
+mod backend;
+mod files;
+mod origin;
+mod response;
+mod routes;
+mod server;
+mod session;
+mod stream;
+
+pub use backend::{Backend, Call, Edit};
+pub use response::Error;
+pub use server::Dashboard;

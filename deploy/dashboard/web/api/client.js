@@ -1,0 +1,64 @@
+// Requests to the server of `shoal dashboard`.
+
+import { Shared } from "../shared.js";
+
+/** A silent network gives no error by itself. Changes get longer, because they may ask a registry. */
+const TIMEOUT_MS = { GET: 15_000, POST: 120_000 };
+
+/** Empty while the browser is not signed in. */
+export const token = new Shared(localStorage.getItem("token") ?? "");
+
+// Another tab has opened a new link.
+addEventListener("storage", () => token.set(localStorage.getItem("token") ?? ""));
+
+/**
+ * Trades the code of a link for the token. After a used link, the browser keeps the token that it has.
+ * @param {string} code
+ */
+export async function signIn(code) {
+  const response = await send("POST", "/session", code);
+  if (!response.ok) return;
+
+  const { Token } = await response.json();
+  localStorage.setItem("token", Token);
+  token.set(Token);
+}
+
+/** @param {string} path */
+export const get = (path) => request("GET", `/api${path}`);
+
+/** @type {(path: string, body?: object | null) => Promise<any>} */
+export const post = (path, body = null) => request("POST", `/api${path}`, JSON.stringify(body));
+
+/** @type {(change: import("./types").Edit) => Promise<{Warnings: string[]}>} */
+export const edit = (change) => request("POST", "/edit", JSON.stringify(change));
+
+/** @param {unknown} error */
+export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+/** @type {(method: "GET" | "POST", url: string, body?: string) => Promise<any>} */
+async function request(method, url, body) {
+  const sent = token.value;
+  const response = await send(method, url, sent, body);
+  if (response.status === 401 && token.value === sent) token.set("");
+
+  const answer = JSON.parse((await response.text()) || "null");
+  if (!response.ok) throw new Error(answer?.message ?? response.statusText);
+  return answer;
+}
+
+/** @type {(method: "GET" | "POST", url: string, secret: string, body?: string) => Promise<Response>} */
+async function send(method, url, secret, body) {
+  const signal = AbortSignal.timeout(TIMEOUT_MS[method]);
+  try {
+    return await fetch(url, {
+      method,
+      body,
+      signal,
+      headers: { authorization: `Bearer ${secret}` },
+    });
+  } catch (cause) {
+    const silent = signal.aborted ? "The manager" : "The command “shoal dashboard”";
+    throw new Error(`${silent} does not answer`, { cause });
+  }
+}

@@ -1,0 +1,80 @@
+// Keeps the answer of a route up to date. An event only makes a page read again, and never changes
+// its data. So a missed event needs no special handling.
+
+/** @import { Answers } from "./types" */
+import { useLayoutEffect, useState } from "preact/hooks";
+import { get, messageOf } from "./client.js";
+import { generation } from "./events.js";
+
+/** Some changes have no event, such as a new leader. */
+const LONGEST_PAUSE_MS = 10_000;
+
+/** The pause for routes that make the manager ask other nodes. */
+export const COSTLY_PAUSE_MS = 5000;
+
+/**
+ * Both members are absent while the first answer is on its way. After an error, the last data stays.
+ * @template T
+ * @typedef {{data?: T, error?: string}} Resource
+ */
+
+/**
+ * @template {keyof Answers} Route
+ * @param {Route} route
+ * @param {string} id Takes the place of the `*` in the route.
+ * @param {number} pauseMs Shortest time between two requests.
+ * @returns {Resource<Answers[Route]>}
+ */
+export function useResource(route, id = "", pauseMs = 250) {
+  const path = route.replace("*", encodeURIComponent(id));
+  const [resource, setResource] = useState({});
+
+  useLayoutEffect(() => {
+    const controller = new AbortController();
+    watch(path, pauseMs, controller.signal, setResource);
+    return () => controller.abort();
+  }, [path, pauseMs]);
+  return resource;
+}
+
+/**
+ * @param {string} path
+ * @param {number} pauseMs
+ * @param {AbortSignal} signal
+ * @param {(resource: Resource<unknown>) => void} publish
+ */
+async function watch(path, pauseMs, signal, publish) {
+  /** @type {Resource<unknown>} */
+  let resource = {};
+  while (!signal.aborted) {
+    const seen = generation.value;
+    const start = performance.now();
+    try {
+      resource = { data: await get(path) };
+    } catch (error) {
+      resource = { ...resource, error: messageOf(error) };
+    }
+    if (signal.aborted) return;
+    publish(resource);
+
+    // A manager that answers slowly is busy, so it gets a longer pause.
+    const restMs = Math.min(3 * (performance.now() - start), LONGEST_PAUSE_MS);
+    await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, restMs)));
+    if (generation.value === seen) await nextChange();
+    while (document.hidden && !signal.aborted) await nextChange();
+  }
+}
+
+/** @returns {Promise<void>} */
+function nextChange() {
+  return new Promise((resolve) => {
+    const timer = setTimeout(finish, LONGEST_PAUSE_MS);
+    const unsubscribe = generation.subscribe(finish);
+
+    function finish() {
+      clearTimeout(timer);
+      unsubscribe();
+      resolve();
+    }
+  });
+}

@@ -1,0 +1,194 @@
+// The members of the API's answers that the pages read. deploy/api/types describes them.
+
+export interface Summary {
+  Nodes: Node[];
+  Services: Service[];
+}
+
+export interface Amount {
+  Total: number;
+  Reserved: number;
+  Used?: number | null;
+}
+
+export interface Node {
+  ID: string;
+  Name: string;
+  State: string;
+  Availability: string;
+  Addr: string | null;
+  Manager: { Leader?: boolean; Reachability: string; Addr: string } | null;
+  Tasks: number;
+  NanoCpus: Amount;
+  MemoryBytes: Amount;
+  Problems: string[];
+}
+
+export interface NodeDetails {
+  CreatedAt: string;
+  Spec: { Labels: Record<string, string> };
+  Description: {
+    Platform?: { OS?: string; Architecture?: string };
+    Engine?: { EngineVersion?: string };
+  };
+}
+
+export interface NodeUsage {
+  Cpus: Amount;
+  MemoryBytes: Amount;
+  DiskBytes: Amount;
+  Error?: string;
+}
+
+export interface Drain {
+  Deadline: string | null;
+  Tasks: { Name: string; Message: string }[];
+}
+
+export interface Service {
+  ID: string;
+  Name: string;
+  Stack: string | null;
+  Image: string;
+  Mode: "replicated" | "global" | "replicated-job" | "global-job";
+  RunningTasks: number;
+  DesiredTasks: number;
+  CompletedTasks: number;
+  Update: {
+    State: string;
+    Message: string;
+    Hold: "canary" | "user" | null;
+    RollbackReason: string;
+  } | null;
+  RunState: string | null;
+  RecentFailures: number;
+  Error: string | null;
+}
+
+export interface ServiceSpec {
+  Labels: Record<string, string>;
+  TaskTemplate: { ContainerSpec: { Image: string }; Placement?: { Constraints?: string[] } };
+}
+
+export interface ServiceDetails {
+  CreatedAt: string;
+  Spec: ServiceSpec;
+  Endpoint: { Ports?: { PublishedPort?: number; TargetPort: number; Protocol: string }[] };
+}
+
+export interface Revision {
+  Number: number;
+  CreatedAt: string;
+  Outcome: string;
+  Message: string;
+  Spec: ServiceSpec;
+}
+
+export interface Finding {
+  Severity: "problem" | "waiting" | "note";
+  Message: string;
+  Advice: string;
+  Exclusions: { Message: string }[];
+  Evidence: { HealthCheck: { Output: string } | null; LogLines: string[]; Error: string } | null;
+}
+
+export interface UsagePoint {
+  Time: number;
+  Cpus: number;
+  MemoryBytes: number;
+  ReceivedBytesPerSecond: number;
+  SentBytesPerSecond: number;
+}
+
+export interface Usage {
+  IntervalSeconds: number;
+  Points: UsagePoint[];
+  Warnings: string[];
+}
+
+export type Phase =
+  "waiting" | "starting" | "stopping" | "outdated" | "running" | "lost" | "failed" | "ended";
+
+export interface Task {
+  ID: string;
+  Service: string;
+  Slot: number;
+  NodeID: string | null;
+  Node: string | null;
+  Image: string;
+  Phase: Phase;
+  State: string;
+  Since: string;
+  Error: string;
+}
+
+export interface Tasks {
+  Phases: Partial<Record<Phase, number>>;
+  Tasks: Task[];
+}
+
+export interface Stack {
+  Name: string;
+  Revision: number;
+  State: string;
+  Message: string;
+  Services: { Name: string; Phase: string; Message: string }[];
+}
+
+export interface StackRevision {
+  Number: number;
+  CreatedAt: string;
+  State: string;
+  Message: string;
+  RollbackTo: number | null;
+  ChangedServices: string[];
+}
+
+export interface ClusterEvent {
+  Type: string;
+  Action: string;
+  Actor: { ID: string; Attributes: Record<string, string> };
+  time: number;
+  timeNano: number;
+}
+
+export interface AuditEntry {
+  Time: string;
+  Node: string;
+  User: string;
+  Role: string;
+  Action: string;
+  Object: string;
+  Outcome: string;
+  Reason: string;
+}
+
+export interface Caller {
+  Name: string;
+  Role: string;
+  Stacks: string[];
+}
+
+/** The answer of each route that the pages read. A `*` stands for an ID. */
+export interface Answers {
+  "/nodes/*": NodeDetails;
+  "/services/*": ServiceDetails;
+  "/shoal/v1/audit?limit=500": { Entries: AuditEntry[]; Warnings: string[] };
+  "/shoal/v1/nodes/*/drain": Drain;
+  "/shoal/v1/nodes/*/tasks": Tasks;
+  "/shoal/v1/nodes/*/usage": NodeUsage;
+  "/shoal/v1/services/*/history": Revision[];
+  "/shoal/v1/services/*/tasks": Tasks;
+  "/shoal/v1/services/*/usage": Usage;
+  "/shoal/v1/services/*/why": { Findings: Finding[] };
+  "/shoal/v1/stacks": Stack[];
+  "/shoal/v1/stacks/*/history": StackRevision[];
+  "/shoal/v1/summary": Summary;
+  "/shoal/v1/whoami": Caller;
+}
+
+/** The changes of src/backend.rs. */
+export type Edit =
+  | { Scale: { Service: string; Replicas: number } }
+  | { SetImage: { Service: string; Image: string } }
+  | { Activate: { Node: string } };

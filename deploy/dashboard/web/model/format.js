@@ -1,0 +1,55 @@
+// Numbers, times and names as people read them.
+
+/** @import { Task } from "../api/types" */
+
+const NUMBER = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+const COLLATOR = new Intl.Collator("en", { numeric: true });
+
+/** @param {number} value */
+export const count = (value) => value.toLocaleString("en");
+
+/** @type {(value: number, noun: string) => string} */
+export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+
+/** @param {number} value */
+export const cores = (value) =>
+  `${NUMBER.format(Number(value.toFixed(3)))} ${value === 1 ? "core" : "cores"}`;
+
+/** @param {number} fraction */
+export const percent = (fraction) => `${NUMBER.format(Number((fraction * 100).toFixed(2)))}%`;
+
+/** @param {number} value */
+export function bytes(value) {
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), BYTE_UNITS.length - 1);
+  return `${NUMBER.format(Math.round(value) / 1024 ** power)} ${BYTE_UNITS[power]}`;
+}
+
+/** @param {number} seconds */
+export function age(seconds) {
+  if (seconds < 60) return "just now";
+  if (seconds < 3600) return `${Math.floor(seconds / 60)} min ago`;
+  if (seconds < 86_400) return `${Math.floor(seconds / 3600)} h ago`;
+  return `${counted(Math.floor(seconds / 86_400), "day")} ago`;
+}
+
+/** @param {string | number} time */
+export const clock = (time) => new Date(time).toTimeString().slice(0, 8);
+
+/** @param {string} text */
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** @param {string} image */
+export const withoutDigest = (image) => image.replace(/@sha256:\w+$/, "");
+
+/** @param {Task} task */
+export const taskName = (task) => `${task.Service}.${task.Slot || task.Node}`;
+
+/** Orders `web.2` before `web.10`. */
+export const compareNames = COLLATOR.compare;
+
+/** @type {(a: Task, b: Task) => number} */
+export const compareTasks = (a, b) => compareNames(taskName(a), taskName(b));
+
+/** @param {number[]} values */
+export const sum = (values) => values.reduce((total, value) => total + value, 0);

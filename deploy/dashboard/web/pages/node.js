@@ -1,0 +1,130 @@
+// One node, with its use of resources and its tasks.
+
+/** @import { Amount, Node } from "../api/types" */
+import { edit, post } from "../api/client.js";
+import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
+import { bytes, capitalized, cores, counted } from "../model/format.js";
+import { isProblem, nodeHealth } from "../model/health.js";
+import {
+  ago,
+  badge,
+  bar,
+  button,
+  card,
+  facts,
+  figure,
+  labels,
+  link,
+  loaded,
+  muted,
+  notice,
+  pageHeader,
+} from "../parts/basics.js";
+import { ask, field } from "../parts/dialog.js";
+import { h, html } from "../parts/html.js";
+import { table } from "../parts/table.js";
+import { TaskTable } from "../parts/tasks.js";
+import { roleName } from "./nodes.js";
+
+/** @param {{node: Node}} props */
+export function NodePage({ node }) {
+  const tasks = useResource("/shoal/v1/nodes/*/tasks", node.ID);
+  const health = nodeHealth(node);
+
+  return [
+    pageHeader(node.Name, {
+      parent: link("Nodes", "nodes"),
+      status: badge(health),
+      text: [roleName(node), node.Addr].filter(Boolean).join(" · "),
+      actions: [
+        node.Availability !== "drain" && button("Drain", () => drain(node)),
+        node.Availability !== "active" && button("Activate", () => activate(node), "primary"),
+      ],
+    }),
+    isProblem(health) && notice(health.tone, health.reason),
+    node.Availability === "drain" && node.Tasks > 0 && h(DrainProgress, { node }),
+    node.State === "ready" && h(Usage, { node }),
+    loaded(tasks, (data) => h(TaskTable, { tasks: data, of: "node" })),
+    card("Details", h(Details, { node })),
+  ];
+}
+
+/** @param {Node} node */
+function drain({ ID, Name, Tasks }) {
+  ask({
+    title: `Drain ${Name}`,
+    text: `The node hands over ${counted(Tasks, "task")} and takes no new ones. Tasks that remain at the deadline are stopped.`,
+    fields: field("Deadline", {
+      required: false,
+      placeholder: "The cluster's default, or a time such as 5m",
+    }),
+    verb: "Drain",
+    done: `Draining ${Name}`,
+    run(value) {
+      const deadline = encodeURIComponent(value("Deadline"));
+      return post(`/shoal/v1/nodes/${ID}/drain${deadline && `?deadline=${deadline}`}`);
+    },
+  });
+}
+
+/** @param {Node} node */
+function activate({ ID, Name }) {
+  ask({
+    title: `Activate ${Name}`,
+    text: "The node takes new tasks again.",
+    verb: "Activate",
+    done: `Activated ${Name}`,
+    run: () => edit({ Activate: { Node: ID } }),
+  });
+}
+
+/** @param {{node: Node}} props */
+function DrainProgress({ node }) {
+  return loaded(useResource("/shoal/v1/nodes/*/drain", node.ID), ({ Tasks, Deadline }) =>
+    table({
+      title: "Drain",
+      rows: Tasks,
+      whenEmpty: "All tasks have left.",
+      aside: Deadline && muted(`Deadline: ${new Date(Deadline).toLocaleString()}`),
+      columns: { Task: (task) => task.Name, Progress: (task) => capitalized(task.Message) },
+    }),
+  );
+}
+
+/** @param {{node: Node}} props */
+function Usage({ node }) {
+  return loaded(useResource("/shoal/v1/nodes/*/usage", node.ID, COSTLY_PAUSE_MS), (usage) => [
+    notice("warn", usage.Error),
+    html`<div class="figures">
+      ${[used("CPU", usage.Cpus, cores), used("Memory", usage.MemoryBytes, bytes), used("Disk", usage.DiskBytes, bytes)]}
+    </div>`,
+  ]);
+}
+
+/**
+ * @param {string} name
+ * @param {Amount} amount
+ * @param {(value: number) => string} format
+ */
+function used(name, { Used, Reserved, Total }, format) {
+  const value = typeof Used === "number" ? format(Used) : "–";
+  return figure(`${name} in use`, value, `of ${format(Total)}`, [
+    bar(Used ?? 0, Total),
+    Reserved > 0 && html`<small>${format(Reserved)} reserved</small>`,
+  ]);
+}
+
+/** @param {{node: Node}} props */
+function Details({ node }) {
+  return loaded(
+    useResource("/nodes/*", node.ID),
+    ({ Spec, Description: { Platform, Engine }, CreatedAt }) =>
+      facts({
+        ID: html`<code>${node.ID}</code>`,
+        Platform: Platform?.OS && `${Platform.OS}/${Platform.Architecture}`,
+        Engine: Engine?.EngineVersion,
+        Labels: labels(Spec.Labels),
+        Joined: ago(CreatedAt),
+      }),
+  );
+}

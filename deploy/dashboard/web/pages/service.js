@@ -1,0 +1,94 @@
+// One service. Its tabs and actions are in the folder of the same name.
+
+/** @import { Service, Tasks } from "../api/types" */
+/** @import { View } from "../parts/html.js" */
+import { useResource } from "../api/resource.js";
+import { capitalized } from "../model/format.js";
+import { isProblem, serviceHealth } from "../model/health.js";
+import {
+  ago,
+  badge,
+  card,
+  chips,
+  facts,
+  href,
+  image,
+  labels,
+  link,
+  loaded,
+  pageHeader,
+} from "../parts/basics.js";
+import { h, html } from "../parts/html.js";
+import { TaskTable } from "../parts/tasks.js";
+import { serviceActions } from "./service/actions.js";
+import { Diagnosis } from "./service/diagnosis.js";
+import { History } from "./service/history.js";
+import { Logs } from "./service/logs.js";
+import { rollout } from "./service/rollout.js";
+import { TerminalTab } from "./service/terminal.js";
+import { UsageCharts } from "./service/usage.js";
+import { modeName } from "./services.js";
+
+const TABS = ["status", "logs", "terminal", "history"];
+
+/** @param {{service: Service, tab: string}} props */
+export function ServicePage({ service, tab }) {
+  const tasks = useResource("/shoal/v1/services/*/tasks", service.ID);
+  const current = TABS.includes(tab) ? tab : "status";
+  const tabs = TABS.map(
+    (name) =>
+      html`<a
+        href=${href("services", service.Name, name)}
+        aria-current=${name === current ? "page" : null}
+        >${capitalized(name)}</a
+      >`,
+  );
+
+  return [
+    pageHeader(service.Name, {
+      parent: service.Stack
+        ? [link("Stacks", "stacks"), link(service.Stack, "stacks", service.Stack)]
+        : link("Services", "services"),
+      status: badge(serviceHealth(service)),
+      text: [modeName(service), " · ", image(service.Image)],
+      actions: serviceActions(service),
+    }),
+    html`<nav class="tabs" aria-label="Service">${tabs}</nav>`,
+    loaded(tasks, (data) => content(current, service, data)),
+  ];
+}
+
+/** @type {(tab: string, service: Service, tasks: Tasks) => View} */
+function content(tab, service, tasks) {
+  if (tab === "logs") return h(Logs, { service, tasks: tasks.Tasks });
+  if (tab === "terminal") return h(TerminalTab, { tasks: tasks.Tasks });
+  if (tab === "history") return h(History, { service });
+
+  // The card of the rollout explains an update that only waits for the user.
+  const isOnlyHeld = service.Update?.Hold && !service.Error;
+  return [
+    isProblem(serviceHealth(service)) && !isOnlyHeld && h(Diagnosis, { service }),
+    rollout(service, tasks),
+    h(UsageCharts, { service }),
+    h(TaskTable, { tasks, of: "service" }),
+    card("Details", h(Details, { service })),
+  ];
+}
+
+/** @param {{service: Service}} props */
+function Details({ service }) {
+  return loaded(useResource("/services/*", service.ID), ({ Spec, Endpoint, CreatedAt }) =>
+    facts({
+      ID: html`<code>${service.ID}</code>`,
+      Image: html`<code>${service.Image}</code>`,
+      Ports: chips(
+        Endpoint.Ports?.map(
+          (port) => `${port.PublishedPort ?? "any"} → ${port.TargetPort}/${port.Protocol}`,
+        ),
+      ),
+      Constraints: chips(Spec.TaskTemplate.Placement?.Constraints),
+      Labels: labels(Spec.Labels),
+      Created: ago(CreatedAt),
+    }),
+  );
+}
