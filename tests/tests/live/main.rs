@@ -52,6 +52,7 @@ mod refuse;
 mod registry;
 mod remap;
 mod repair;
+mod roles;
 mod rollouts;
 mod roots;
 mod service;
