@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { changedSettings, describeAttributes } from "../web/model/changes.js";
-import { bytes } from "../web/model/format.js";
+import { abridged, bytes } from "../web/model/format.js";
 import { concerns, serviceHealth } from "../web/model/health.js";
 import { Lines } from "../web/model/lines.js";
 import { LogDecoder } from "../web/model/log.js";
@@ -110,4 +110,8 @@ test("an event pairs old and new values", () => {
 
 test("sizes have three digits and a binary unit", () => {
   assert.deepEqual([0, 0.4, 1536, 1e9].map(bytes), ["0 B", "0 B", "1.5 KiB", "954 MiB"]);
+});
+
+test("many warnings take one line", () => {
+  assert.deepEqual([[], ["a"], [..."abcde"]].map(abridged), ["", "a", "a; b; and 3 more"]);
 });

@@ -109,7 +109,7 @@ function identity({ Name, Role, Stacks }) {
 /** @param {string} reason */
 function outageBanner(reason) {
   return html`<div class="outage bad" role="alert">
-    <strong>Connection lost.</strong> This page shows the last known state, and keeps trying.
+    <strong>Connection lost.</strong> This page shows the last known state.
     <small>${capitalized(reason)}</small>
   </div>`;
 }

@@ -5,6 +5,9 @@ import { Shared } from "../shared.js";
 /** A silent network gives no error by itself. Changes get longer, because they may ask a registry. */
 const TIMEOUT_MS = { GET: 15_000, POST: 120_000 };
 
+/** The daemon does not allow a request for this user. */
+export class Refusal extends Error {}
+
 /** Empty while the browser is not signed in. */
 export const token = new Shared(localStorage.getItem("token") ?? "");
 
@@ -43,6 +46,7 @@ async function request(method, url, body) {
   if (response.status === 401 && token.value === sent) token.set("");
 
   const answer = JSON.parse((await response.text()) || "null");
+  if (response.status === 403) throw new Refusal(answer.message);
   if (!response.ok) throw new Error(answer?.message ?? response.statusText);
   return answer;
 }

@@ -3,7 +3,7 @@
 
 /** @import { Answers } from "./types" */
 import { useLayoutEffect, useState } from "preact/hooks";
-import { get, messageOf } from "./client.js";
+import { Refusal, get, messageOf } from "./client.js";
 import { generation } from "./events.js";
 
 /** Some changes have no event, such as a new leader. */
@@ -53,6 +53,8 @@ async function watch(path, pauseMs, signal, publish) {
       resource = { data: await get(path) };
     } catch (error) {
       resource = { ...resource, error: messageOf(error) };
+      // Each further try would add a refusal to the audit log.
+      if (error instanceof Refusal) return publish(resource);
     }
     if (signal.aborted) return;
     publish(resource);

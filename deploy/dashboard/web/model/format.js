@@ -14,7 +14,7 @@ export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? 
 
 /** @param {number} value */
 export const cores = (value) =>
-  `${NUMBER.format(Number(value.toFixed(3)))} ${value === 1 ? "core" : "cores"}`;
+  `${count(Number(value.toFixed(2)))} ${value === 1 ? "core" : "cores"}`;
 
 /** @param {number} fraction */
 export const percent = (fraction) => `${NUMBER.format(Number((fraction * 100).toFixed(2)))}%`;
@@ -53,3 +53,13 @@ export const compareTasks = (a, b) => compareNames(taskName(a), taskName(b));
 
 /** @param {number[]} values */
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
+
+/**
+ * Each of a thousand nodes can cause a warning, so only the first ones are spelled out.
+ * @param {string[]} warnings
+ */
+export function abridged(warnings) {
+  const first = warnings.slice(0, 2);
+  const others = warnings.length - first.length;
+  return first.join("; ") + (others > 0 ? `; and ${count(others)} more` : "");
+}

@@ -1,4 +1,5 @@
 import { COSTLY_PAUSE_MS, useResource } from "../api/resource.js";
+import { abridged } from "../model/format.js";
 import { outcome } from "../model/health.js";
 import { annotated, badge, loaded, moment, muted, notice, pageHeader } from "../parts/basics.js";
 import { table } from "../parts/table.js";
@@ -7,9 +8,9 @@ export function AuditPage() {
   const audit = useResource("/shoal/v1/audit?limit=500", "", COSTLY_PAUSE_MS);
 
   return [
-    pageHeader("Audit", { text: "Changes, terminals and refused requests, with their users" }),
+    pageHeader("Audit", { text: "Changes, terminals and refusals, by user" }),
     loaded(audit, ({ Entries, Warnings }) => [
-      notice("warn", audit.error ?? Warnings.join("; ")),
+      notice("warn", audit.error ?? abridged(Warnings)),
       table({
         title: "Latest entries",
         rows: [...Entries].sort((a, b) => Date.parse(b.Time) - Date.parse(a.Time)),

@@ -24,7 +24,8 @@ export function EventsPage() {
       columns: {
         Time: (event) => moment(event.time * 1000),
         Object: subject,
-        Event: (event) => capitalized(happening(event)),
+        Event: (event) =>
+          html`<span class="key ${tone(event)}">${capitalized(happening(event))}</span>`,
         Details: (event) => muted(describeAttributes(event.Actor.Attributes)),
       },
     }),
@@ -55,6 +56,15 @@ const happening = ({ Type, Action }) => `${Type} ${PAST_TENSES[Action] ?? Action
 /** @param {ClusterEvent} event */
 function subject({ Type, Action, Actor }) {
   const name = Actor.Attributes.name?.replace(`.${Actor.ID}`, "") || Actor.ID.slice(0, 12);
+  if (Actor.Attributes.service) return link(name, "services", Actor.Attributes.service);
+
   const hasPage = ["node", "service"].includes(Type) && Action !== "remove";
   return hasPage ? link(name, `${Type}s`, Actor.ID) : name;
+}
+
+/** @param {ClusterEvent} event */
+function tone({ Action, Actor }) {
+  const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
+  if (["failed", "rejected", "down"].includes(state)) return "bad";
+  return state === "running" ? "good" : "idle";
 }

@@ -26,6 +26,8 @@ import { table } from "../parts/table.js";
 import { TaskTable } from "../parts/tasks.js";
 import { roleName } from "./nodes.js";
 
+const NEARLY_FULL = 0.85;
+
 /** @param {{node: Node}} props */
 export function NodePage({ node }) {
   const tasks = useResource("/shoal/v1/nodes/*/tasks", node.ID);
@@ -95,7 +97,7 @@ function DrainProgress({ node }) {
 function Usage({ node }) {
   return loaded(useResource("/shoal/v1/nodes/*/usage", node.ID, COSTLY_PAUSE_MS), (usage) => [
     notice("warn", usage.Error),
-    html`<div class="figures">
+    html`<div class="figures wide">
       ${[used("CPU", usage.Cpus, cores), used("Memory", usage.MemoryBytes, bytes), used("Disk", usage.DiskBytes, bytes)]}
     </div>`,
   ]);
@@ -109,7 +111,7 @@ function Usage({ node }) {
 function used(name, { Used, Reserved, Total }, format) {
   const value = typeof Used === "number" ? format(Used) : "–";
   return figure(`${name} in use`, value, `of ${format(Total)}`, [
-    bar(Used ?? 0, Total),
+    bar(Used ?? 0, Total, (Used ?? 0) > NEARLY_FULL * Total ? "warn" : undefined),
     Reserved > 0 && html`<small>${format(Reserved)} reserved</small>`,
   ]);
 }
@@ -121,6 +123,7 @@ function Details({ node }) {
     ({ Spec, Description: { Platform, Engine }, CreatedAt }) =>
       facts({
         ID: html`<code>${node.ID}</code>`,
+        Availability: capitalized(node.Availability),
         Platform: Platform?.OS && `${Platform.OS}/${Platform.Architecture}`,
         Engine: Engine?.EngineVersion,
         Labels: labels(Spec.Labels),

@@ -4,7 +4,7 @@
 /** @import { View } from "../parts/html.js" */
 import { useResource } from "../api/resource.js";
 import { capitalized } from "../model/format.js";
-import { isProblem, serviceHealth } from "../model/health.js";
+import { isJob, isProblem, serviceHealth } from "../model/health.js";
 import {
   ago,
   badge,
@@ -66,8 +66,9 @@ function content(tab, service, tasks) {
 
   // The card of the rollout explains an update that only waits for the user.
   const isOnlyHeld = service.Update?.Hold && !service.Error;
+  const isAbsent = !isJob(service) && service.DesiredTasks > 0 && service.RunningTasks === 0;
   return [
-    isProblem(serviceHealth(service)) && !isOnlyHeld && h(Diagnosis, { service }),
+    (isAbsent || (isProblem(serviceHealth(service)) && !isOnlyHeld)) && h(Diagnosis, { service }),
     rollout(service, tasks),
     h(UsageCharts, { service }),
     h(TaskTable, { tasks, of: "service" }),

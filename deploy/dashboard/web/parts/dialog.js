@@ -113,7 +113,7 @@ function Dialog({ action, isViewer }) {
       ${state.result ?? question}
       <footer class="row">
         ${button(state.result || state.isBusy ? "Close" : "Cancel", close)}
-        ${!state.result && html`<button class="primary" disabled=${state.isBusy}>${action.verb}</button>`}
+        ${!state.result && html`<button class="primary" disabled=${state.isBusy}>${state.isBusy ? "Working…" : action.verb}</button>`}
       </footer>
     </form>
   </dialog>`;

@@ -1,7 +1,7 @@
 // The use of CPU, memory and network, summed over the tasks of a service.
 
 import { COSTLY_PAUSE_MS, useResource } from "../../api/resource.js";
-import { bytes, percent } from "../../model/format.js";
+import { abridged, bytes, percent } from "../../model/format.js";
 import { loaded, notice } from "../../parts/basics.js";
 import { Chart } from "../../parts/chart.js";
 import { h, html } from "../../parts/html.js";
@@ -40,7 +40,7 @@ export function UsageCharts({ service }) {
   const resource = useResource("/shoal/v1/services/*/usage", service.ID, COSTLY_PAUSE_MS);
 
   return loaded(resource, (usage) => [
-    notice("warn", resource.error ?? usage.Warnings.join("; ")),
+    notice("warn", resource.error ?? abridged(usage.Warnings)),
     usage.Points.length > 0
       ? html`<div class="charts">${METRICS.map((metric) => h(Chart, { metric, usage }))}</div>`
       : notice("idle", "Charts of CPU, memory and network appear once a task has run for a while."),
