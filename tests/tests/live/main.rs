@@ -26,6 +26,7 @@ mod conform;
 mod copies;
 mod daemon;
 mod damaged;
+mod dashboard;
 mod debug;
 mod disk_pressure;
 mod encryption;

@@ -15,13 +15,13 @@ use crate::idle::processor_time;
 use crate::memory::proportional_mib;
 
 const AGENTS: usize = 1_000;
-const REPLICAS: usize = 10_000;
+pub(crate) const REPLICAS: usize = 10_000;
 /// Number of agents that keep the endpoints of their networks. With all of them, the process of the agents
 /// needs so much time that their heartbeats stop.
 const READERS: usize = 10;
 
 /// Process of the simulated agents, killed when the value is dropped.
-struct Agents(Child);
+pub(crate) struct Agents(Child);
 
 impl Drop for Agents {
     fn drop(&mut self) {
@@ -30,7 +30,7 @@ impl Drop for Agents {
     }
 }
 
-fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result<()> {
+pub(crate) fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result<()> {
     // The host does not have the image, and must not look for it at Docker Hub.
     let create = format!("service create -d --no-resolve-image --name {name}{flags}");
     lab.ok(
@@ -40,7 +40,7 @@ fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result
     .map(drop)
 }
 
-fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
+pub(crate) fn until_running(lab: &Lab, replicas: usize) -> anyhow::Result<()> {
     time_until(300, "all replicas are running", || {
         let services = lab.get("m1", "/services?status=true")?;
         let services = services.as_array().context("no list of services")?.iter();
@@ -78,14 +78,14 @@ fn until_ready(lab: &Lab, seconds: u64) -> anyhow::Result<()> {
 }
 
 /// Starts a manager that runs no tasks itself.
-fn manager() -> anyhow::Result<Lab> {
+pub(crate) fn manager() -> anyhow::Result<Lab> {
     let lab = Lab::up("bench-agents", 1, 0)?;
     lab.ok("m1", "node update --availability drain m1")?;
     Ok(lab)
 }
 
 /// Starts the agents, and waits until all are ready.
-fn join(lab: &Lab) -> anyhow::Result<Agents> {
+pub(crate) fn join(lab: &Lab) -> anyhow::Result<Agents> {
     let line = format!(
         "lab agents --name {} --count {AGENTS} --readers {READERS}",
         lab.name

@@ -2,14 +2,15 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose]`. The default is to run all
-//! benchmarks.
+//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard]`. The default is to
+//! run all benchmarks.
 
 mod agents;
 mod builds;
 mod chart;
 mod compose;
 mod crowded;
+mod dashboard;
 mod deploy;
 mod failover;
 mod figures;
@@ -28,7 +29,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 14] = [
+const GROUPS: [Group; 15] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -43,6 +44,7 @@ const GROUPS: [Group; 14] = [
     ("ports", ports::measure),
     ("overlay", overlay::measure),
     ("compose", compose::measure),
+    ("dashboard", dashboard::measure),
 ];
 
 /// The benchmarks whose comparisons the chart shows.

@@ -1,0 +1,166 @@
+// An administrator runs the cluster of tests/tests/live/dashboard.rs.
+
+/** @import { Page } from "playwright-core" */
+import assert from "node:assert/strict";
+import { card, press, see, shoal, visit, withDashboard } from "./browser.js";
+
+const MARKUP = "<i>markup</i>";
+
+/** @param {string} member */
+const specOfWeb = (member) => shoal(`service inspect --format {{.Spec.${member}}} web`);
+
+await withDashboard(async ({ nextLink, open }) => {
+  const link = await nextLink();
+  const page = await open(link);
+  await see(card(page, "Needs attention"), "stuck");
+  assert.doesNotMatch(page.url(), /code=/);
+
+  const second = await open(link);
+  await see(second, "Open a new link");
+  await second.goto(await nextLink());
+  await see(second, "Needs attention");
+  await second.close();
+
+  await markupStaysText(page);
+  await scalesByKeyboard(page);
+  await usesTheTerminalOnAnotherNode(page);
+  await promotesAndRollsBack(page);
+  await drainsAndActivates(page);
+  await makesAJoinToken(page);
+  await everyPageFitsAPhone(page);
+  await showsALostConnection(page);
+});
+
+/** @type {(page: Page, verb: string) => Promise<void>} */
+async function confirm(page, verb) {
+  await press(page.getByRole("dialog"), verb);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
+
+/** @param {Page} page */
+async function markupStaysText(page) {
+  const places = { stacks: "All stacks", "services/stuck": "Details", "services/web/logs": "Logs" };
+  for (const [path, name] of Object.entries(places)) {
+    await visit(page, path);
+    await see(card(page, name), MARKUP);
+    assert.equal(await page.locator("i").count(), 0);
+  }
+}
+
+/** @param {Page} page */
+async function scalesByKeyboard(page) {
+  await visit(page, "services");
+  await see(page, "All services");
+  await page.keyboard.type("/web");
+  await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await see(card(page, "Rollout"), "2 of 2 running");
+
+  await page.getByRole("button", { name: "Scale" }).press("Enter");
+  await page.getByRole("dialog").waitFor();
+  await page.keyboard.type("3\n");
+  await see(card(page, "Rollout"), "3 of 3 running");
+  assert.equal(specOfWeb("Mode.Replicated.Replicas"), "3");
+}
+
+/** @param {Page} page */
+async function usesTheTerminalOnAnotherNode(page) {
+  await visit(page, "services/web/terminal");
+  const task = await page.locator("option", { hasText: "on w1" }).first().getAttribute("value");
+  await page.getByRole("combobox").selectOption(task);
+  await press(page, "Connect");
+  await see(card(page, "Terminal"), "/ #");
+
+  await page.keyboard.type("echo -e '\\e[38;2;1;2;3m'sum-$((40+2)); exit 7\n");
+  await see(page, "exited with status 7");
+  await page.locator('[style*="rgb(1, 2, 3)"]', { hasText: "sum-42" }).waitFor();
+
+  await page.keyboard.press("Shift+Tab");
+  await see(page.locator(":focus"), "Connect");
+}
+
+/** @param {Page} page */
+async function promotesAndRollsBack(page) {
+  await visit(page, "services/web");
+  await press(page, "Change image");
+  await page.getByRole("textbox", { name: "Image" }).fill("page:2");
+  await confirm(page, "Update");
+  await press(page, "Promote");
+  await see(card(page, "Rollout"), /\d outdated/);
+  await confirm(page, "Promote");
+  await see(page, /^Healthy$/);
+  assert.match(specOfWeb("TaskTemplate.ContainerSpec.Image"), /^page:2/);
+
+  await press(page, "Roll back");
+  await page.getByRole("combobox").waitFor();
+  await confirm(page, "Roll back");
+  await see(card(page, "Rollout"), "rollback completed");
+  assert.match(specOfWeb("TaskTemplate.ContainerSpec.Image"), /^page:1/);
+}
+
+/** @param {Page} page */
+async function drainsAndActivates(page) {
+  await visit(page, "nodes");
+  await card(page, "All nodes").getByText("w1").click();
+  await press(page, "Drain");
+  await page.getByLabel("Deadline").fill("soon");
+  await page.keyboard.press("Enter");
+  await see(page.getByRole("alert"), "Invalid deadline");
+
+  await page.getByLabel("Deadline").fill("");
+  await confirm(page, "Drain");
+  await see(page, /^Drained$/);
+  assert.equal(shoal("node ps -q --filter desired-state=running w1"), "");
+
+  await press(page, "Activate");
+  await confirm(page, "Activate");
+  assert.equal(shoal("node inspect --format {{.Spec.Availability}} w1"), "active");
+}
+
+/** @param {Page} page */
+async function makesAJoinToken(page) {
+  await visit(page, "nodes");
+  await press(page, "Add a node");
+  await press(page, "Create token");
+  await see(page, /shoal swarm join --token SWMTKN-\S+ [\d.]+:2377/);
+  await page.keyboard.press("Escape");
+  assert.equal(shoal("swarm join-token ls --format {{.Role}}:{{.UsesLeft}}"), "worker:1");
+}
+
+/** @param {Page} page */
+async function everyPageFitsAPhone(page) {
+  const width = 375;
+  const contents = {
+    overview: card(page, "Recent changes").getByText("availability"),
+    services: card(page, "All services"),
+    "services/stuck": card(page, "Diagnosis").getByText("constraint"),
+    "services/web": card(page, "Memory").locator("canvas"),
+    "services/web/history": card(page, "Revisions").getByText("page:2"),
+    [`stacks/${encodeURIComponent(MARKUP)}`]: card(page, "Services").getByText("stuck"),
+    nodes: card(page, "All nodes"),
+    [`nodes/${shoal("node ls -q --filter name=w1")}`]: card(page, "Memory in use"),
+    events: card(page, "Latest events").getByText("Task running"),
+    audit: card(page, "Latest entries").getByText("drain"),
+  };
+
+  await page.setViewportSize({ width, height: 700 });
+  await page.emulateMedia({ colorScheme: "dark" });
+  await page.mouse.move(0, 0);
+  for (const [path, content] of Object.entries(contents)) {
+    await visit(page, path);
+    await content.first().waitFor();
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, path);
+  }
+}
+
+/** @param {Page} page */
+async function showsALostConnection(page) {
+  await visit(page, "events");
+  shoal("lab kill -9 --name dashboard m1");
+  await see(page.getByRole("alert"), "Connection lost");
+
+  shoal("lab start --name dashboard m1");
+  await see(page, /^Live$/);
+  shoal("service scale -d stuck=0");
+  await see(page, "replicas: 1 → 0");
+}

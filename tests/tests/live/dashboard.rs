@@ -1,0 +1,41 @@
+//! The dashboard in a browser. The steps are in `deploy/dashboard/tests`.
+
+use anyhow::ensure;
+use shoal_tests::command::command;
+use shoal_tests::lab::{Lab, binary};
+use shoal_tests::{browser, image};
+
+const MARKUP: &str = "<i>markup</i>";
+
+#[test]
+fn an_admin_runs_the_cluster_and_a_viewer_is_refused() -> anyhow::Result<()> {
+    let lab = Lab::up_for_users("dashboard", 1, 1)?;
+    lab.load_image(&["m1", "w1"])?;
+    for host in ["m1", "w1"] {
+        lab.ok(host, &format!("tag {} page:2", image::NAME))?;
+    }
+
+    let script = format!("echo '{MARKUP}'; trap exit TERM; sleep 3600 & wait");
+    let flags = "--replicas 2 -e KEY=hidden --update-monitor 1s --rollback-monitor 1s";
+    lab.service("m1", "web", flags, &["sh", "-c", &script])?;
+    lab.own_cli("m1", "service update --update-canary 1 web")?
+        .ok()?;
+    let flags = format!("--constraint node.labels.gpu==yes -l com.docker.stack.namespace={MARKUP}");
+    lab.service("m1", "stuck", &flags, &["true"])?;
+
+    for route in ["summary", "services/web/tasks", "nodes/w1/tasks"] {
+        let answer = lab.get("m1", &format!("/shoal/v1/{route}"))?.to_string();
+        ensure!(
+            answer.contains("web") && !answer.contains("hidden"),
+            "{answer}"
+        );
+    }
+
+    browser::run("admin.js", &command(&binary(), &["-H", &lab.socket("m1")]))?;
+
+    let viewer = lab.user("m1", "vera", "--role viewer")?;
+    let before = lab.get("m1", "/services/web")?;
+    browser::run("viewer.js", &viewer.command(&binary(), &[]))?;
+    ensure!(lab.get("m1", "/services/web")?["Spec"] == before["Spec"]);
+    lab.down()
+}
