@@ -3,12 +3,13 @@
 //! ## Design notes
 //! The stream behaves like TCP: each direction closes on its own, a writer waits for a slow reader, and
 //! writing fails once the reader is gone. A chunk with `end` closes a direction. The end of the call means
-//! that the other side reads no more. A broken call looks like a closed stream, so the protocol on top has to
-//! mark the ends of its messages.
+//! that the other side reads no more. If the call ends before that chunk, the reader gets an error.
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
@@ -34,6 +35,10 @@ pub struct ByteStream {
     pipe: DuplexStream,
     /// Cancelled when either end is dropped.
     dropped: CancellationToken,
+    /// Whether a carrier at the other end still waits for more input.
+    input_is_incomplete: Arc<AtomicBool>,
+    /// The other end's `input_is_incomplete`.
+    output_is_incomplete: Arc<AtomicBool>,
 }
 
 impl ByteStream {
@@ -55,7 +60,14 @@ impl AsyncRead for ByteStream {
         task: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_read(task, buffer)
+        let room = buffer.remaining();
+        ready!(Pin::new(&mut self.pipe).poll_read(task, buffer))?;
+
+        let has_ended = room > 0 && buffer.remaining() == room;
+        if has_ended && self.input_is_incomplete.load(Ordering::Acquire) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -83,12 +95,19 @@ pub type Answer = BoxStream<'static, Result<StreamChunk, Status>>;
 /// Returns two connected ends.
 pub fn pair() -> (ByteStream, ByteStream) {
     let (near, far) = tokio::io::duplex(CHUNK_BYTES);
-    let dropped = CancellationToken::new();
-    let end = |pipe| ByteStream {
-        pipe,
-        dropped: dropped.clone(),
+    let near = ByteStream {
+        pipe: near,
+        dropped: CancellationToken::new(),
+        input_is_incomplete: Arc::default(),
+        output_is_incomplete: Arc::default(),
     };
-    (end(near), end(far))
+    let far = ByteStream {
+        pipe: far,
+        dropped: near.dropped.clone(),
+        input_is_incomplete: Arc::clone(&near.output_is_incomplete),
+        output_is_incomplete: Arc::clone(&near.input_is_incomplete),
+    };
+    (near, far)
 }
 
 /// Reads the target that the caller has passed to [`Carrier::calling`].
@@ -136,6 +155,9 @@ impl Carrier {
         mut incoming: impl Stream<Item = Result<StreamChunk, Status>> + Unpin,
     ) {
         let dropped = local.dropped.clone();
+        let is_incomplete = Arc::clone(&local.output_is_incomplete);
+        is_incomplete.store(true, Ordering::Release);
+
         let (reader, mut writer) = tokio::io::split(local);
         let outward = async move {
             self.send(reader).await;
@@ -148,6 +170,7 @@ impl Carrier {
                 // Without a local reader, the bytes are discarded until the other side has learned of that.
                 let _ = writer.write_all(&chunk.data).await;
                 if chunk.end {
+                    is_incomplete.store(false, Ordering::Release);
                     let _ = writer.shutdown().await;
                 }
             }
@@ -211,6 +234,16 @@ mod tests {
         near.read_to_end(&mut answer).await.unwrap();
         assert!(answer == question);
         carriers.join_all().await;
+    }
+
+    #[tokio::test]
+    async fn a_broken_call_is_no_end_of_the_stream() {
+        let (mut near, mut far, carriers) = call().await;
+        far.write_u8(7).await.unwrap();
+        assert_eq!(near.read_u8().await.unwrap(), 7);
+
+        drop(carriers);
+        assert!(near.read_to_end(&mut Vec::new()).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
