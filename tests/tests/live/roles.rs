@@ -230,10 +230,9 @@ fn a_deployer_changes_only_its_stacks() -> anyhow::Result<()> {
             "m1",
             &format!("service update -d --cap-add NET_ADMIN {stack}_more"),
         )?;
-        run(&user, &format!("service scale -d {stack}_more=1"))?.ok()?;
         denied(
             run(&user, &format!("service update -d --args id {stack}_more"))?,
-            "only scale",
+            "only remove",
         )?;
     }
 

@@ -9,7 +9,7 @@ use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::id::ServiceId;
 use shoal_proto::object::UserRole;
 use shoal_proto::rollout::Steering;
-use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec, TaskSpec};
+use shoal_proto::spec::{ConfigSpec, Labels, NetworkSpec, SecretSpec, ServiceSpec};
 
 use super::confinement::{check_network, check_task};
 use super::ownership::{Deployer, Refusal, SHARED_LABEL, Scope, Verdict, refuse_any};
@@ -42,14 +42,14 @@ pub(crate) fn check_stack(
 }
 
 /// Returns whether a new spec may take the registry login of a `known` one. A deployer could otherwise send an admin's
-/// password to any server.
+/// password to any server, or read all images of that admin.
 pub(crate) fn inherits_login(caller: &Caller, spec: &ServiceSpec, known: &ServiceSpec) -> bool {
-    caller.limits().is_none() || registry_of(spec) == registry_of(known)
+    caller.limits().is_none() || repository_of(spec) == repository_of(known)
 }
 
-fn registry_of(spec: &ServiceSpec) -> Option<String> {
+fn repository_of(spec: &ServiceSpec) -> Option<String> {
     let image = Reference::parse(&spec.task.container.image).ok()?;
-    Some(image.domain().to_owned())
+    Some(image.name())
 }
 
 fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
@@ -73,9 +73,11 @@ fn change(deployer: Deployer<'_>, request: &mut ControlRequest) -> Verdict {
             })
         }
         Request::SteerService { id, steering } => steer(deployer, *id, steering),
-        Request::RunJob { id, replace: _ } | Request::RemoveService(id) => {
-            deployer.service(*id).map(drop)
+        Request::RunJob { id, replace: _ } => {
+            let (scope, present) = deployer.service(*id)?;
+            check_present(scope, &present.spec)
         }
+        Request::RemoveService(id) => deployer.service(*id).map(drop),
 
         Request::DeployStack(request) => deployment(deployer, request),
         Request::RollbackStack { name, to } => stack_rollback(deployer.stack(name)?, to),
@@ -135,16 +137,7 @@ fn service(
         scope.check_stays(labels)?;
     }
 
-    if let Some(present) = present {
-        if file.is_none() && runs_the_same(present, spec) {
-            return Ok(());
-        }
-        // Another image, command or variable would run the deployer's code with the access that an admin has given.
-        check_task(scope, name, &present.task, None).map_err(|refusal| {
-            refusal.about("the service has access beyond its stack, so a deployer can only scale or remove it")
-        })?;
-    }
-
+    present.map_or(Ok(()), |present| check_present(scope, present))?;
     check_task(scope, name, task, file)?;
     let held = present.map_or(&[][..], |present| &present.endpoint.ports);
     endpoint
@@ -160,30 +153,25 @@ fn by_name<'a>(scope: Scope<'a>, name: &str) -> Option<&'a ServiceSpec> {
         .map(|service| &service.spec)
 }
 
-/// Returns whether both specs give the same containers. Templates can read the name and the labels.
-fn runs_the_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let restarted = TaskSpec {
-        force_update: new.task.force_update,
-        ..TaskSpec::clone(&old.task)
-    };
-    restarted == *new.task
-        && old.name == new.name
-        && old.labels == new.labels
-        && old.endpoint == new.endpoint
+/// Fails if an admin has given the service more access. Even its unchanged spec may name a tag that the deployer
+/// pushes, so the deployer must start no task of it.
+fn check_present(scope: Scope<'_>, present: &ServiceSpec) -> Verdict {
+    check_task(scope, &present.name, &present.task, None).map_err(|refusal| {
+        refusal.about("the service has access beyond its stack, so a deployer can only remove it")
+    })
 }
 
 fn steer(deployer: Deployer<'_>, id: ServiceId, steering: &mut Steering) -> Verdict {
     let (scope, present) = deployer.service(id)?;
     let mut history = present.history.iter();
     let target = match *steering {
-        Steering::Pause | Steering::Resume | Steering::Promote | Steering::Rebalance => None,
+        Steering::Pause | Steering::Resume | Steering::Promote | Steering::Rebalance => {
+            return check_present(scope, &present.spec);
+        }
         Steering::RollBackTo(number) => history.find(|former| former.revision.number == number),
         Steering::RollBackToLastGood => present.last_good(),
     };
-    // The leader reports a missing revision.
-    let Some(target) = target else {
-        return Ok(());
-    };
+    let target = target.ok_or_else(|| Refusal::missing("revision to return to"))?;
 
     *steering = Steering::RollBackTo(target.revision.number);
     service(scope, &target.spec, Some(&present.spec), None)
@@ -218,10 +206,7 @@ fn stack_rollback(scope: Scope<'_>, to: &mut Option<u64>) -> Verdict {
             Some(number) => stack.revisions().find(|revision| revision.number == number),
             None => stack.last_good(),
         });
-    // The leader reports a missing revision.
-    let Some(target) = target else {
-        return Ok(());
-    };
+    let target = target.ok_or_else(|| Refusal::missing("revision to return to"))?;
 
     *to = Some(target.number);
     target

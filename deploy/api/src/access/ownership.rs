@@ -5,7 +5,7 @@
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
 use shoal_proto::object::{Service, UserRole, UserSpec};
-use shoal_proto::spec::Labels;
+use shoal_proto::spec::{Labels, ServiceSpec};
 use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::error::ApiError;
@@ -161,19 +161,20 @@ impl<'a> Scope<'a> {
         let name = Name::of_volume(source, service);
         self.check_prefix("volume", &name)?;
 
-        // The volume `b_data` of stack `a` has the same name as the volume `data` of stack `a_b`.
-        for (end, _) in self.stack.match_indices('_') {
-            let shorter = &self.stack[..end];
-            for other in self.store.stack_services(shorter) {
-                let mut mounts = other.spec.task.container.mounts.iter();
-                if mounts
-                    .any(|mount| Name::of_volume(&mount.source, &other.spec.name).overlaps(&name))
-                {
-                    return Err(name.taken("volume", shorter));
-                }
+        // A volume that the stack already has stays its own, for example when an admin's backup mounts it, too.
+        let mut outsider = None;
+        for other in self.store.services().map(|other| &other.spec) {
+            let mut used = Name::of_volumes(other);
+            if !self.owns(&other.labels) {
+                outsider =
+                    outsider.or(used.any(|used| used.overlaps(&name)).then_some(&other.name));
+            } else if used.any(|used| used == name) {
+                return Ok(());
             }
         }
-        Ok(())
+        outsider.map_or(Ok(()), |other| {
+            Err(Refusal(format!("service {other:?} outside the stack uses the volume {source:?}: choose another name")))
+        })
     }
 
     fn check_prefix(self, kind: &str, name: &Name) -> Verdict {
@@ -212,6 +213,7 @@ impl<'a> Scope<'a> {
 }
 
 /// A name of which only the start may be known.
+#[derive(PartialEq, Eq)]
 struct Name {
     written: String,
     start: String,
@@ -244,6 +246,14 @@ impl Name {
             start: fixed.unwrap_or(&text).to_owned(),
             is_open: fixed.is_some(),
         }
+    }
+
+    /// Leaves out names that begin with a template, such as `{{.Task.Name}}`. They would block all names.
+    fn of_volumes(service: &ServiceSpec) -> impl Iterator<Item = Self> {
+        let mounts = service.task.container.mounts.iter();
+        mounts
+            .map(|mount| Self::of_volume(&mount.source, &service.name))
+            .filter(|name| !name.start.is_empty())
     }
 
     /// Returns whether both can be the same name. Like the store, this ignores the case of letters.

@@ -34,13 +34,18 @@ impl Auditor {
             return Record::default();
         }
 
+        // A lookup can scan all tasks, which is too much for each read and for a removed user.
+        let object = match scope.is_audited && caller.is_some() {
+            true => target.object_name(&self.0).await,
+            false => target.params.first().cloned().unwrap_or_default(),
+        };
         let entry = AuditEntry {
             user: peer.name(),
             role: caller
                 .map_or("", |caller| caller.role().as_str())
                 .to_owned(),
             action: target.action_name(),
-            object: target.object_name(&self.0).await,
+            object,
             ..AuditEntry::default()
         };
         Record(Some(Arc::new(Pending {

@@ -112,7 +112,10 @@ async fn forward(
     });
     let outgoing = head.body(body).map_err(|error| Failure::internal(&error))?;
 
-    let response = client::send(cluster.manager(), node, outgoing).await?;
+    // An upload can take hours, and an old store would keep all objects that have changed since.
+    let manager = cluster.manager().clone();
+    drop(cluster);
+    let response = client::send(&manager, node, outgoing).await?;
     match request.upgrade {
         Some(upgrade) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
             take_over(upgrade, response).await

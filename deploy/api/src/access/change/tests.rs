@@ -381,17 +381,59 @@ fn labels_neither_move_nor_share_an_object() {
 }
 
 #[test]
-fn a_service_with_access_to_the_host_is_scaled_but_not_changed() {
+fn a_service_with_access_to_the_host_can_only_be_removed() {
     let mut spec = running(|task| task.container.mounts.push(Mount::default()));
     let store = store_with(&spec);
     spec.mode = ServiceMode::Replicated { replicas: 3 };
-    expect(&store, update(&spec), ALLOWED);
 
-    let mut labelled = spec.clone();
-    labelled.labels.insert("path".into(), "/".into());
-    expect(&store, update(&labelled), "only scale");
-    Arc::make_mut(&mut spec.task).container.image = "own".into();
-    expect(&store, update(&spec), "only scale");
+    for request in [
+        update(&spec),
+        update(&spec_in("shop")),
+        ControlRequest::RunJob {
+            id: OWN,
+            replace: false,
+        },
+        ControlRequest::SteerService {
+            id: OWN,
+            steering: Steering::Promote,
+        },
+    ] {
+        expect(&store, request, "only remove");
+    }
+    expect(&store, ControlRequest::RemoveService(OWN), ALLOWED);
+}
+
+#[test]
+fn a_revision_that_cannot_be_checked_does_not_reach_the_leader() {
+    for request in [
+        ControlRequest::SteerService {
+            id: OWN,
+            steering: Steering::RollBackTo(7),
+        },
+        ControlRequest::RollbackStack {
+            name: "shop".into(),
+            to: None,
+        },
+    ] {
+        expect(&store(), request, "does not exist");
+    }
+}
+
+#[test]
+fn the_volume_of_an_outside_service_is_kept_but_not_taken() {
+    let wanted = with_volume("shop_db");
+    let outsider = Service {
+        id: ServiceId::from_bits(BLOG),
+        spec: ServiceSpec {
+            task: Arc::clone(&wanted.task),
+            ..spec_in("blog")
+        },
+        ..Service::default()
+    };
+    for (mut store, expected) in [(store(), "blog_one"), (store_with(&wanted), ALLOWED)] {
+        apply(&mut store, &[Change::put(outsider.clone())]);
+        expect_spec(store, &wanted, expected);
+    }
 }
 
 #[test]
@@ -421,9 +463,9 @@ fn an_old_task_with_access_to_the_host_is_not_entered() {
 }
 
 #[test]
-fn a_stored_login_follows_a_deployer_to_no_other_registry() {
+fn a_stored_login_follows_a_deployer_to_no_other_repository() {
     let [_, deployer, admin] = callers();
-    let [known, same, other] = ["a.example/x", "a.example/y:2", "b.example/x"]
+    let [known, same, other] = ["a.example/x", "a.example/x:2", "a.example/y"]
         .map(|image| with_container(json!({"image": image})));
     assert!(inherits_login(&deployer, &same, &known));
     assert!(!inherits_login(&deployer, &other, &known));
