@@ -301,6 +301,7 @@ impl InspectArgs {
             "secret",
             "config",
         ];
+        let mut refusal = None;
         for kind in KINDS {
             if self.kind.as_deref().is_some_and(|wanted| wanted != kind) {
                 continue;
@@ -325,11 +326,13 @@ impl InspectArgs {
                 Err(error)
                     if self.kind.is_none()
                         && (is_not_found(&error) || status_of(&error) == Some(503)) => {}
+                // Only admins see the objects of a node, but the name may be that of a service.
+                Err(error) if status_of(&error) == Some(403) => refusal = Some(error),
                 Err(error) => return Err(error),
             }
         }
 
-        Err(fail(1, format!("Error: No such object: {name}")))
+        Err(refusal.unwrap_or_else(|| fail(1, format!("Error: No such object: {name}"))))
     }
 }
 

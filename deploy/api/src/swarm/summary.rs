@@ -11,6 +11,7 @@ use shoal_manager_core::store::Store;
 use shoal_proto::object::{Node, Service, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::stack::NAMESPACE_LABEL;
+use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::access::Cluster;
@@ -69,15 +70,23 @@ fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::Serv
     let mut recent_failures = 0;
     let mut newest_error = None;
     for task in store.tasks_of_service(service.id) {
-        if task.status.error.is_empty() || !is_up_to_date(store, task, service) {
+        // A program that puts itself into the background exits without an error, again and again.
+        let has_quit = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
+        let error = if has_quit {
+            "the container exited with code 0"
+        } else {
+            &task.status.error
+        };
+        if error.is_empty() || !is_up_to_date(store, task, service) {
             continue;
         }
         match tasks::phase(store, task) {
             TaskPhase::Failed => recent_failures += usize::from(now.since(task.ended_at) < RECENT),
             TaskPhase::Waiting | TaskPhase::Starting => {}
+            _ if has_quit => {}
             _ => continue,
         }
-        newest_error = newest_error.max(Some((task.meta.created_at, &task.status.error)));
+        newest_error = newest_error.max(Some((task.meta.created_at, error)));
     }
 
     model::ServiceSummary {
@@ -90,7 +99,7 @@ fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::Serv
         update: service.update_status.as_ref().map(update),
         run_state: service.job.run().map(|run| run.state.as_str()),
         recent_failures,
-        error: newest_error.map(|(_, error)| error.clone()),
+        error: newest_error.map(|(_, error)| error.to_owned()),
     }
 }
 
@@ -111,7 +120,6 @@ mod tests {
     use shoal_manager_core::change::Change;
     use shoal_proto::id::TaskId;
     use shoal_proto::object::Task;
-    use shoal_proto::task_state::TaskState;
 
     use super::super::test_store::{self, NODE, SERVICE};
     use super::*;
@@ -121,6 +129,19 @@ mod tests {
         let store = test_store::store();
         let summary = node(&store, store.node(NODE).unwrap(), None);
         assert_eq!((summary.name.as_str(), summary.tasks), ("one", 2));
+    }
+
+    #[test]
+    fn an_exit_without_an_error_explains_a_missing_task() {
+        let mut store = test_store::store();
+        let mut task = Task::clone(store.task(TaskId::from_bits(11)).unwrap());
+        task.status.state = TaskState::Complete;
+        store
+            .apply(2, Timestamp::ZERO, &[Change::put(task)])
+            .unwrap();
+
+        let summary = service(&store, store.service(SERVICE).unwrap(), Timestamp::ZERO);
+        assert!(summary.error.unwrap().contains("code 0"));
     }
 
     #[test]

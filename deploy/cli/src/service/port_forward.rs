@@ -42,7 +42,9 @@ pub(super) struct PortForwardArgs {
 
 impl PortForwardArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
-        Kind::Task.resolve(context, &self.target).await?;
+        // Listing processes needs the same rights and the same way, so errors show before the first connection.
+        let task = Kind::Task.resolve(context, &self.target).await?;
+        context.client.get(task.path("top")).done().await?;
 
         let mut servers = Vec::new();
         for &(local, port) in &self.ports {
