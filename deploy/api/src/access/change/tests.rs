@@ -7,7 +7,7 @@ use shoal_proto::object::{Network, Service, Task};
 use shoal_proto::rollout::FormerSpec;
 use shoal_proto::spec::{
     ConfigReference, Mount, NetworkAttachmentSpec, PortConfig, PublishMode, SecretReference,
-    ServiceMode,
+    ServiceMode, TaskSpec,
 };
 use shoal_proto::stack::{Stack, StackRevision, StackService};
 
