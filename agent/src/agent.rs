@@ -61,6 +61,8 @@ pub struct SessionInfo {
     pub root_pem: String,
     /// Time over which the workers spread their renewals during a rotation of the root.
     pub renewal_spread: Duration,
+    /// The encoded image policy of the cluster; empty if it has none.
+    pub image_policy: Vec<u8>,
     /// Validity period of certificates in the cluster; zero before the first session.
     pub certificate_expiry: Duration,
     /// Interval between heartbeats; zero before the first session.
@@ -89,6 +91,7 @@ impl SessionInfo {
             desired_role: state.desired_role,
             root_pem: state.root_pem,
             renewal_spread: Duration::from_millis(state.renewal_spread_ms),
+            image_policy: state.image_policy.into(),
             certificate_expiry: Duration::from_millis(state.certificate_expiry_ms),
             heartbeat_period: Duration::from_millis(state.heartbeat_period_ms),
             level: state.level,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_kit::call_format::FormatChannel;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
-use shoal_proto::wire::{RegistryAccessRequest, RegistryAccessResponse};
+use shoal_proto::wire::{ControlMessage, RegistryAccessRequest, RegistryAccessResponse};
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
@@ -44,6 +44,21 @@ impl AgentHandle {
                 Ok(answer) => return answer.map(Response::into_inner),
                 Err(_) => return Err(Status::deadline_exceeded("no manager answers")),
             }
+        }
+    }
+
+    /// Returns a manager's report for a list of software. Both are the API's JSON.
+    pub async fn match_software(&self, software: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let software = ControlMessage {
+            body: software.into(),
+        };
+        let question = |mut manager: DispatcherClient<FormatChannel>| {
+            let software = software.clone();
+            async move { manager.match_software(software).await }
+        };
+        match self.ask_manager(question).await {
+            Ok(report) => Ok(report.body.into()),
+            Err(status) => Err(Failure::unavailable(status.message())),
         }
     }
 

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
+use crate::advisories::MatchSoftware;
 use crate::autolock::LockState;
 use crate::ca::Signer;
 use crate::ca::service::removed;
@@ -67,6 +68,7 @@ pub struct ManagerOptions {
     pub logins: Option<Arc<dyn FindLogin>>,
     /// Knows the images of the node.
     pub tags: Option<Arc<dyn LocalTags>>,
+    pub advisories: Option<Arc<dyn MatchSoftware>>,
     /// Highest level that this manager supports, and the level of a cluster that it creates. Tests
     /// change it to imitate other releases.
     pub level: u32,
@@ -104,6 +106,7 @@ impl ManagerOptions {
             timing: Timing::default(),
             open_database: open_file(),
             logins: None,
+            advisories: None,
             tags: None,
             level: LEVEL,
             rewrite_files: |_| Ok(()),

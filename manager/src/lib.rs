@@ -9,6 +9,7 @@
 //! ([`dispatcher`]), and the loops of the leader ([`leader`], [`membership`]). Agents do not import
 //! this crate; they connect to the cluster port.
 
+mod advisories;
 mod announce;
 mod autolock;
 pub mod backup;
@@ -39,6 +40,7 @@ mod stream_relay;
 mod tags;
 mod watch;
 
+pub use advisories::MatchSoftware;
 pub use handle::{JoinInfo, ManagerHandle, MemberStatus};
 pub use inner::{Health, ManagerOptions};
 pub use level::RewriteFiles;

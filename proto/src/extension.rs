@@ -6,6 +6,7 @@
 //! only these.
 
 pub mod host;
+pub mod images;
 pub mod ports;
 
 use std::time::Duration;
@@ -222,6 +223,31 @@ impl Extended for ClusterSpec {
             label: ENCRYPTION_KEY_GENERATION,
             values: "a whole number",
             set: set_encryption_key_generation,
+        },
+        Extension {
+            label: images::POLICY,
+            values: "off, warn or refuse",
+            set: images::set_enforcement,
+        },
+        Extension {
+            label: images::REGISTRIES,
+            values: "a list of HOST[:PORT][/PATH] or local",
+            set: images::set_registries,
+        },
+        Extension {
+            label: images::KEYS,
+            values: "a list of KEY[:KEY], each a public key in base64",
+            set: images::set_keys,
+        },
+        Extension {
+            label: images::MAX_SEVERITY,
+            values: "negligible, unknown, low, medium, high or critical",
+            set: images::set_max_severity,
+        },
+        Extension {
+            label: images::EXCEPTIONS,
+            values: "a list of ID=YYYY-MM-DD",
+            set: images::set_exceptions,
         },
     ];
 

@@ -69,6 +69,10 @@ pub enum Feature {
     DiskPressure,
     /// Nodes report the address of their metrics.
     MetricsDiscovery,
+    /// Nodes list the software in their images, and managers share advisories.
+    Scans,
+    /// The cluster stores a policy for images, and nodes apply it to plain containers.
+    ImagePolicy,
 }
 
 impl Feature {
@@ -103,6 +107,8 @@ impl Feature {
             | Self::Users
             | Self::DiskPressure
             | Self::MetricsDiscovery
+            | Self::Scans
+            | Self::ImagePolicy
             | Self::Rollouts => 3,
         }
     }

@@ -35,6 +35,7 @@ pub mod task_state;
 pub mod template;
 pub mod text;
 pub mod time;
+pub mod vulnerability;
 
 /// Messages and services of the cluster port, generated from `proto/shoal.proto`.
 #[allow(

@@ -8,6 +8,7 @@
 mod cluster;
 mod container;
 mod host;
+mod image_policy;
 mod network;
 mod node;
 mod node_local;
@@ -18,6 +19,7 @@ mod volume;
 pub use cluster::*;
 pub use container::*;
 pub use host::*;
+pub use image_policy::*;
 pub use network::*;
 pub use node::*;
 pub use node_local::*;

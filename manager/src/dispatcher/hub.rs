@@ -9,6 +9,7 @@ use shoal_kit::blocking;
 use shoal_manager_core::change::{Object, ObjectKey};
 use shoal_manager_core::dispatch::{Hub, Message as Assignments};
 use shoal_manager_core::store::Store;
+use shoal_proto::codec;
 use shoal_proto::id::NodeId;
 use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::SessionState;
@@ -72,6 +73,7 @@ struct Common {
     root_pem: String,
     renewal_spread_ms: u64,
     certificate_expiry_ms: u64,
+    image_policy: Vec<u8>,
     level: u32,
 }
 
@@ -89,6 +91,7 @@ impl Common {
                 root_pem: String::new(),
                 renewal_spread_ms: 0,
                 certificate_expiry_ms: 0,
+                image_policy: Vec::new(),
                 level: store.level(),
             },
             Some(cluster) => Self {
@@ -100,6 +103,10 @@ impl Common {
                     None => 0,
                 },
                 certificate_expiry_ms: millis(cluster.spec.node_cert_expiry),
+                image_policy: match &cluster.spec.image_policy {
+                    policy if policy.is_active() => codec::encode(policy),
+                    _ => Vec::new(),
+                },
                 level: store.level(),
             },
         }
@@ -116,6 +123,7 @@ impl Common {
             root_pem: self.root_pem.clone(),
             renewal_spread_ms: self.renewal_spread_ms,
             certificate_expiry_ms: self.certificate_expiry_ms,
+            image_policy: self.image_policy.clone().into(),
             level: self.level,
             answers_heartbeats: true,
         }

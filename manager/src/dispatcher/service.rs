@@ -258,6 +258,16 @@ impl DispatcherRpc for DispatcherService {
         Ok(Response::new(ReportImagesResponse {}))
     }
 
+    async fn match_software(
+        &self,
+        request: Request<ControlMessage>,
+    ) -> Result<Response<ControlMessage>, Status> {
+        let (_, node, _) = self.0.caller(&request)?;
+        self.0.store().node(node).ok_or_else(removed)?;
+        let report = self.0.match_software(request.into_inner()).await;
+        report.map(Response::new)
+    }
+
     async fn registry_login(
         &self,
         request: Request<RegistryLoginRequest>,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::Labels;
 use super::service::LogDriver;
+use super::{ImagePolicy, Labels};
 use crate::encryption::EncryptionSpec;
 
 /// Settings of the whole cluster (`docker swarm init` and `docker swarm update`).
@@ -44,6 +44,8 @@ pub struct ClusterSpec {
     pub service_privileges: Option<super::ServicePrivileges>,
     #[serde(skip_serializing_if = "EncryptionSpec::is_default")]
     pub encryption: EncryptionSpec,
+    #[serde(skip_serializing_if = "ImagePolicy::is_default")]
+    pub image_policy: ImagePolicy,
 }
 
 impl Default for ClusterSpec {
@@ -63,6 +65,7 @@ impl Default for ClusterSpec {
             service_privileges: None,
             drain_deadline: None,
             encryption: EncryptionSpec::default(),
+            image_policy: ImagePolicy::default(),
         }
     }
 }

@@ -14,12 +14,14 @@ mod format;
 mod licence;
 mod package;
 mod read;
+mod software;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use document::DocumentInfo;
 pub use format::{Format, format_of};
 pub use package::{Kind, Package};
+pub use software::{Installed, Software, Source};
 
 /// Maximum number of packages. The document about them has about 2 KB for each.
 const MAX_PACKAGES: usize = 200_000;

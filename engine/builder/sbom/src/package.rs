@@ -2,10 +2,13 @@
 
 use std::fmt::Write;
 
+use serde::{Deserialize, Serialize};
+
 use crate::System;
 
 /// Where a package comes from. Package URLs name each of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Kind {
     Alpine,
     Cargo,
@@ -13,6 +16,7 @@ pub enum Kind {
     Debian,
     Gem,
     Go,
+    Maven,
     Npm,
     Python,
 }
@@ -26,6 +30,7 @@ impl Kind {
             Self::Debian => "deb",
             Self::Gem => "gem",
             Self::Go => "golang",
+            Self::Maven => "maven",
             Self::Npm => "npm",
             Self::Python => "pypi",
         }

@@ -76,6 +76,7 @@ pub(crate) fn cluster_spec(
         }),
         node_down_after: None,
         service_privileges: None,
+        image_policy: Default::default(),
         node_remove_after: None,
         drain_deadline: None,
         encryption: shoal_proto::encryption::EncryptionSpec::default(),

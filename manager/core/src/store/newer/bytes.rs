@@ -31,6 +31,7 @@ fn cluster() -> Object {
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);
+    cluster.spec.image_policy.enforcement = shoal_proto::spec::Enforcement::Refuse;
     cluster.recovery = Some(Recovery::default());
     cluster.spec.encryption.covers_all = true;
     cluster.spec.node_remove_after = Some(Duration::from_secs(60));

@@ -70,6 +70,9 @@ impl Restrict for Cluster {
         if !Feature::HostOptions.is_in(level) {
             self.spec.service_privileges = None;
         }
+        if !Feature::ImagePolicy.is_in(level) {
+            self.spec.image_policy = Default::default();
+        }
         if !Feature::Encryption.is_in(level) {
             self.spec.encryption = EncryptionSpec::default();
         }

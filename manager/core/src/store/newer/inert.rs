@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use shoal_proto::extension::host::{LABELS, SERVICE_PRIVILEGES};
 use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
-use shoal_proto::extension::{ENCRYPT_NETWORKS, ENCRYPTION_PORT};
+use shoal_proto::extension::{ENCRYPT_NETWORKS, ENCRYPTION_PORT, images};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{ClusterSpec, Labels};
@@ -21,6 +21,9 @@ pub(super) fn cluster(spec: &ClusterSpec, level: u32) -> ClusterSpec {
     }
     if !Feature::Encryption.is_in(level) {
         rename(&mut spec.labels, &[ENCRYPT_NETWORKS, ENCRYPTION_PORT]);
+    }
+    if !Feature::ImagePolicy.is_in(level) {
+        rename(&mut spec.labels, &images::LABELS);
     }
     spec
 }

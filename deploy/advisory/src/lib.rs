@@ -1,0 +1,1 @@
+//! Advisories in the OSV format, and the packages that they affect.

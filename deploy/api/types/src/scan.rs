@@ -1,0 +1,73 @@
+//! The software in an image, and its known vulnerabilities.
+
+use serde::{Deserialize, Serialize};
+use shoal_proto::time::Timestamp;
+use shoal_proto::vulnerability::{Exception, Severity};
+
+/// The result of matching the software of one image with the advisories.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ScanReport {
+    /// The most severe first.
+    pub vulnerabilities: Vec<Vulnerability>,
+    /// Reasons why the image may have further vulnerabilities. Only a report without gaps can be clean.
+    pub gaps: Vec<Gap>,
+}
+
+impl ScanReport {
+    /// Marks the vulnerabilities for which an exception has not expired.
+    pub fn except(&mut self, exceptions: &[Exception], now: Timestamp) {
+        for found in &mut self.vulnerabilities {
+            let valid = exceptions.iter().filter(|one| one.expires > now);
+            let ends = valid.filter(|one| found.has_id(&one.id));
+            if let Some(end) = ends.map(|one| one.expires).max() {
+                found.excepted_until = Some(end.to_string());
+            }
+        }
+    }
+}
+
+/// A vulnerability of one package.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Vulnerability {
+    /// The CVE if there is one.
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub aliases: Vec<String>,
+    pub summary: String,
+    pub severity: Severity,
+    pub package: String,
+    pub version: String,
+    /// The file that names the package.
+    pub path: String,
+    /// `None` if no fix is known.
+    pub fixed_version: Option<String>,
+    /// `None` without a valid exception.
+    pub excepted_until: Option<String>,
+}
+
+impl Vulnerability {
+    pub fn has_id(&self, id: &str) -> bool {
+        let mut ids = self.aliases.iter().chain([&self.id]);
+        ids.any(|own| own.eq_ignore_ascii_case(id))
+    }
+}
+
+/// A part of an image that was not checked, or not with current advisories.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Gap {
+    pub kind: GapKind,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GapKind {
+    MissingAdvisories,
+    OldAdvisories,
+    UnknownSystem,
+    /// A file is damaged or beyond a limit, or a version cannot be compared.
+    Unreadable,
+}

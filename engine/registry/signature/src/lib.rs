@@ -1,0 +1,1 @@
+//! Keys and signatures of images, in cosign's formats.

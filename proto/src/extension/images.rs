@@ -1,0 +1,87 @@
+//! The settings of the cluster's image policy. An empty value removes a rule.
+
+use crate::spec::{ClusterSpec, Enforcement, ImagePolicy};
+
+pub const POLICY: &str = "shoal.image-policy";
+pub const REGISTRIES: &str = "shoal.image-registries";
+pub const KEYS: &str = "shoal.image-keys";
+pub const MAX_SEVERITY: &str = "shoal.image-max-severity";
+pub const EXCEPTIONS: &str = "shoal.image-exceptions";
+
+pub const LABELS: [&str; 5] = [POLICY, REGISTRIES, KEYS, MAX_SEVERITY, EXCEPTIONS];
+
+/// Separates keys of which one is enough.
+pub const OR: &str = ":";
+
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+}
+
+pub(super) fn set_enforcement(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.image_policy.enforcement = match text.to_ascii_lowercase().as_str() {
+        "off" => Enforcement::Off,
+        "warn" => Enforcement::Warn,
+        "refuse" => Enforcement::Refuse,
+        _ => return None,
+    };
+    Some(())
+}
+
+pub(super) fn set_registries(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.image_policy.registries = items(text).map(registry).collect::<Option<_>>()?;
+    Some(())
+}
+
+/// A URL, a pattern or a name without a host would match no image, and so is refused.
+fn registry(text: &str) -> Option<String> {
+    let text = text.trim_end_matches('/').to_ascii_lowercase();
+    let (host, path) = text.split_once('/').unwrap_or((&text, ""));
+    let consists_of = |part: &str, signs: &str| {
+        part.chars()
+            .all(|sign| sign.is_ascii_alphanumeric() || signs.contains(sign))
+    };
+
+    let is_host = host.contains(['.', ':']) || host == "localhost";
+    let is_valid = consists_of(host, ".-:[]") && consists_of(path, "._-/") && !text.contains("//");
+    (text == ImagePolicy::LOCAL || (is_host && is_valid)).then_some(text)
+}
+
+/// The API checks the keys, because it verifies signatures with them.
+pub(super) fn set_keys(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let group = |keys: &str| keys.split(OR).map(|key| key.trim().to_owned()).collect();
+    spec.image_policy.keys = items(text).map(group).collect();
+    Some(())
+}
+
+pub(super) fn set_max_severity(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    spec.image_policy.max_severity = match text {
+        "" => None,
+        _ => Some(text.parse().ok()?),
+    };
+    Some(())
+}
+
+pub(super) fn set_exceptions(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let exceptions = items(text).map(|item| item.parse().ok());
+    spec.image_policy.exceptions = exceptions.collect::<Option<_>>()?;
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registry_that_can_match_no_image_is_refused() {
+        for good in ["local", "docker.io/library", "[::1]:5000", "localhost/a_b"] {
+            assert_eq!(registry(good).as_deref(), Some(good));
+        }
+        assert_eq!(registry("R.example/").as_deref(), Some("r.example"));
+
+        for bad in ["https://r.example", "*.example", "team", "r.example/web:1"] {
+            assert_eq!(registry(bad), None, "{bad}");
+        }
+    }
+}
