@@ -48,6 +48,7 @@ use shoal_runtime::user::ContainerUser;
 
 pub mod networks;
 mod observers;
+mod software;
 mod system;
 pub mod volumes;
 

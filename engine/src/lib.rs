@@ -57,3 +57,4 @@ pub use shoal_model::{self as model, remap};
 pub use shoal_network::{self as network, companion};
 pub use shoal_registry as registry;
 pub use shoal_runtime::{self as runtime, cgroup, logs, shim};
+pub use shoal_sbom as sbom;

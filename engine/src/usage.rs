@@ -19,6 +19,8 @@ use crate::stats::{self, TICK_NANOS};
 pub struct RunningTask {
     pub task: TaskId,
     pub container: String,
+    /// Id of the container's image.
+    pub image: String,
     pub service: ServiceId,
     pub service_name: String,
     /// Number of the slot, or the node's id in a global service.
@@ -106,6 +108,7 @@ pub(crate) fn running_task(container: &Arc<Container>) -> Option<RunningTask> {
     Some(RunningTask {
         task,
         container: container.id.clone(),
+        image: record.image.to_string(),
         service: label("com.docker.swarm.service.id")?.parse().ok()?,
         service_name: label("com.docker.swarm.service.name")?.clone(),
         slot: slot.to_owned(),

@@ -106,6 +106,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-registry",
             "shoal-build",
             "shoal-buildkit",
+            "shoal-sbom",
         ],
     ),
     ("shoal-api-types", &["shoal-proto", "shoal-model"]),

@@ -39,6 +39,7 @@ mod response;
 mod router;
 mod routes;
 mod server;
+mod software;
 mod stdcopy;
 mod swarm;
 mod tags;

@@ -6,6 +6,7 @@ use crate::audit;
 use crate::context::Context;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
+use crate::software;
 use crate::swarm::{
     admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
     users, why,
@@ -152,6 +153,8 @@ fn image_routes() -> Vec<Route> {
         route!(POST "/images/verify", Admin => images::verify),
         route!(GET "/images/{name...}/json", AdminRead => images::inspect),
         route!(GET "/images/{name...}/history", AdminRead => images::history),
+        route!(GET "/shoal/v1/images/software", AdminRead => software::list),
+        route!(GET "/shoal/v1/images/spdx", AdminRead => software::document),
         route!(GET "/images/{name...}/get", Admin => images::save_one),
         route!(POST "/images/{name...}/tag", Admin => images::tag),
         route!(POST "/images/{name...}/push", Admin => images::push),

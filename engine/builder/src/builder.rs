@@ -14,6 +14,7 @@ use crate::history::History;
 use crate::operation::exec::cache_mounts::CacheMounts;
 use crate::operation::source::git;
 use crate::session::Sessions;
+use crate::software::Scanner;
 use crate::solver::Solver;
 use crate::tree::Digests;
 use crate::{BuilderOptions, Worker};
@@ -31,6 +32,7 @@ pub struct Services {
     pub cache_mounts: CacheMounts,
     pub solver: Solver,
     pub digests: Digests,
+    pub scanner: Scanner,
 }
 
 impl Services {
@@ -80,6 +82,7 @@ impl Builder {
             )?,
             solver: Solver::default(),
             digests: Digests::default(),
+            scanner: Scanner::new(Arc::clone(images.layers())),
             options,
             images,
             registry,

@@ -34,6 +34,7 @@ mod redact;
 pub mod remote_cache;
 pub mod run;
 pub mod session;
+pub mod software;
 pub mod solver;
 mod statement;
 pub mod tree;

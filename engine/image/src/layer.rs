@@ -47,6 +47,7 @@ mod held;
 mod members;
 pub mod path;
 pub mod recipe;
+mod software;
 mod staged;
 pub mod stream;
 

@@ -49,6 +49,7 @@ mod view;
 pub use copy::copy_contents;
 pub(crate) use copy::owner_on_host;
 pub use rootfs::MountedRoot;
+pub use stack::Origins;
 
 pub(crate) use init::EMPTY as EMPTY_LAYER;
 

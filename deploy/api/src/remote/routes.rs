@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::response::empty;
 use crate::router::{Router, route};
 use crate::server::{Server, Transport, serve_connection};
-use crate::{audit, usage};
+use crate::{audit, software, usage};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -29,6 +29,7 @@ fn router() -> Router<Context> {
         route!(GET "/tasks/{id}/evidence", ReadLogs => evidence::of_task),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
+        route!(GET "/images/software", Read => software::list),
         route!(GET "/stats", Read => usage::tasks::measure),
         route!(GET "/usage", Read => usage::nodes::measure),
         route!(GET "/services/{id}/usage", Read => usage::services::recall),

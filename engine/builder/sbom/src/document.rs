@@ -75,7 +75,7 @@ impl Inventory {
         package: &Package,
         others: &mut BTreeMap<String, String>,
     ) -> (String, Value) {
-        let url = package.url(&self.system);
+        let url = package.url(&self.system());
         let licence = package.licence.as_deref().and_then(Licence::parse);
         if let Some(Licence::Other { id, text }) = &licence {
             others.insert(id.clone(), text.clone());

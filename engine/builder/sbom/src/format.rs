@@ -12,28 +12,44 @@ pub enum Format {
     DebianCopyright,
     /// Debian's list of installed packages. Images without a package manager have a file for each package.
     Dpkg,
+    /// The files of one of Debian's packages, with or without checksums.
+    DpkgFiles,
     GemfileLock,
     GoMod,
     GoSum,
+    JavaArchive,
     NpmLock,
     /// `package.json` of an installed package.
     NpmPackage,
     OsRelease,
     PnpmLock,
+    /// Any executable file, which may be a Go program.
+    Program,
     /// `poetry.lock` and `uv.lock`.
     PythonLock,
     /// Metadata of an installed package.
     PythonMetadata,
     PythonRequirements,
+    /// A database that is only detected, with the name of its package manager.
+    Unsupported(&'static str),
     YarnLock,
 }
 
+impl Format {
+    /// Returns whether the file tells which files belong to a package.
+    pub fn names_owners(self) -> bool {
+        matches!(self, Self::Apk | Self::DpkgFiles)
+    }
+}
+
 /// Returns the format of a file by its path, which is relative to the root of the image.
-pub fn format_of(path: &str) -> Option<Format> {
+pub fn format_of(path: &str, is_executable: bool) -> Option<Format> {
     let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
     Some(match name {
         "status" if folder == "var/lib/dpkg" => Format::Dpkg,
-        _ if folder == "var/lib/dpkg/status.d" && !name.ends_with(".md5sums") => Format::Dpkg,
+        _ if folder == "var/lib/dpkg/status.d" && name.ends_with(".md5sums") => Format::DpkgFiles,
+        _ if folder == "var/lib/dpkg/status.d" => Format::Dpkg,
+        _ if folder == "var/lib/dpkg/info" && name.ends_with(".list") => Format::DpkgFiles,
         "copyright" if folder.starts_with("usr/share/doc/") => Format::DebianCopyright,
         "installed" if matches!(folder, "lib/apk/db" | "usr/lib/apk/db") => Format::Apk,
         "os-release" if matches!(folder, "etc" | "usr/lib") => Format::OsRelease,
@@ -51,8 +67,43 @@ pub fn format_of(path: &str) -> Option<Format> {
         "METADATA" if folder.ends_with(".dist-info") => Format::PythonMetadata,
         "PKG-INFO" if folder.ends_with(".egg-info") => Format::PythonMetadata,
         "requirements.txt" => Format::PythonRequirements,
+        _ if is_java_archive(name) => Format::JavaArchive,
+        _ => match unsupported_manager(folder, name) {
+            Some(manager) => Format::Unsupported(manager),
+            None if is_executable => Format::Program,
+            None => return None,
+        },
+    })
+}
+
+fn unsupported_manager(folder: &str, name: &str) -> Option<&'static str> {
+    Some(match (folder, name) {
+        (_, "Packages" | "Packages.db" | "rpmdb.sqlite") if folder.ends_with("/rpm") => "RPM",
+        ("var/lib/rpmmanifest", _) => "RPM",
+        ("var/lib/pacman/local", _) => "pacman",
+        ("var/lib/portage", "world") => "Portage",
+        ("var/lib/chisel", "manifest.wall") => "Chisel",
+        ("usr/lib/opkg" | "var/lib/opkg", "status") => "opkg",
+        ("nix/var/nix/db", "db.sqlite") => "Nix",
+        (_, "history") if folder.ends_with("conda-meta") => "conda",
+        _ if name.ends_with(".deps.json") => "NuGet",
+        _ if name.ends_with(".gemspec") && folder.ends_with("/specifications") => "RubyGems",
         _ => return None,
     })
+}
+
+pub(crate) fn is_java_archive(path: &str) -> bool {
+    const EXTENSIONS: [&str; 5] = ["jar", "war", "ear", "hpi", "jpi"];
+
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let Some((_, extension)) = name.rsplit_once('.') else {
+        return false;
+    };
+    // macOS stores the attributes of a file under `._NAME`.
+    !name.starts_with("._")
+        && EXTENSIONS
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(extension))
 }
 
 /// Returns whether a folder holds a package that npm, yarn or pnpm has installed, and not a part of one.

@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use crate::System;
+use crate::Source;
+use crate::read::System;
 
 /// Where a package comes from. Package URLs name each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +23,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn name(self) -> &'static str {
+    /// Returns the type in package URLs.
+    pub fn name(self) -> &'static str {
         match self {
             Self::Alpine => "apk",
             Self::Cargo => "cargo",
@@ -43,12 +45,14 @@ impl Kind {
 }
 
 /// A package that a file of the image names.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
     pub kind: Kind,
     /// Full name, with the scope or the group in front: `@babel/core`, `symfony/console`.
     pub name: String,
     pub version: String,
+    /// `None` except for packages of a distribution.
+    pub source: Option<Source>,
     /// Architecture of a distribution's package; empty for others.
     pub architecture: String,
     /// Licence in the words of the package.
@@ -57,7 +61,7 @@ pub struct Package {
     pub supplier: Option<String>,
     pub homepage: Option<String>,
     /// Algorithm as SPDX names it, such as `SHA256`, and the digest of the package's archive in hexadecimal.
-    pub checksum: Option<(&'static str, String)>,
+    pub checksum: Option<(String, String)>,
     /// The file that names the package, relative to the root of the image.
     pub path: String,
 }
@@ -68,12 +72,52 @@ impl Package {
             kind,
             name: name.into(),
             version: version.into(),
+            source: None,
             architecture: String::new(),
             licence: None,
             supplier: None,
             homepage: None,
             checksum: None,
             path: String::new(),
+        }
+    }
+
+    /// Returns whether the distribution's advisories cover the package. Vendors also ship packages for dpkg, often
+    /// with many jars, and only the maintainer's address tells them apart.
+    pub(crate) fn is_from_distribution(&self) -> bool {
+        const DOMAINS: [&str; 3] = ["debian.org>", "debian.net>", "ubuntu.com>"];
+
+        match (self.kind, &self.supplier) {
+            (Kind::Debian, Some(address)) => DOMAINS.iter().any(|domain| address.contains(domain)),
+            (kind, _) => kind == Kind::Alpine,
+        }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let texts = [&self.name, &self.version, &self.architecture, &self.path]
+            .into_iter()
+            .chain(
+                [&self.licence, &self.supplier, &self.homepage]
+                    .into_iter()
+                    .flatten(),
+            )
+            .chain(self.checksum.iter().map(|(_, digest)| digest))
+            .chain(
+                self.source
+                    .iter()
+                    .flat_map(|source| [&source.name, &source.version]),
+            );
+        size_of::<Self>() + texts.map(String::len).sum::<usize>()
+    }
+
+    /// Names the source package as syft does; empty if name and version are those of the package.
+    fn upstream(&self) -> String {
+        match &self.source {
+            Some(Source { name, version }) if *version != self.version => {
+                format!("{name}@{version}")
+            }
+            Some(Source { name, .. }) if *name != self.name => name.clone(),
+            _ => String::new(),
         }
     }
 
@@ -110,6 +154,7 @@ impl Package {
             // The specification demands these forms.
             Kind::Python => self.name.to_lowercase().replace('_', "-"),
             Kind::Composer => self.name.to_lowercase(),
+            Kind::Maven => self.name.replace(':', "/"),
             _ => self.name.clone(),
         };
         for (position, part) in name.split('/').enumerate() {
@@ -129,7 +174,11 @@ impl Package {
             } else {
                 format!("{}-{}", system.id, system.version)
             };
-            for (name, value) in [("arch", &self.architecture), ("distro", &distribution)] {
+            for (name, value) in [
+                ("arch", &self.architecture),
+                ("distro", &distribution),
+                ("upstream", &self.upstream()),
+            ] {
                 if !value.is_empty() {
                     url.push(separator);
                     url.push_str(name);

@@ -1,20 +1,25 @@
 //! Readers of the formats. Each takes the bytes of a file, and returns the packages that it names.
 
-use std::str;
+use std::io::{self, Read, Seek};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+use crate::Format;
+use crate::limits::{Budget, FINDINGS_BYTES, invalid};
 use crate::package::Package;
-use crate::{Format, System};
 
 mod go;
+mod java;
 mod locks;
 mod npm;
+mod program;
 mod python;
 mod system;
 
+pub(crate) use system::{System, owners};
+
 /// The software that one file lists.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileInventory {
     pub(crate) packages: Vec<Package>,
     /// Licence of one of Debian's packages, with the name of the package.
@@ -22,14 +27,23 @@ pub(crate) struct FileInventory {
     pub(crate) system: Option<System>,
     /// Whether the file is a `go.mod` that lists all modules.
     pub(crate) is_complete_go: bool,
+    /// The package of dpkg or apk that has installed the file.
+    pub(crate) owner: Option<String>,
+    /// The package manager, if the file is a database without a reader.
+    pub(crate) unsupported: Option<String>,
+    /// `PATH: reason` for the file, or for entries of an archive.
+    pub(crate) unreadable: Vec<String>,
 }
 
-impl From<Vec<Package>> for FileInventory {
-    fn from(packages: Vec<Package>) -> Self {
-        Self {
-            packages,
-            ..Self::default()
-        }
+impl FileInventory {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let packages = self.packages.iter().map(Package::memory_bytes);
+        let licence = self
+            .licence
+            .iter()
+            .flat_map(|(name, licence)| [name, licence]);
+        let texts = licence.chain(&self.unreadable).map(String::len);
+        size_of::<Self>() + packages.chain(texts).sum::<usize>()
     }
 }
 
@@ -41,35 +55,42 @@ fn toml<T: for<'a> Deserialize<'a>>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| error.message().to_owned())
 }
 
-pub(crate) fn read(path: &str, format: Format, bytes: &[u8]) -> Result<FileInventory, String> {
-    if let Format::DebianCopyright = format {
-        // Names of authors can have any encoding.
-        let text = String::from_utf8_lossy(bytes);
-        return Ok(FileInventory {
-            licence: system::copyright(path, &text),
-            ..FileInventory::default()
-        });
+pub(crate) fn read(
+    path: &str,
+    format: Format,
+    mut file: impl Read + Seek,
+    budget: &mut Budget,
+) -> io::Result<FileInventory> {
+    let mut text = || budget.read_text(&mut file);
+    let mut found = FileInventory::default();
+    match format {
+        Format::JavaArchive => return java::read(path, file, budget),
+        Format::Program => found.packages = program::read(file, budget)?,
+        Format::Unsupported(manager) => found.unsupported = Some(manager.to_owned()),
+        Format::DebianCopyright => found.licence = system::copyright(path, &text()?),
+        Format::OsRelease => found.system = Some(system::os_release(&text()?)),
+        Format::GoMod => found = go::module(&text()?).map_err(invalid)?,
+        Format::GemfileLock => found.packages = locks::gemfile(&text()?),
+        Format::PythonRequirements => found.packages = python::requirements(&text()?),
+        Format::Apk => found.packages = system::apk(&text()?).map_err(invalid)?,
+        Format::Dpkg => found.packages = system::dpkg(&text()?).map_err(invalid)?,
+        Format::CargoLock => found.packages = locks::cargo(&text()?).map_err(invalid)?,
+        Format::Composer => found.packages = locks::composer(&text()?).map_err(invalid)?,
+        Format::GoSum => found.packages = go::sum(&text()?).map_err(invalid)?,
+        Format::NpmLock => found.packages = npm::lock(&text()?).map_err(invalid)?,
+        Format::NpmPackage => found.packages = npm::package(&text()?).map_err(invalid)?,
+        Format::PnpmLock => found.packages = npm::pnpm(&text()?).map_err(invalid)?,
+        Format::YarnLock => found.packages = npm::yarn(&text()?).map_err(invalid)?,
+        Format::PythonLock => found.packages = python::lock(&text()?).map_err(invalid)?,
+        Format::PythonMetadata => found.packages = python::metadata(&text()?).map_err(invalid)?,
+        Format::DpkgFiles => {}
     }
-    let text = str::from_utf8(bytes).map_err(|_| "it is not UTF-8 text".to_owned())?;
-    Ok(match format {
-        Format::Apk => system::apk(text)?.into(),
-        Format::Dpkg => system::dpkg(text)?.into(),
-        Format::OsRelease => FileInventory {
-            system: Some(system::os_release(text)),
-            ..FileInventory::default()
-        },
-        Format::CargoLock => locks::cargo(text)?.into(),
-        Format::Composer => locks::composer(text)?.into(),
-        Format::GemfileLock => locks::gemfile(text).into(),
-        Format::GoMod => go::module(text)?,
-        Format::GoSum => go::sum(text)?.into(),
-        Format::NpmLock => npm::lock(text)?.into(),
-        Format::NpmPackage => npm::package(text)?.into(),
-        Format::PnpmLock => npm::pnpm(text)?.into(),
-        Format::YarnLock => npm::yarn(text)?.into(),
-        Format::PythonLock => python::lock(text)?.into(),
-        Format::PythonMetadata => python::metadata(text)?.into(),
-        Format::PythonRequirements => python::requirements(text).into(),
-        Format::DebianCopyright => FileInventory::default(),
-    })
+
+    if found.packages.len().saturating_mul(path.len()) > FINDINGS_BYTES {
+        return Err(invalid("it names too many packages"));
+    }
+    for package in &mut found.packages {
+        package.path = path.to_owned();
+    }
+    Ok(found)
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Kind;
+use crate::{Kind, Package};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -20,6 +20,16 @@ pub struct Software {
     pub unreadable: Vec<String>,
 }
 
+impl Software {
+    /// Names the parts of the image that the list leaves out.
+    pub fn omissions(&self) -> impl Iterator<Item = String> {
+        let managers = self.unsupported.iter();
+        let managers =
+            managers.map(|name| format!("the packages of {name}, which is not supported"));
+        managers.chain(self.unreadable.iter().map(|line| format!("/{line}")))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Installed {
@@ -31,6 +41,18 @@ pub struct Installed {
     pub source: Option<Source>,
     /// The file that names the package. `!/` leads into an archive.
     pub path: String,
+}
+
+impl From<Package> for Installed {
+    fn from(package: Package) -> Self {
+        Self {
+            kind: package.kind,
+            name: package.name,
+            version: package.version,
+            source: package.source,
+            path: package.path,
+        }
+    }
 }
 
 /// The source package from which a distribution has built a package. Its advisories name only this one.

@@ -1,18 +1,35 @@
+use std::collections::BTreeMap;
+use std::io::Cursor;
+
 use serde_json::{Value, json};
 use shoal_proto::time::Timestamp;
 
 use super::*;
 
-/// Reads files as a caller does. Returns the inventory, and a warning for each unreadable file.
-fn scan(files: &[(&str, &str)]) -> (Inventory, Vec<String>) {
-    let mut inventory = Inventory::default();
-    let mut warnings = Vec::new();
-    for (path, text) in files {
-        let format = format_of(path).unwrap_or_else(|| panic!("{path} has no format"));
-        if let Err(error) = inventory.read(path, format, text.as_bytes()) {
-            warnings.push(format!("{path}: {error}"));
-        }
+mod binaries;
+mod distributions;
+
+/// Reads files as a caller does.
+fn layer(files: &[(&str, impl AsRef<[u8]>)]) -> Findings {
+    let format = |path| format_of(path, true).unwrap();
+    let mut findings = Findings::default();
+    for (path, content) in files {
+        findings
+            .read(path, format(path), Cursor::new(content))
+            .unwrap();
     }
+    for (path, content) in files.iter().filter(|(path, _)| format(path).names_owners()) {
+        findings
+            .read_owners(path, format(path), content.as_ref())
+            .unwrap();
+    }
+    findings
+}
+
+/// Returns the inventory, and a warning for each unreadable file.
+fn scan(files: &[(&str, &str)]) -> (Inventory, Vec<String>) {
+    let inventory = Inventory::from(layer(files));
+    let warnings = inventory.software().unreadable;
     (inventory, warnings)
 }
 
@@ -216,7 +233,7 @@ fn installed_packages_complete_lock_files() {
 
 #[test]
 fn damaged_files_give_warnings() {
-    let files = [
+    let mut files = [
         ("var/lib/dpkg/status", "Version: 1\n"),
         ("lib/apk/db/installed", "V:1\n"),
         ("a/Cargo.lock", "[[package]"),
@@ -229,6 +246,7 @@ fn damaged_files_give_warnings() {
         ("a/go.mod", "no module"),
         ("a.dist-info/METADATA", "Version: 1\n"),
     ];
+    files.sort_unstable();
     let (inventory, warnings) = scan(&files);
     assert!(inventory.packages().is_empty());
     let named = files.iter().zip(&warnings);
@@ -244,18 +262,18 @@ fn damaged_files_give_warnings() {
 fn only_files_at_their_places_count() {
     for path in [
         "home/status",
-        "var/lib/dpkg/status.d/tzdata.md5sums",
+        "var/lib/dpkg/info/tzdata.md5sums",
         "app/package.json",
         "app/node_modules/a/lib/package.json",
         "app/METADATA",
         "srv/usr/share/doc/a/copyright",
     ] {
-        assert_eq!(format_of(path), None, "{path}");
+        assert_eq!(format_of(path, false), None, "{path}");
     }
     for path in [
         "node_modules/@s/a/package.json",
         "x/node_modules/a/package.json",
     ] {
-        assert_eq!(format_of(path), Some(Format::NpmPackage), "{path}");
+        assert_eq!(format_of(path, false), Some(Format::NpmPackage), "{path}");
     }
 }

@@ -2,24 +2,18 @@
 //! generator has written.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_buildkit::gateway;
-use shoal_engine_sys::fs::{Directory, FileKind};
 use shoal_proto::boolean;
-use shoal_sbom::{DocumentInfo, Inventory, format_of};
+use shoal_sbom::{DocumentInfo, Inventory};
 
 use super::bundle;
 use crate::export::{Steps, Target, epoch};
 use crate::statement::{AttestedFiles, SCAN, SPDX, Statement};
 use crate::tree::blocking;
 use crate::{BuildError, Job, Services, Tree};
-
-/// Maximum size in bytes of a file that names packages. The largest databases have a few MiB.
-const LARGEST_FILE: u64 = 16 << 20;
 
 /// Lets the builder list the software in a result if the client wants a list, and the frontend has made none.
 ///
@@ -98,14 +92,12 @@ async fn list(
     tree: Tree,
     name: String,
 ) -> Result<(Statement, Vec<String>), BuildError> {
-    let images = services.images.clone();
     let now = services.options.clock.now();
     let created = epoch(target).map_or(now, shoal_proto::time::Timestamp::from_seconds);
-    blocking(move || {
-        let view = tree.open(&images)?;
-        let mut scan = Scan::default();
-        scan.walk(view.directory());
-        let document = scan.inventory.document(&DocumentInfo {
+    let describe = move |inventory: Inventory| {
+        let warning = |omission| format!("the SBOM leaves out {omission}");
+        let warnings = inventory.software().omissions().map(warning).collect();
+        let document = inventory.document(&DocumentInfo {
             name: &place(&name),
             created,
             tool: concat!("shoal-", env!("CARGO_PKG_VERSION")),
@@ -114,115 +106,7 @@ async fn list(
             "sbom" => "sbom.spdx.json".to_owned(),
             other => format!("sbom-{}.spdx.json", other.replace('/', "-")),
         };
-        Ok((Statement::new(SPDX, &document, file_name)?, scan.warnings))
-    })
-    .await
-}
-
-/// The walk through the files of an image.
-#[derive(Debug, Default)]
-struct Scan {
-    inventory: Inventory,
-    warnings: Vec<String>,
-}
-
-impl Scan {
-    /// Reads all files that name packages. Damaged ones give a warning.
-    fn walk(&mut self, root: &Directory) {
-        let mut folders = vec![PathBuf::new()];
-        while let Some(folder) = folders.pop() {
-            if let Err(error) = self.folder(root, &folder, &mut folders) {
-                self.warn(&folder, &error.to_string());
-            }
-        }
-    }
-
-    fn warn(&mut self, path: &Path, reason: &str) {
-        let text = format!("the SBOM leaves out /{}: {reason}", path.display());
-        self.warnings.push(text);
-    }
-
-    fn folder(
-        &mut self,
-        root: &Directory,
-        path: &Path,
-        folders: &mut Vec<PathBuf>,
-    ) -> io::Result<()> {
-        let directory = if path.as_os_str().is_empty() {
-            root.try_clone()?
-        } else {
-            root.open_dir(path)?
-        };
-        let mut entries = directory.entries()?;
-        // Equal images have equal warnings.
-        entries.sort_by(|one, other| one.name.cmp(&other.name));
-        for entry in entries {
-            let Some(metadata) = directory.stat(&entry.name)? else {
-                continue;
-            };
-            let path = path.join(&entry.name);
-            if metadata.kind == FileKind::Directory {
-                folders.push(path);
-                continue;
-            }
-            // Links lead to files that the walk finds at their own place.
-            let Some(name) = path.to_str().filter(|_| metadata.kind == FileKind::File) else {
-                continue;
-            };
-            let Some(format) = format_of(name) else {
-                continue;
-            };
-            if metadata.size > LARGEST_FILE {
-                self.warn(
-                    &path,
-                    &format!("it is larger than {} MiB", LARGEST_FILE >> 20),
-                );
-                continue;
-            }
-            let mut bytes = Vec::new();
-            let file = directory.open_regular(&entry.name);
-            let read = file.and_then(|file| file.take(LARGEST_FILE).read_to_end(&mut bytes));
-            let added = match read {
-                Ok(_) => self.inventory.read(name, format, &bytes),
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(reason) = added {
-                self.warn(&path, &reason);
-            }
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn damaged_and_strange_files_are_left_out() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        };
-        write(
-            "app/Cargo.lock",
-            "[[package]]\nname = \"serde\"\nversion = \"1.0.0\"\n",
-        );
-        write("old/Cargo.lock", "[[package]");
-        write("far/Cargo.lock/file", "a folder with the name of a file");
-        std::os::unix::fs::symlink("/etc/passwd", root.path().join("requirements.txt")).unwrap();
-
-        let mut scan = Scan::default();
-        scan.walk(&Directory::open(root.path()).unwrap());
-        let packages = scan.inventory.packages();
-        let names: Vec<_> = packages
-            .iter()
-            .map(|package| package.name.as_str())
-            .collect();
-        assert_eq!(names, ["serde"]);
-        assert_eq!(scan.warnings.len(), 1, "{:?}", scan.warnings);
-        assert!(scan.warnings[0].contains("/old/Cargo.lock"));
-    }
+        Ok((Statement::new(SPDX, &document, file_name)?, warnings))
+    };
+    services.scanner.scan(tree, describe).await?
 }

@@ -225,6 +225,7 @@ impl LayerStore {
             }
             let json = serde_json::to_vec(record).map_err(io::Error::other)?;
             fs::replace_file(&layer, OsStr::new("layer.json"), &json, 0o600)?;
+            layer.remove_tree(OsStr::new(super::software::FILE))?;
             layer.remove_tree(OsStr::new(MARK))?;
 
             let short = OsStr::new(&record.short);

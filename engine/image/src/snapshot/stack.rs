@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use shoal_engine_sys::fs::{self, Directory, Metadata};
@@ -22,6 +22,8 @@ pub(super) struct Stack {
 
 #[derive(Debug)]
 struct Part {
+    /// `None` for the layers of [`init`].
+    layer: Option<Digest>,
     directory: Directory,
     path: PathBuf,
     /// Opaque directories that the layer store could not mark with an extended attribute, because
@@ -33,6 +35,7 @@ impl Part {
     /// Opens one of the layers of [`init`].
     fn own(store: &LayerStore, name: &str) -> io::Result<Self> {
         Ok(Self {
+            layer: None,
             directory: store.root().enter(OsStr::new(name))?,
             path: PathBuf::new(),
             opaque: Arc::default(),
@@ -65,6 +68,7 @@ impl Stack {
             let record = store.record(layer).ok_or(LayerError::Missing(*layer))?;
             let opaque = Arc::new(record.opaque.iter().cloned().collect());
             parts.push(Part {
+                layer: Some(*layer),
                 directory: store.open_files(layer)?,
                 path: PathBuf::new(),
                 opaque,
@@ -103,6 +107,7 @@ impl Stack {
             let path = part.path.join(name);
             let is_last = is_opaque(&directory)? || part.opaque.contains(&path);
             parts.push(Part {
+                layer: part.layer,
                 directory,
                 path,
                 opaque: Arc::clone(&part.opaque),
@@ -137,6 +142,58 @@ impl Stack {
         }
 
         Ok(names)
+    }
+}
+
+/// Tells from which layer an image has a file, without mounting the layers.
+#[derive(Debug)]
+pub struct Origins {
+    root: Stack,
+    /// The directories of the last path, so that sorted paths open each directory once.
+    entered: Vec<(OsString, Stack)>,
+}
+
+impl Origins {
+    /// Opens some layers, which start with the lowest.
+    ///
+    /// # Errors
+    /// Fails if a layer is missing.
+    pub fn open(store: &LayerStore, layers: &[Digest]) -> Result<Self, LayerError> {
+        Ok(Self {
+            root: Stack::open_layers(store, layers)?,
+            entered: Vec::new(),
+        })
+    }
+
+    /// Returns whether the image shows the file or directory that `layer` has at a relative path. Follows no links.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn is_from(&mut self, path: &Path, layer: &Digest) -> io::Result<bool> {
+        let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+            return Ok(false);
+        };
+        let pairs = self.entered.iter().zip(folder);
+        let shared = pairs.take_while(|((old, _), new)| old == new).count();
+        self.entered.truncate(shared);
+        for name in folder.iter().skip(shared) {
+            let stack = self.innermost().enter(name)?;
+            self.entered.push((name.to_owned(), stack));
+        }
+
+        let is_of_layer = |part: &Part| part.layer == Some(*layer);
+        for part in &self.innermost().parts {
+            match part.directory.stat(name)? {
+                Some(found) if found.is_dir() => break,
+                Some(found) => return Ok(is_of_layer(part) && !found.is_whiteout()),
+                None => {}
+            }
+        }
+        Ok(self.innermost().enter(name)?.parts.iter().any(is_of_layer))
+    }
+
+    fn innermost(&self) -> &Stack {
+        self.entered.last().map_or(&self.root, |(_, stack)| stack)
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn cargo(text: &str) -> Result<Vec<Package>, String> {
 
     let lock: Lock = toml(text)?;
     let packages = lock.package.into_iter().map(|package| Package {
-        checksum: package.checksum.map(|digest| ("SHA256", digest)),
+        checksum: package.checksum.map(|digest| ("SHA256".to_owned(), digest)),
         ..Package::new(Kind::Cargo, package.name, package.version)
     });
     Ok(packages.collect())

@@ -46,7 +46,7 @@ impl Entry {
 }
 
 /// Reads a checksum such as `sha512-BASE64`. There may be several.
-fn checksum(integrity: &str) -> Option<(&'static str, String)> {
+fn checksum(integrity: &str) -> Option<(String, String)> {
     let mut checksums = integrity.split_whitespace().filter_map(|one| {
         let (algorithm, digest) = one.split_once('-')?;
         let algorithm = match algorithm {
@@ -56,7 +56,7 @@ fn checksum(integrity: &str) -> Option<(&'static str, String)> {
             "sha512" => "SHA512",
             _ => return None,
         };
-        Some((algorithm, hex(&STANDARD.decode(digest).ok()?)))
+        Some((algorithm.to_owned(), hex(&STANDARD.decode(digest).ok()?)))
     });
     checksums.next()
 }

@@ -1,8 +1,22 @@
 //! The package databases of distributions.
 
-use crate::System;
+use serde::{Deserialize, Serialize};
+
 use crate::licence::of_debian;
 use crate::package::{Kind, Package};
+use crate::{Format, Source};
+
+/// Longer names and folders in apk's database own no files, because they would be copied for each file.
+const NAME_LIMIT_BYTES: usize = 512;
+const MAX_LICENCES: usize = 100;
+const LICENCE_LIMIT_BYTES: usize = 2048;
+
+/// The distribution in the image, as `/etc/os-release` names it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct System {
+    pub(crate) id: String,
+    pub(crate) version: String,
+}
 
 pub(super) fn os_release(text: &str) -> System {
     let value = |name: &str| {
@@ -33,12 +47,14 @@ pub(super) fn dpkg(text: &str) -> Result<Vec<Package>, String> {
     for paragraph in paragraphs {
         let paragraph = paragraph.trim_start_matches('\n');
         let name = field(paragraph, "Package").ok_or("a paragraph has no field \"Package\"")?;
-        let is_installed =
-            field(paragraph, "Status").is_none_or(|status| status.ends_with(" installed"));
+        // A package that is only unpacked, or waits for triggers, has its files in place.
+        let state = field(paragraph, "Status").and_then(|status| status.rsplit(' ').next());
+        let is_installed = !matches!(state, Some("not-installed" | "config-files"));
         let Some(version) = field(paragraph, "Version").filter(|_| is_installed) else {
             continue;
         };
         packages.push(Package {
+            source: Some(source(field(paragraph, "Source").unwrap_or(name), version)),
             architecture: field(paragraph, "Architecture")
                 .unwrap_or_default()
                 .to_owned(),
@@ -76,20 +92,25 @@ pub(super) fn copyright(path: &str, text: &str) -> Option<(String, String)> {
         if words.len() > 1 {
             licence = format!("({licence})");
         }
-        if !licences.contains(&licence) {
+        if licences.len() < MAX_LICENCES && !licences.contains(&licence) {
             licences.push(licence);
         }
     }
-    (!licences.is_empty()).then(|| (name.to_owned(), licences.join(" AND ")))
+    let expression = licences.join(" AND ");
+    (1..=LICENCE_LIMIT_BYTES)
+        .contains(&expression.len())
+        .then(|| (name.to_owned(), expression))
 }
 
 /// Reads `/lib/apk/db/installed`, whose fields have one letter.
 pub(super) fn apk(text: &str) -> Result<Vec<Package>, String> {
+    let text = text.replace("\r\n", "\n");
     let mut packages = Vec::new();
     for paragraph in text.split("\n\n").filter(|part| !part.trim().is_empty()) {
         let name = field(paragraph, "P").ok_or("a paragraph has no name (\"P:\")")?;
         let version = field(paragraph, "V").ok_or_else(|| format!("{name} has no version"))?;
         packages.push(Package {
+            source: Some(source(field(paragraph, "o").unwrap_or(name), version)),
             architecture: field(paragraph, "A").unwrap_or_default().to_owned(),
             licence: field(paragraph, "L").map(str::to_owned),
             supplier: field(paragraph, "m").map(str::to_owned),
@@ -98,4 +119,49 @@ pub(super) fn apk(text: &str) -> Result<Vec<Package>, String> {
         });
     }
     Ok(packages)
+}
+
+/// Reads `NAME (VERSION)`, or a name alone, which has the version of the binary package.
+fn source(text: &str, version: &str) -> Source {
+    let (name, version) = text.split_once('(').unwrap_or((text, version));
+    Source {
+        name: name.trim().to_owned(),
+        version: version.trim_matches([' ', ')']).to_owned(),
+    }
+}
+
+/// Calls `owns` with the name of a package and the path of each of its files.
+pub(crate) fn owners(path: &str, format: Format, text: &str, owns: impl FnMut(&str, &str)) {
+    match format {
+        Format::Apk => apk_owners(text, owns),
+        _ => dpkg_owners(path, text, owns),
+    }
+}
+
+fn apk_owners(text: &str, mut owns: impl FnMut(&str, &str)) {
+    let mut package = "";
+    let mut folder = "";
+    for line in text.lines() {
+        match line.split_once(':') {
+            Some(("P", name)) => package = name,
+            Some(("F", name)) => folder = name,
+            Some(("R", name)) if package.len() + folder.len() <= NAME_LIMIT_BYTES => {
+                owns(package, &format!("{folder}/{name}"));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Reads `NAME[:ARCHITECTURE].list` with lines `/PATH`, or `NAME.md5sums` with lines `CHECKSUM  PATH`.
+fn dpkg_owners(path: &str, text: &str, mut owns: impl FnMut(&str, &str)) {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let Some((package, _)) = name.split_once(':').or(name.rsplit_once('.')) else {
+        return;
+    };
+    for line in text.lines() {
+        if let Some(file) = line.strip_prefix('/').or_else(|| line.split("  ").nth(1)) {
+            owns(package, file);
+        }
+    }
 }
