@@ -26,6 +26,7 @@ Example:
 
 fn grammar() -> Grammar {
     Grammar::with(|command| Local::augment_subcommands(command).version(env!("SHOAL_RELEASE")))
+        .examining(|socket, flags| Box::pin(daemon::doctor::without_daemon(socket, flags)))
 }
 
 /// Runs the command line and returns the exit code of the process.

@@ -6,6 +6,7 @@ mod backups;
 mod container_spec;
 mod copies;
 mod disk;
+pub(crate) mod doctor;
 mod dump;
 mod exchange;
 mod executor;
@@ -143,6 +144,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         version: version_info(),
         facts,
         dump: describe,
+        examine_host: doctor::examiner(given, &reloader, &engine, &node),
         entropy: Entropy::from_system(),
     });
     tracing::info!(version = VERSION, pid = std::process::id(), "ready");
@@ -156,6 +158,15 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
 
 /// Checks everything that the options name, and prints that it is valid.
 fn validate(settings: &Settings) -> anyhow::Result<()> {
+    check_options(settings)?;
+    for text in &settings.warnings {
+        eprintln!("WARNING: {text}");
+    }
+    println!("configuration OK");
+    Ok(())
+}
+
+fn check_options(settings: &Settings) -> anyhow::Result<()> {
     Engine::check(&settings.engine).context("cannot open the engine")?;
     sockets::check(settings)?;
     check_registry(settings)?;
@@ -164,10 +175,6 @@ fn validate(settings: &Settings) -> anyhow::Result<()> {
     {
         backups::passphrase(file)?;
     }
-    for text in &settings.warnings {
-        eprintln!("WARNING: {text}");
-    }
-    println!("configuration OK");
     Ok(())
 }
 

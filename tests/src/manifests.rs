@@ -118,6 +118,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-kit",
             "shoal-manager",
             "shoal-manager-core",
+            "shoal-doctor",
             "shoal-node",
             "shoal-engine",
             "shoal-engine-sys",
@@ -131,11 +132,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-compose",
         &["shoal-proto", "shoal-model", "shoal-api-types"],
     ),
+    ("shoal-doctor", &["shoal-proto"]),
     ("shoal-dashboard", &["shoal-kit"]),
     (
         "shoal-cli",
         &[
             "shoal-dashboard",
+            "shoal-doctor",
             "shoal-compose",
             "shoal-api-types",
             "shoal-proto",
@@ -169,6 +172,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-api",
             "shoal-cli",
             "shoal-lab",
+            "shoal-doctor",
         ],
     ),
     (

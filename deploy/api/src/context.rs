@@ -10,6 +10,7 @@ use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
 use crate::audit::AuditLog;
+use crate::doctor::ExamineHost;
 use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
 use crate::swarm::users::UserEndpoint;
@@ -60,6 +61,7 @@ pub(crate) struct Context {
     pub version: VersionInfo,
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     pub dump: Dump,
+    pub examine_host: ExamineHost,
     pub entropy: Entropy,
     pub audit_log: Arc<AuditLog>,
     pub outputs: Outputs,

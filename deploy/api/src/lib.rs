@@ -28,6 +28,7 @@ mod audit;
 mod body;
 mod client;
 mod context;
+mod doctor;
 mod error;
 mod gate;
 mod hijack;
@@ -48,6 +49,7 @@ mod version;
 mod websocket;
 
 pub use context::{DaemonFacts, Dump, VersionInfo};
+pub use doctor::ExamineHost;
 pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
 pub use shoal_node::control::NodeControl;
@@ -72,6 +74,7 @@ pub struct ApiOptions {
     pub facts: Arc<ArcSwap<DaemonFacts>>,
     /// Describes the daemon's internal state, for `/debug`.
     pub dump: Dump,
+    pub examine_host: ExamineHost,
     /// Source of randomness for generated names of services.
     pub entropy: Entropy,
 }
@@ -88,6 +91,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         version,
         facts,
         dump,
+        examine_host,
         entropy,
     } = options;
     let name = HeaderValue::try_from(format!(
@@ -108,6 +112,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         version,
         facts,
         dump,
+        examine_host,
         entropy,
         audit_log: Arc::clone(&audit_log),
         outputs: outputs::Outputs::default(),

@@ -4,6 +4,7 @@ use shoal_proto::object::{Config, Secret};
 
 use crate::audit;
 use crate::context::Context;
+use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::software;
@@ -212,6 +213,7 @@ fn cluster_routes() -> Vec<Route> {
         route!(GET "/shoal/v1/join-tokens", AdminRead => admission::list_tokens),
         route!(POST "/shoal/v1/join-tokens", Admin => admission::create_token),
         route!(DELETE "/shoal/v1/join-tokens/{id}", Admin => admission::remove_token),
+        route!(GET "/shoal/v1/doctor", AdminRead => doctor::report),
         route!(GET "/shoal/v1/users", AdminRead => users::list),
         route!(POST "/shoal/v1/users", Admin => users::create),
         route!(DELETE "/shoal/v1/users/{id}", Admin => users::remove),

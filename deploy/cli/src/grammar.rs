@@ -12,6 +12,7 @@ use super::container::{
 use super::context::Context;
 use super::contexts::ContextArgs;
 use super::dashboard::DashboardArgs;
+use super::doctor::{DoctorArgs, ExamineMachine};
 use super::host::{HostFlags, config_folder};
 use super::image_build::BuildArgs;
 use super::payload::{Kind, PayloadArgs};
@@ -68,6 +69,7 @@ enum TopCommand {
     Create(Box<run::CreateArgs>),
     Dashboard(DashboardArgs),
     Diff(files::DiffArgs),
+    Doctor(DoctorArgs),
     Events(system::EventsArgs),
     Exec(exec::ExecArgs),
     Export(files::ExportArgs),
@@ -139,7 +141,11 @@ enum TopCommand {
 impl Cli {
     /// Runs the command. `program` is the grammar of all commands; manual pages and completions are
     /// generated from it.
-    pub(super) async fn run(self, program: Command) -> anyhow::Result<()> {
+    pub(super) async fn run(
+        self,
+        program: Command,
+        examine: Option<ExamineMachine>,
+    ) -> anyhow::Result<()> {
         let folder = config_folder(self.config);
         // These commands need no daemon, so they also work if the selected context is missing.
         let command = match self.command {
@@ -157,6 +163,7 @@ impl Cli {
             TopCommand::Secret(args) => args.run(context, Kind::Secret).await,
             TopCommand::Container(args) => args.run(context).await,
             TopCommand::Dashboard(args) => args.run(context).await,
+            TopCommand::Doctor(args) => args.run(context, examine).await,
             TopCommand::Events(args) => args.run(context).await,
             TopCommand::History(args) => args.run(context).await,
             TopCommand::Image(args) => args.run(context).await,
@@ -272,7 +279,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
     ),
     (
         "This daemon",
-        &["daemon", "info", "version", "events", "system"],
+        &["daemon", "doctor", "info", "version", "events", "system"],
     ),
     ("More", &["lab", "context", "completion"]),
 ];

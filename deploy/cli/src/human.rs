@@ -127,6 +127,15 @@ pub(crate) fn printable(text: &str) -> String {
     shown
 }
 
+/// Lists the first names of `total` ones.
+pub(crate) fn some_of(names: impl Iterator<Item = String>, total: u64) -> String {
+    let names = Vec::from_iter(names);
+    match total.saturating_sub(names.len() as u64) {
+        0 => names.join(", "),
+        rest => format!("{} and {rest} more", names.join(", ")),
+    }
+}
+
 /// Returns the short form of an id: the first twelve characters after the digest's algorithm.
 pub(crate) fn short_id(id: &str) -> &str {
     let bare = id.split_once(':').map_or(id, |(_, rest)| rest);

@@ -30,6 +30,7 @@ pub(crate) mod context;
 mod contexts;
 mod credentials;
 mod dashboard;
+mod doctor;
 pub mod exit;
 mod flags;
 mod grammar;
@@ -69,6 +70,7 @@ use std::io::BufRead as _;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
+pub use doctor::ExamineMachine;
 use exit::Exit;
 use grammar::Cli;
 
@@ -79,6 +81,8 @@ const USAGE: i32 = 125;
 #[derive(Debug, Clone, Copy)]
 pub struct Grammar {
     extend: fn(Command) -> Command,
+    /// `None` if the program contains no daemon.
+    examine: Option<ExamineMachine>,
 }
 
 impl Default for Grammar {
@@ -91,7 +95,16 @@ impl Default for Grammar {
 impl Grammar {
     /// Returns the grammar with the subcommands that `extend` adds to the top-level command.
     pub fn with(extend: fn(Command) -> Command) -> Self {
-        Self { extend }
+        Self {
+            extend,
+            examine: None,
+        }
+    }
+
+    /// Lets `doctor` examine this machine when its daemon does not answer.
+    pub fn examining(mut self, examine: ExamineMachine) -> Self {
+        self.examine = Some(examine);
+        self
     }
 
     /// Returns the top-level command, from which completions and manual pages are generated.
@@ -134,7 +147,7 @@ impl Grammar {
     /// Runs a command of this crate and returns the exit code of the process.
     pub async fn run(self, matches: &ArgMatches) -> i32 {
         match Cli::from_arg_matches(matches) {
-            Ok(cli) => exit_code(cli.run(self.command()).await),
+            Ok(cli) => exit_code(cli.run(self.command(), self.examine).await),
             Err(error) => print(&error),
         }
     }

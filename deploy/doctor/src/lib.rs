@@ -1,1 +1,17 @@
-//! Checks of a host and of a cluster.
+//! The checks of `shoal doctor`: facts go in, and findings come out. This crate does no I/O.
+//!
+//! ## Design notes
+//! - `check` is the table of all checks. A check has one message for all objects, so equal findings can be grouped.
+//! - Each node checks its own [`host`] and sends findings, not facts. So a node can have checks that its manager
+//!   does not know. The manager adds the checks that need the store or several nodes ([`cluster`]).
+//! - A fact that cannot be gathered is a finding, too, so that silence always means health.
+
+mod certificate;
+mod check;
+pub mod cluster;
+mod finding;
+pub mod host;
+mod shell;
+
+pub use certificate::Validity;
+pub use finding::{Finding, Object, Report, Scope, Severity};

@@ -139,6 +139,9 @@ pub trait NodeControl: Send + Sync + 'static {
         backup: Backup,
     ) -> BoxFuture<'_, Result<NodeId, Failure>>;
 
+    /// Records that this node has just completed a backup. A failure is only logged, because the backup is good.
+    fn note_backup(&self) -> BoxFuture<'_, ()>;
+
     /// Joins a cluster. Returns when the node is active.
     fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<(), Failure>>;
 

@@ -9,6 +9,7 @@
 //! The folder may hold the last copy of a cluster's state. Only `swarm leave`, and an init or a join that
 //! has failed, delete it. A start that finds files missing says which ones, and changes nothing.
 
+mod checkup;
 mod folder;
 mod nat;
 mod recover;
@@ -551,6 +552,10 @@ impl NodeControl for Node {
                 .map_err(|error| Failure::internal(&error))?
         }
         .boxed()
+    }
+
+    fn note_backup(&self) -> BoxFuture<'_, ()> {
+        self.do_note_backup().boxed()
     }
 
     fn unlock_key(&self) -> BoxFuture<'_, Result<String, Failure>> {

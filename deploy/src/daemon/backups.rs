@@ -3,7 +3,7 @@
 //! ## Design notes
 //! Every manager with this option writes backups of its own, so that they exist wherever the next
 //! disaster happens. The names of the files contain the node and the time, which decide when the next
-//! backup is due and which ones are too old. Nothing else is stored.
+//! backup is due and which ones are too old.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,6 +16,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::{Backup, Passphrase};
 use shoal_node::Node;
+use shoal_node::control::NodeControl;
 use tokio_util::sync::CancellationToken;
 
 use super::options::BackupOptions;
@@ -74,7 +75,7 @@ pub(crate) async fn run(options: BackupOptions, node: Node, shutdown: Cancellati
                 .cluster()
                 .map(|cluster| (cluster.root_ca.trust_pem(), cluster.unlock_key.clone()));
             let is_outdated = last_keys.is_some() && keys != last_keys;
-            match back_up_if_due(&options, &manager, is_outdated).await {
+            match back_up_if_due(&options, &node, &manager, is_outdated).await {
                 Ok(()) => {
                     problem.clear();
                     last_keys = keys;
@@ -98,6 +99,7 @@ pub(crate) async fn run(options: BackupOptions, node: Node, shutdown: Cancellati
 
 async fn back_up_if_due(
     options: &BackupOptions,
+    member: &Node,
     manager: &ManagerHandle,
     is_outdated: bool,
 ) -> anyhow::Result<()> {
@@ -131,9 +133,12 @@ async fn back_up_if_due(
                 .with_context(|| format!("cannot remove the old backup {old}"))?;
         }
 
-        Ok(())
+        anyhow::Ok(())
     })
-    .await?
+    .await??;
+
+    member.note_backup().await;
+    Ok(())
 }
 
 /// Reads the passphrase of the backups.

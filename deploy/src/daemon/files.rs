@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// Format of the data root and the exec root. The folders of the cluster and of the registry have their
 /// own numbers.
-const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 1;
 
 /// Time limit for a killed daemon to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +26,16 @@ pub(crate) struct FolderLock {
 }
 
 impl FolderLock {
+    /// Fails if a daemon has locked the folder. Creates nothing.
+    pub(super) fn check(folder: &Path) -> anyhow::Result<()> {
+        if let Ok(file) = File::open(folder.join("lock"))
+            && flock(&file, FlockOperation::NonBlockingLockShared).is_err()
+        {
+            bail!("a daemon uses the folder {}", folder.display());
+        }
+        Ok(())
+    }
+
     /// Creates the folder if it is missing and locks it. A killed daemon keeps the lock until the
     /// kernel has ended all of its threads, so this function waits up to [`EXIT_TIMEOUT`] for the lock.
     /// Fails if a newer release has changed the format of the folder.
@@ -81,8 +91,8 @@ pub(crate) struct PidFile {
 }
 
 impl PidFile {
-    /// Writes the pidfile. Fails if the existing pidfile names another running process.
-    pub(crate) fn write(path: &Path) -> anyhow::Result<Self> {
+    /// Fails if the pidfile names another running process.
+    pub(super) fn check(path: &Path) -> anyhow::Result<()> {
         if let Some(pid) = std::fs::read_to_string(path)
             .ok()
             .and_then(|text| text.trim().parse::<u32>().ok())
@@ -95,6 +105,12 @@ impl PidFile {
                 path.display()
             );
         }
+        Ok(())
+    }
+
+    /// Writes the pidfile. Fails if the existing pidfile names another running process.
+    pub(crate) fn write(path: &Path) -> anyhow::Result<Self> {
+        Self::check(path)?;
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)
                 .with_context(|| format!("cannot create {}", folder.display()))?;

@@ -61,6 +61,11 @@ pub(crate) fn settle(options: &DaemonOptions) -> anyhow::Result<Options> {
     })
 }
 
+/// Returns the path of the configuration file, which may be missing or invalid.
+pub(crate) fn file_of(options: &DaemonOptions) -> std::path::PathBuf {
+    Source::new(options).path
+}
+
 fn read(
     directives: &Map<String, Value>,
     as_dockerd: bool,

@@ -60,12 +60,10 @@ fn without_ids(root: &Path) -> &Path {
     root.parent().filter(|_| has_ids).unwrap_or(root)
 }
 
-/// Checks that no container runs with other folders, and records these ones.
-pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
-    let read =
-        |path: &Path| Folder::at(path).with_context(|| format!("cannot read {}", path.display()));
-    let (data, exec) = (read(data_root)?, read(exec_root)?);
-    if let Some(former) = data.replaces_partner_of(exec_root)
+/// Fails if containers run with other folders. Changes nothing, and passes over a missing folder.
+pub(super) fn check(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
+    if let Ok(data) = Folder::at(data_root)
+        && let Some(former) = data.replaces_partner_of(exec_root)
         && (is_running(data_root, exec_root) || is_running(&former, exec_root))
     {
         if former != data_root && without_ids(&former) == without_ids(data_root) {
@@ -81,7 +79,8 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
             former.display()
         );
     }
-    if let Some(former) = exec.replaces_partner_of(data_root)
+    if let Ok(exec) = Folder::at(exec_root)
+        && let Some(former) = exec.replaces_partner_of(data_root)
         && is_running(data_root, &former)
     {
         bail!(
@@ -90,6 +89,16 @@ pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
             former.display()
         );
     }
+
+    Ok(())
+}
+
+/// Checks that no container runs with other folders, and records these ones.
+pub(super) fn pair(data_root: &Path, exec_root: &Path) -> anyhow::Result<()> {
+    let read =
+        |path: &Path| Folder::at(path).with_context(|| format!("cannot read {}", path.display()));
+    let (data, exec) = (read(data_root)?, read(exec_root)?);
+    check(data_root, exec_root)?;
 
     // A daemon has to start on a full disk, too.
     for (root, partner) in [(exec_root, &data), (data_root, &exec)] {

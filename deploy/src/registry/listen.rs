@@ -74,7 +74,7 @@ impl Listen {
     }
 
     /// Returns the addresses of the host.
-    pub(super) async fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
+    pub(crate) async fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
         if self.host.is_empty() {
             // This address also accepts clients with IPv4.
             return Ok(vec![(Ipv6Addr::UNSPECIFIED, self.port).into()]);

@@ -57,7 +57,7 @@ pub(crate) struct RegistryConfig {
     /// Host and port. Without a host, such as ':5000', all addresses of this machine
     #[arg(long, value_name = "ADDRESS", default_value_t)]
     #[serde(deserialize_with = "address_in_file")]
-    pub(super) listen: Listen,
+    pub(crate) listen: Listen,
     /// Certificate of the registry with its chain, as PEM
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(super) tls_cert: Option<PathBuf>,

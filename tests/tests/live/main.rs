@@ -29,6 +29,7 @@ mod damaged;
 mod dashboard;
 mod debug;
 mod disk_pressure;
+mod doctor;
 mod encryption;
 mod engine;
 mod exchange;

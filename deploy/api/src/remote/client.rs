@@ -20,7 +20,7 @@ use crate::response::{Body, empty_body};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_LIMIT_BYTES: usize = 32 << 20;
 /// Number of nodes that one request asks at the same time.
-const FAN_OUT: usize = 128;
+pub(crate) const FAN_OUT: usize = 128;
 
 #[derive(Deserialize)]
 struct ErrorBody {

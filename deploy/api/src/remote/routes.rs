@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{evidence, task};
 use crate::access::{Caller, Peer};
 use crate::context::Context;
+use crate::doctor;
 use crate::response::empty;
 use crate::router::{Router, route};
 use crate::server::{Server, Transport, serve_connection};
@@ -30,6 +31,7 @@ fn router() -> Router<Context> {
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/images/software", Read => software::list),
+        route!(GET "/doctor", AdminRead => doctor::answer),
         route!(GET "/stats", Read => usage::tasks::measure),
         route!(GET "/usage", Read => usage::nodes::measure),
         route!(GET "/services/{id}/usage", Read => usage::services::recall),

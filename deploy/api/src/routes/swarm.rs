@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
 use shoal_manager::backup::{Backup, Passphrase};
 use shoal_manager_core::images::{self, NeededImage};
 use shoal_node::control::{LocalNodeState, RestoreRequest};
@@ -53,10 +55,14 @@ pub(super) async fn back_up(context: Arc<Context>, request: Request) -> Answer {
             "a backup needs a passphrase, because it contains the keys of the cluster",
         )
     })?;
-    Ok(stream(
-        "application/octet-stream",
-        backup.stream(passphrase),
-    ))
+
+    // The server drops the body after a failure or the client's departure, so only a whole backup counts.
+    let note = async move {
+        context.node.note_backup().await;
+        Ok(Bytes::new())
+    };
+    let pieces = backup.stream(passphrase).chain(note.into_stream());
+    Ok(stream("application/octet-stream", pieces))
 }
 
 fn images_json(images: &[NeededImage]) -> serde_json::Value {

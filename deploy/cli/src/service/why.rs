@@ -5,7 +5,7 @@ use shoal_api_types::{DiagnosedTask, Diagnosis, Evidence, ExcludedNode, Finding}
 
 use super::steer::path;
 use crate::context::Context;
-use crate::human::printable;
+use crate::human::{printable, some_of};
 use crate::output;
 use crate::tasks::capitalized;
 
@@ -130,15 +130,6 @@ fn node_name(node: &ExcludedNode) -> String {
     match node.detail.as_str() {
         "" => node.name.clone(),
         detail => format!("{} ({detail})", node.name),
-    }
-}
-
-/// Lists the first names of `total` ones.
-fn some_of(names: impl Iterator<Item = String>, total: u64) -> String {
-    let names = Vec::from_iter(names);
-    match total.saturating_sub(names.len() as u64) {
-        0 => names.join(", "),
-        rest => format!("{} and {rest} more", names.join(", ")),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) fn rename_folder(from: &Path, to: &Path) -> Result<(), Failure> {
 }
 
 /// Returns whether the folder has the data of a manager, complete or not.
-fn has_raft_data(data_dir: &Path) -> bool {
+pub(super) fn has_raft_data(data_dir: &Path) -> bool {
     std::fs::read_dir(data_dir.join("raft")).is_ok_and(|mut entries| entries.next().is_some())
 }
 

@@ -109,6 +109,11 @@ impl MinFree {
         })
     }
 
+    /// Returns `None` if a file system is above the limit.
+    pub(crate) fn describe_shortage(self, status: StatVfs) -> Option<String> {
+        Some(self.shortage(status.into(), false)?.to_string())
+    }
+
     fn bytes(self, total: u64) -> u64 {
         match self {
             Self::Default => share(total, DEFAULT_PERCENT).min(DEFAULT_BYTES),

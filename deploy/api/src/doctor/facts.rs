@@ -1,0 +1,142 @@
+//! Takes the facts about a cluster from its store.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_doctor::Validity;
+use shoal_doctor::cluster::{Cluster, Manager, Node, Outcome, Overlay, Service};
+use shoal_kit::identity::certificates;
+use shoal_manager::MemberStatus;
+use shoal_manager_core::store::Store;
+use shoal_manager_core::{constraint, encryption};
+use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
+use shoal_proto::object;
+use shoal_proto::spec::ServiceSpec;
+use shoal_proto::time::Timestamp;
+
+/// The cluster as one manager sees it.
+pub(super) struct View {
+    pub store: Store,
+    pub members: Vec<MemberStatus>,
+    pub own_node: NodeId,
+    pub now: Timestamp,
+    pub has_leader: bool,
+}
+
+impl View {
+    pub(super) fn cluster(&self) -> Cluster {
+        let overlays = self
+            .store
+            .networks()
+            .filter(|one| one.spec.driver == "overlay");
+        let mut cluster = Cluster {
+            now: self.now,
+            has_leader: self.has_leader,
+            nodes: self.nodes(),
+            overlays: overlays.map(|one| self.overlay(one)).collect(),
+            services: self
+                .store
+                .services()
+                .map(|one| self.service(&one.spec))
+                .collect(),
+            ..Cluster::default()
+        };
+
+        if let Some(stored) = self.store.cluster() {
+            let roots = certificates(&stored.root_ca.certificate_pem, "root certificate");
+            cluster.root = roots.iter().flatten().find_map(|der| Validity::of(der));
+            cluster.spec = stored.spec.clone();
+            cluster.users = stored.users.clone();
+            cluster.data_path_port = stored.pools.data_path_port;
+        }
+        cluster
+    }
+
+    /// Nodes that share a host name go by their ids.
+    fn nodes(&self) -> BTreeMap<NodeId, Node> {
+        let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for node in self.store.nodes() {
+            by_name
+                .entry(self.store.node_name(node.id))
+                .or_default()
+                .push(node);
+        }
+
+        let mut nodes = BTreeMap::new();
+        for (name, namesakes) in by_name {
+            for node in &namesakes {
+                let name = if namesakes.len() == 1 {
+                    name.clone()
+                } else {
+                    node.id.to_string()
+                };
+                nodes.insert(node.id, self.node(node, name));
+            }
+        }
+        nodes
+    }
+
+    fn node(&self, node: &object::Node, name: String) -> Node {
+        let description = node.description.as_ref();
+        let member = self.members.iter().find(|one| one.node_id == node.id);
+        Node {
+            name,
+            addr: node.status.addr,
+            data_addr: description
+                .and_then(|one| one.data_path_addr)
+                .or(node.status.addr),
+            manager: member.map(|one| Manager {
+                addr: one.addr,
+                is_leader: one.leader,
+                is_reachable: one.reachable,
+            }),
+            network: description
+                .and_then(|one| one.host_network.clone())
+                .unwrap_or_default(),
+            outcome: self.prospect(node),
+        }
+    }
+
+    fn prospect(&self, node: &object::Node) -> Outcome {
+        if node.id == self.own_node {
+            Outcome::Pending
+        } else if !self.has_leader {
+            Outcome::Silent("nodes cannot be asked without a leader".to_owned())
+        } else if !node.status.is_responsive() || node.status.restarting {
+            Outcome::Silent("it sends no heartbeats".to_owned())
+        } else if node.supports(Feature::Scans) {
+            // The route of the doctor came with the same release as those of scans.
+            Outcome::Pending
+        } else {
+            Outcome::TooOld
+        }
+    }
+
+    fn overlay(&self, network: &object::Network) -> Overlay {
+        let mut nodes = BTreeSet::from_iter(self.store.nodes_on_network(network.id));
+        if network.spec.ingress {
+            let in_mesh = self
+                .store
+                .nodes()
+                .filter(|node| node.ingress_address.is_some());
+            nodes.extend(in_mesh.map(|node| node.id));
+        }
+        Overlay {
+            name: network.spec.name.clone(),
+            is_encrypted: encryption::is_encrypted(&self.store, network),
+            nodes,
+        }
+    }
+
+    fn service(&self, spec: &ServiceSpec) -> Service {
+        let constraints = &spec.task.placement.constraints;
+        let mut matching = self
+            .store
+            .nodes()
+            .filter(|node| constraint::all_match(constraints, node));
+        Service {
+            spec: spec.clone(),
+            can_move: matching.nth(1).is_some(),
+        }
+    }
+}

@@ -1,0 +1,386 @@
+use std::time::Duration;
+
+use shoal_proto::host_network::PathFault;
+use shoal_proto::spec::{
+    HostOptions, LogDriver, Mount, MountKind, Protocol, TaskSpec, VolumeAffinity,
+};
+
+use super::*;
+use crate::finding::assert_only;
+
+fn id(number: u8) -> NodeId {
+    NodeId::from_bits(number.into())
+}
+
+fn healthy_node(number: u8, is_manager: bool) -> Node {
+    let addr = IpAddr::from([10, 0, 0, number]);
+    let answer = Answer {
+        default_log: LogDriver {
+            name: "local".to_owned(),
+            ..LogDriver::default()
+        },
+        sockets: vec!["/srv/api/socket".into()],
+        backup_age: (number == 1).then_some(Duration::from_hours(7 * 24)),
+        ..Answer::default()
+    };
+    Node {
+        name: format!("n{number}"),
+        addr: Some(addr),
+        data_addr: Some(addr),
+        manager: is_manager.then_some(Manager {
+            addr: (addr, 2377).into(),
+            is_leader: number == 1,
+            is_reachable: true,
+        }),
+        network: Arc::default(),
+        outcome: Outcome::Answered(answer, Offset::default()),
+    }
+}
+
+/// Returns a cluster in which nothing but the number of managers can be wrong.
+fn cluster_of(managers: u8, workers: u8) -> Cluster {
+    let numbers = 1..=managers + workers;
+    let mut spec = ServiceSpec {
+        name: "db".to_owned(),
+        ..ServiceSpec::default()
+    };
+    let limits = &mut Arc::make_mut(&mut spec.task).resources.limits;
+    limits.memory_bytes = 1 << 30;
+    limits.nano_cpus = 1_000_000_000;
+
+    Cluster {
+        has_leader: true,
+        spec: ClusterSpec {
+            auto_lock_managers: true,
+            ..ClusterSpec::default()
+        },
+        data_path_port: 4789,
+        root: Some(Validity::days(-1, 7000)),
+        overlays: vec![Overlay {
+            name: "shop".to_owned(),
+            is_encrypted: false,
+            nodes: numbers.clone().map(id).collect(),
+        }],
+        nodes: numbers
+            .map(|one| (id(one), healthy_node(one, one <= managers)))
+            .collect(),
+        services: vec![Service {
+            spec,
+            can_move: true,
+        }],
+        ..Cluster::default()
+    }
+}
+
+impl Cluster {
+    fn node(&mut self, number: u8) -> &mut Node {
+        self.nodes.get_mut(&id(number)).unwrap()
+    }
+
+    fn answer(&mut self, number: u8) -> &mut Answer {
+        match &mut self.node(number).outcome {
+            Outcome::Answered(answer, _) => answer,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn network(&mut self, number: u8) -> &mut HostNetwork {
+        Arc::make_mut(&mut self.node(number).network)
+    }
+
+    fn task(&mut self) -> &mut TaskSpec {
+        Arc::make_mut(&mut self.services[0].spec.task)
+    }
+
+    fn mount(&mut self, kind: MountKind, source: &str) {
+        self.task().container.mounts.push(Mount {
+            kind,
+            source: source.to_owned(),
+            target: "/a b".to_owned(),
+            ..Mount::default()
+        });
+    }
+}
+
+/// Checks a healthy cluster of three managers and a worker after a change.
+fn after<T>(change: impl FnOnce(&mut Cluster) -> T) -> Vec<Finding> {
+    let mut cluster = cluster_of(3, 1);
+    change(&mut cluster);
+    cluster.check().findings
+}
+
+fn failed(addr: &str, is_refused: bool) -> Vec<FailedDial> {
+    vec![FailedDial {
+        addr: addr.parse().unwrap(),
+        is_refused,
+    }]
+}
+
+#[test]
+fn a_healthy_cluster_is_quiet() {
+    assert_eq!(after(|_| {}), []);
+}
+
+#[test]
+fn old_and_silent_nodes_are_not_checked_and_not_taken_for_blocked() {
+    for (outcome, cure) in [
+        (Outcome::TooOld, "apt install"),
+        (Outcome::Silent("down".to_owned()), "shoal doctor"),
+    ] {
+        let found = after(|cluster| {
+            cluster.node(4).outcome = outcome;
+            cluster
+                .network(1)
+                .faulty_paths
+                .insert(id(4), PathFault::Blocked);
+        });
+        assert_only(&found, "node-not-checked", cure);
+    }
+}
+
+#[test]
+fn the_cure_leads_to_an_odd_number_of_managers_and_keeps_the_leader() {
+    for (managers, workers, check, cure) in [
+        (1, 1, "few-nodes", "join-token manager"),
+        (1, 5, "manager-count", "promote n2 n3"),
+        (2, 1, "manager-count", "promote n3"),
+        (4, 0, "manager-count", "demote n2"),
+        (9, 1, "manager-count", "demote n2 n3"),
+    ] {
+        assert_only(&cluster_of(managers, workers).check().findings, check, cure);
+    }
+}
+
+#[test]
+fn lost_managers_are_found() {
+    let found = after(|cluster| cluster.has_leader = false);
+    assert_only(&found, "no-leader", "--force-new-cluster");
+
+    let found = after(|cluster| cluster.node(2).manager.as_mut().unwrap().is_reachable = false);
+    assert_only(&found, "manager-unreachable", "restart");
+}
+
+#[test]
+fn a_worker_tells_a_stopped_manager_from_a_blocked_one() {
+    for (is_refused, cure) in [(true, "systemctl start"), (false, "-s 10.0.0.4 -p tcp")] {
+        let answer = Answer {
+            failed_dials: failed("10.0.0.1:2377", is_refused),
+            ..Answer::default()
+        };
+        let report = answer.into_report(Some([10, 0, 0, 4].into()));
+        assert_only(&report.findings, "manager-unreachable", cure);
+    }
+}
+
+#[test]
+fn the_newest_backup_of_any_node_counts() {
+    let old = Some(Duration::from_hours(8 * 24));
+    assert_eq!(after(|cluster| cluster.answer(2).backup_age = old), []);
+
+    for age in [None, old] {
+        let found = after(|cluster| cluster.answer(1).backup_age = age);
+        assert_only(&found, "backup", "shoal swarm backup");
+    }
+}
+
+#[test]
+fn open_and_old_keys_are_found() {
+    let found = after(|cluster| cluster.spec.auto_lock_managers = false);
+    assert_only(&found, "autolock", "--autolock");
+
+    let Validity {
+        not_before,
+        not_after,
+    } = Validity::days(-360, 5);
+    let found = after(|cluster| cluster.root = Some(Validity::days(-360, 5)));
+    assert_only(&found, "certificate-expiring", "ca --rotate");
+
+    let mut user = User {
+        created_at: not_before,
+        expires_at: not_after,
+        ..User::default()
+    };
+    user.spec.name = "ada".to_owned();
+    let found = after(|cluster| cluster.users = vec![user, User::default()]);
+    assert_only(&found, "certificate-expiring", "create --role viewer ada");
+}
+
+/// Lets a node read `seconds` from its clock during a request from second 0 to second `duration`.
+fn set_clock(cluster: &mut Cluster, number: u8, seconds: i64, duration: i64) {
+    let mut answer = cluster.answer(number).clone();
+    answer.clock = [Timestamp::from_seconds(seconds); 2].into();
+    let offset = Offset::of(&answer, Timestamp::ZERO, Timestamp::from_seconds(duration));
+    cluster.node(number).outcome = Outcome::Answered(answer, offset);
+}
+
+#[test]
+fn a_wrong_clock_is_told_from_a_slow_answer() {
+    assert_eq!(after(|cluster| set_clock(cluster, 4, 8, 9)), []);
+
+    let found = after(|cluster| set_clock(cluster, 4, 8, 1));
+    assert_only(&found, "clock", "set-ntp");
+    assert!(found[0].detail.starts_with("at least 7 s ahead"));
+}
+
+#[test]
+fn the_wrong_clock_may_be_the_managers() {
+    let found = after(|cluster| [2, 3, 4].map(|number| set_clock(cluster, number, 60, 0)));
+    assert_only(&found, "clock", "set-ntp");
+    assert_eq!(found[0].object.name, "n1");
+}
+
+#[test]
+fn every_port_is_dialled_at_a_linear_cost() {
+    let mut cluster = cluster_of(3, 197);
+    for node in cluster.nodes.values_mut() {
+        node.outcome = Outcome::Pending;
+    }
+
+    let dials = Vec::from_iter(
+        plan_dials(&cluster)
+            .into_iter()
+            .flat_map(|(_, addrs)| addrs),
+    );
+    assert_eq!(dials.len(), 199 * 3 + 200);
+    assert_eq!(BTreeSet::from_iter(dials).len(), 3 + 200);
+}
+
+#[test]
+fn blocked_ports_are_opened_for_the_sender_alone() {
+    let found = after(|cluster| cluster.answer(3).failed_dials = failed("10.0.0.4:7946", true));
+    assert_only(&found, "port-blocked", "-s 10.0.0.3 -p tcp --dport 7946");
+    assert_eq!(found[0].object.name, "n4");
+
+    let blocked = BTreeMap::from([(id(2), PathFault::Blocked)]);
+    let found = after(|cluster| cluster.network(1).faulty_paths = blocked.clone());
+    assert_only(&found, "port-blocked", "-s 10.0.0.1 -p udp --dport 4789");
+
+    let found = after(|cluster| cluster.network(1).faulty_tunnels = blocked.clone());
+    assert_only(&found, "port-blocked", "-p udp --dport 7946");
+
+    let found = after(|cluster| {
+        cluster.network(1).faulty_paths = blocked;
+        cluster.node(1).data_addr = "fd00::1".parse().ok();
+    });
+    assert_only(&found, "address-family", "--data-path-addr");
+}
+
+#[test]
+fn a_published_port_that_a_program_holds_is_found() {
+    let found = after(|cluster| cluster.network(1).taken_ports.insert((Protocol::Udp, 53)));
+    assert_only(&found, "address-taken", "53/udp");
+}
+
+#[test]
+fn links_that_exceed_the_narrowest_path_are_lowered() {
+    let found = after(|cluster| {
+        for (number, mtu) in [(2, 1450), (3, 1400), (4, 1420)] {
+            cluster
+                .network(1)
+                .faulty_paths
+                .insert(id(number), PathFault::Narrow { mtu });
+            cluster.network(number).mtu = Some(1400);
+        }
+    });
+    assert_only(&found, "path-mtu", "mtu 1400");
+}
+
+#[test]
+fn a_path_without_probes_is_not_taken_for_healthy() {
+    let found = after(|cluster| cluster.overlays[0].nodes.remove(&id(4)));
+    assert_only(&found, "path-not-checked", "--publish");
+}
+
+#[test]
+fn only_plain_overlays_on_public_addresses_are_found() {
+    let on = |addr: &str, is_encrypted| {
+        after(|cluster| {
+            cluster.node(4).data_addr = addr.parse().ok();
+            cluster.overlays[0].is_encrypted = is_encrypted;
+        })
+    };
+
+    for addr in ["203.0.113.1", "2001:db8::1"] {
+        assert_only(&on(addr, false), "plain-overlay", "--encrypt-networks");
+        assert_eq!(on(addr, true), []);
+    }
+    for addr in ["100.100.0.1", "172.16.0.1", "fd00::1"] {
+        assert_eq!(on(addr, false), []);
+    }
+}
+
+#[test]
+fn privileges_are_found() {
+    let host = HostOptions {
+        privileged: true,
+        ..HostOptions::default()
+    };
+    let found = after(|cluster| cluster.task().container.host = Some(host.into()));
+    assert_only(&found, "service-privileged", "--privileged=false db");
+
+    let added = ["CAP_NET_ADMIN", "CAP_SYS_ADMIN"].map(String::from);
+    let found = after(|cluster| cluster.task().container.capability_add = added.into());
+    assert_only(&found, "service-privileged", "--cap-drop SYS_ADMIN");
+}
+
+#[test]
+fn sockets_are_found_inside_of_folders() {
+    for source in [
+        "/var/run/docker.sock",
+        "/var/run",
+        "/run/shoal/",
+        "/srv/api",
+        "/",
+    ] {
+        let found = after(|cluster| cluster.mount(MountKind::Bind, source));
+        assert_only(&found, "service-socket", "--mount-rm '/a b' db");
+    }
+    assert_eq!(
+        after(|cluster| cluster.mount(MountKind::Bind, "/run/sho")),
+        []
+    );
+}
+
+#[test]
+fn a_password_is_named_without_its_value() {
+    let found = after(|cluster| {
+        cluster
+            .task()
+            .container
+            .env
+            .push("MY PASSWORD=hunter2".to_owned())
+    });
+    assert_only(
+        &found,
+        "service-password",
+        "db-my-password --env-rm='MY PASSWORD'",
+    );
+    assert!(!format!("{found:?}").contains("hunter2"));
+}
+
+#[test]
+fn a_replica_is_held_by_its_affinity_or_its_constraints() {
+    let with = |affinity, can_move| {
+        after(|cluster| {
+            cluster.mount(MountKind::Volume, "data");
+            cluster.services[0].spec.volume_affinity = affinity;
+            cluster.services[0].can_move = can_move;
+        })
+    };
+
+    assert_only(&with(None, true), "service-volume", "required db");
+    assert_eq!(with(None, false), []);
+    assert_eq!(with(Some(VolumeAffinity::Required), true), []);
+}
+
+#[test]
+fn missing_limits_are_found() {
+    let found = after(|cluster| {
+        cluster.task().resources.limits.memory_bytes = 0;
+        cluster.task().resources.reservations.memory_bytes = 4 << 30;
+    });
+    assert_only(&found, "service-limits", "update --limit-memory 4096M db");
+
+    let found = after(|cluster| cluster.answer(4).default_log = LogDriver::default());
+    assert_only(&found, "service-logs", "max-size=20m");
+}
