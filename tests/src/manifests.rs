@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-image",
         &[
             "shoal-proto",
+            "shoal-signature",
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
@@ -37,6 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal-wireguard", &[]),
+    ("shoal-signature", &[]),
     (
         "shoal-network",
         &[
@@ -52,6 +54,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-registry",
         &[
             "shoal-proto",
+            "shoal-signature",
             "shoal-kit",
             "shoal-engine-sys",
             "shoal-model",
@@ -109,12 +112,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-sbom",
         ],
     ),
-    ("shoal-api-types", &["shoal-proto", "shoal-model"]),
+    (
+        "shoal-api-types",
+        &["shoal-proto", "shoal-signature", "shoal-model"],
+    ),
     (
         "shoal-api",
         &[
             "shoal-api-types",
             "shoal-proto",
+            "shoal-signature",
             "shoal-kit",
             "shoal-manager",
             "shoal-manager-core",
@@ -142,6 +149,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "shoal-compose",
             "shoal-api-types",
             "shoal-proto",
+            "shoal-signature",
             "shoal-kit",
             "shoal-buildkit",
             "shoal-build-client",

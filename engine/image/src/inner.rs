@@ -19,6 +19,7 @@ use super::layer::{LayerPin, LayerStore};
 use super::reference::Reference;
 use super::types::{ImageEvent, ImageObserver, ImageStoreOptions, ImageUser, ImageUsers};
 use crate::reserve;
+use crate::signatures::SignatureFiles;
 use crate::snapshot::Snapshots;
 use crate::stand_in::{self, Spared};
 
@@ -27,6 +28,7 @@ pub(super) struct Inner {
     pub(super) content: Arc<ContentStore>,
     pub(super) layers: Arc<LayerStore>,
     pub(super) snapshots: Snapshots,
+    pub(super) signatures: SignatureFiles,
     pub(super) catalog: ArcSwap<Catalog>,
     /// Lock that is held while the catalog is changed, so that changes do not overwrite each other.
     pub(super) writer: Mutex<()>,
@@ -151,6 +153,7 @@ impl Inner {
             self.content.discard(&catalog.dropped);
         }
         self.content.keep_only(needed);
+        self.signatures.keep_only(&catalog.manifests);
         Ok(result)
     }
 

@@ -61,6 +61,7 @@ mod reserve;
 mod save;
 mod scrub;
 mod show;
+mod signatures;
 pub mod snapshot;
 mod stand_in;
 mod store;
@@ -74,6 +75,7 @@ pub mod workspace;
 pub use compress::{Compression, LayerForm, OnLayer};
 pub use digest::Digest;
 pub use scrub::Finding;
+pub use signatures::MAX_SIGNATURES;
 pub use store::ImageStore;
 pub use task_images::TaskImage;
 pub use types::{

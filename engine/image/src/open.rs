@@ -23,6 +23,7 @@ use crate::inner::Inner;
 use crate::layer::stream::Limits;
 use crate::layer::{LayerPin, LayerStore};
 use crate::reserve;
+use crate::signatures::SignatureFiles;
 use crate::snapshot::{SnapshotDriver, Snapshots};
 use crate::stand_in::{Outline, Spared};
 use crate::types::ImageStoreOptions;
@@ -71,12 +72,15 @@ pub(super) fn open(
     let spared = Spared::new(&catalog, &layers);
     layers.collect();
     content.keep_only(catalog.settle(true));
+    let signatures = SignatureFiles::open(&options.root)
+        .map_err(|error| failed("cannot open the signatures of images", &error))?;
 
     let inner = Arc::new(Inner {
         options,
         content,
         layers,
         snapshots,
+        signatures,
         catalog: ArcSwap::from_pointee(catalog),
         writer: Mutex::default(),
         keep_packed: AtomicBool::new(true),

@@ -1,7 +1,8 @@
 //! Requests to one repository of a registry: authentication, redirects, and the requests of the OCI
 //! distribution specification.
 
-use std::collections::HashSet;
+mod lists;
+
 use std::time::Duration;
 
 use http::header::{
@@ -10,7 +11,6 @@ use http::header::{
 };
 use http::{Method, StatusCode};
 use reqwest::{Body, Response, Url};
-use serde::Deserialize;
 use shoal_image::Digest;
 use shoal_image::document::LONGEST_DOCUMENT;
 use shoal_image::oci::{DOCKER_INDEX, DOCKER_MANIFEST, Descriptor, INDEX, MANIFEST};
@@ -45,14 +45,11 @@ pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(300);
 /// Maximum number of redirects for one request.
 const MAX_REDIRECTS: usize = 5;
 
-/// Maximum number of tags in a repository.
-const MAX_TAGS: usize = 1_000_000;
-
-/// Maximum number of pages in a list of tags.
-const MAX_PAGES: usize = 10_000;
-
 /// Header with the digest of a manifest.
 pub(crate) const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
+
+/// Header by which a node tells that it has signatures for a manifest.
+pub(crate) const SIGNED: HeaderName = HeaderName::from_static("shoal-signed");
 
 /// One repository at one server.
 #[derive(Debug)]
@@ -74,6 +71,8 @@ pub(crate) struct Manifest {
     pub(crate) media_type: String,
     pub(crate) digest: Digest,
     pub(crate) bytes: Vec<u8>,
+    /// Whether the sender is another node, and has announced signatures.
+    pub(crate) is_signed: bool,
 }
 
 /// Place for a new blob.
@@ -394,6 +393,7 @@ impl Repository {
             media_type: if is_known { media_type } else { String::new() },
             digest,
             bytes,
+            is_signed: self.endpoint.role == Role::Peer && headers.contains_key(SIGNED),
         })
     }
 
@@ -570,44 +570,6 @@ impl Repository {
             return Err(RegistryError::Unconfirmed(self.endpoint.host().to_owned()));
         }
         Ok(())
-    }
-
-    /// Returns all tags of the repository.
-    ///
-    /// # Errors
-    /// Fails if the registry cannot be reached or refuses the request.
-    pub(crate) async fn tags(&self) -> Result<Vec<String>, RegistryError> {
-        #[derive(Deserialize)]
-        struct Page {
-            #[serde(default)]
-            tags: Option<Vec<String>>,
-        }
-
-        let mut tags = Vec::new();
-        let mut seen = HashSet::new();
-        let mut url = self.call(Method::GET, "tags/list", "pull")?.url;
-        while seen.insert(url.clone()) {
-            if tags.len() > MAX_TAGS || seen.len() > MAX_PAGES {
-                return Err(Failure::invalid("the repository has too many tags").into());
-            }
-            let mut call = self.call(Method::GET, "tags/list", "pull")?;
-            call.url = url.clone();
-            let response = self.send(call).await?;
-            let next = next_page(&response);
-            let page = read_whole(response, LONGEST_MANIFEST).await?;
-            let page: Page = serde_json::from_slice(&page)
-                .map_err(|error| Failure::invalid(format!("invalid list of tags: {error}")))?;
-            tags.extend(page.tags.unwrap_or_default());
-            // The next page must come from the same server, which gets the credentials.
-            match next
-                .map(|next| self.endpoint.with_tls(next))
-                .filter(|next| self.is_own(next) || next.origin() == self.endpoint.base.origin())
-            {
-                Some(next) => url = next,
-                None => break,
-            }
-        }
-        Ok(tags)
     }
 
     /// Asks the registry for its version. This fails if the registry refuses the credentials.

@@ -165,6 +165,16 @@ impl RegistryError {
     }
 }
 
+/// Turns the status 404 into `None`.
+pub(crate) fn unless_missing<T>(
+    answer: Result<T, RegistryError>,
+) -> Result<Option<T>, RegistryError> {
+    match answer {
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
 /// Explains an error of TLS in words, with a remedy. Returns `None` for other errors than those of an
 /// administrator.
 fn explain(registry: &str, host: &str, error: &rustls::Error) -> Option<String> {

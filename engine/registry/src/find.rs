@@ -8,6 +8,7 @@ use shoal_image::platform::Platform;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::{Failure, chain};
+use shoal_signature::Signature;
 
 use crate::client::{Manifest, Repository};
 use crate::error::RegistryError;
@@ -38,6 +39,8 @@ pub(crate) struct New {
     /// Packed layers with the digests of their uncompressed archives, starting with the lowest.
     pub(crate) layers: Vec<(Descriptor, Digest)>,
     pub(crate) sources: Sources,
+    /// Signatures of `target` that another node has sent.
+    pub(crate) signatures: Vec<Signature>,
 }
 
 /// Returns the error of a pull for the user, with the words of dockerd.
@@ -72,6 +75,7 @@ impl New {
             documents: documents.cloned().collect(),
             configs: vec![(Digest::of(&self.config), self.config.clone())],
             blobs: self.layers.iter().map(|(layer, _)| layer.clone()).collect(),
+            signatures: self.signatures.clone(),
         }
     }
 }
@@ -171,12 +175,18 @@ async fn find_at(
         images.layers().limits(),
     )
     .await?;
+    let signatures = if target.is_signed {
+        repository.signatures(&target.digest).await?
+    } else {
+        Vec::new()
+    };
     Ok(Resolution::New(Box::new(New {
         target,
         manifests,
         config,
         layers,
         sources: operation.from(position),
+        signatures,
     })))
 }
 

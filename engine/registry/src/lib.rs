@@ -14,6 +14,7 @@
 //! - `client.rs` sends single requests to one repository. `auth.rs` obtains tokens for them,
 //!   `helper.rs` asks other programs for credentials,
 //!   `endpoint.rs` selects the servers, and `tls.rs` reads their certificates.
+//! - `signatures.rs` reads and writes the signatures of images.
 //! - [`upstream`] reads other registries for a registry that caches their images.
 //! - [`peers`] exchanges images between the nodes of a cluster.
 //!
@@ -57,6 +58,7 @@ mod restore;
 mod scope;
 mod scrub;
 pub mod search;
+mod signatures;
 mod tls;
 mod upload;
 pub mod upstream;

@@ -288,6 +288,7 @@ async fn download(
     }
     let images = shared.images.clone();
     let is_from_registry = operation.repository()?.endpoint().role == Role::Registry;
+    let digest = new.target.digest;
     let added = tokio::task::spawn_blocking(move || {
         content.push(images.content().put(&new.target.bytes)?);
         for manifest in &new.manifests {
@@ -303,7 +304,12 @@ async fn download(
             is_for_tasks,
         })
     });
-    added.await.map_err(|error| Failure::internal(&error))?
+    added.await.map_err(|error| Failure::internal(&error))??;
+
+    if !new.signatures.is_empty() {
+        shared.images.add_signatures(digest, new.signatures).await?;
+    }
+    Ok(())
 }
 
 /// Shows the progress of a layer with the words of dockerd.

@@ -18,6 +18,7 @@ use crate::error::RegistryError;
 use crate::operation::Operation;
 use crate::progress::{Bar, Reporter, stream};
 use crate::registry::{PushRequest, Shared};
+use crate::signatures::publish;
 use crate::upload::BlobUpload;
 
 /// Starts a push.
@@ -147,6 +148,8 @@ impl Push<'_> {
                 .map_err(|error| Failure::internal(&error))??;
         }
         self.operation.shared.images.tell_transfer("push", self.tag);
+        self.put_signatures(packed).await?;
+
         let size = bytes.len() as u64;
         let line = format!("{name}: digest: {digest} size: {size}");
         self.reporter.line(ProgressMessage::status(line)).await;
@@ -161,6 +164,25 @@ impl Push<'_> {
             ..ProgressMessage::default()
         };
         self.reporter.line(aux).await;
+        Ok(())
+    }
+
+    /// Stores the signatures that this node has for the pushed manifests.
+    async fn put_signatures(&self, packed: &PackedImage) -> Result<(), Failure> {
+        let images = &self.operation.shared.images;
+        for (subject, _) in &packed.manifests {
+            let signatures = images.signatures(subject.digest).await?;
+            if signatures.is_empty() {
+                continue;
+            }
+
+            if let Err(error) = publish(self.operation, subject, &signatures).await {
+                let text = format!("the image was pushed, but not its signatures: {error}");
+                return Err(Failure::unavailable(text));
+            }
+            let line = format!("Pushed the signatures of {}", subject.digest.short());
+            self.reporter.line(ProgressMessage::status(line)).await;
+        }
         Ok(())
     }
 

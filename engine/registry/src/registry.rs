@@ -119,13 +119,15 @@ pub(crate) struct Shared {
     pub(crate) layers: Layers,
     pub(crate) offers: Arc<Offers>,
     pub(crate) pace: Arc<Pace>,
+    /// Held while a list of signatures in a registry is read and written back.
+    pub(crate) signing: tokio::sync::Mutex<()>,
     /// Finds other nodes while this node is in a cluster.
     pub(crate) peers: ArcSwapOption<Weak<dyn FindPeers>>,
 }
 
 /// Pulls and pushes images. Clones are cheap and share tokens and transfers.
 #[derive(Debug, Clone)]
-pub struct Registry(Arc<Shared>);
+pub struct Registry(pub(crate) Arc<Shared>);
 
 impl Registry {
     /// Creates the client for the images of this node.
@@ -138,6 +140,7 @@ impl Registry {
             tokens: Arc::default(),
             offers: Arc::default(),
             pace: Arc::default(),
+            signing: tokio::sync::Mutex::default(),
             peers: ArcSwapOption::empty(),
         }))
     }

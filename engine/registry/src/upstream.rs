@@ -90,6 +90,19 @@ impl Upstreams {
         })
     }
 
+    /// Returns the descriptors of the manifests that refer to `subject`; `None` if the registry lacks this API.
+    ///
+    /// # Errors
+    /// Fails if the registry cannot be reached or refuses the request.
+    pub async fn referrers(
+        &self,
+        origin: &Origin,
+        subject: &Digest,
+    ) -> Result<Option<Vec<serde_json::Value>>, Failure> {
+        let listed = self.repository(origin).await?.referrers(subject).await;
+        listed.map_err(RegistryError::into_failure)
+    }
+
     /// Returns the size of a blob in bytes.
     ///
     /// # Errors

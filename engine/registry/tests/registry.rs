@@ -16,6 +16,7 @@ mod registry {
     mod pushes;
     mod searches;
     mod server;
+    mod signatures;
     mod task_images;
     mod tls;
 }

@@ -10,6 +10,7 @@ use shoal_image::oci::Descriptor;
 use shoal_image::reference::Reference;
 use shoal_image::{Digest, ImageStore};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_signature::Signature;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -30,6 +31,8 @@ pub(crate) struct Contents {
     /// Configurations that are not stored yet.
     pub(crate) configs: Vec<(Digest, Vec<u8>)>,
     pub(crate) blobs: Vec<Descriptor>,
+    /// Signatures of the last document that are not stored yet.
+    pub(crate) signatures: Vec<Signature>,
 }
 
 impl Contents {
@@ -259,11 +262,13 @@ fn stored(images: &ImageStore, reference: &Reference) -> Result<Contents, Failur
         media_type: descriptor.media_type.clone(),
         digest: descriptor.digest,
         bytes: bytes.clone(),
+        is_signed: false,
     });
     let blobs = packed.blobs.iter().map(|blob| blob.descriptor.clone());
     Ok(Contents {
         documents: documents.collect(),
         configs: Vec::new(),
         blobs: blobs.collect(),
+        signatures: Vec::new(),
     })
 }

@@ -22,10 +22,11 @@ use shoal_image::{ByteStream, Digest};
 use shoal_kit::call_format;
 use shoal_proto::error::Failure;
 use shoal_proto::level::{FIRST_LEVEL, LEVEL};
+use shoal_signature::Signature;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
-use crate::client::DIGEST;
+use crate::client::{DIGEST, SIGNED};
 use crate::peers::offers::{Answer, Contents};
 use crate::peers::{IMAGE, PeerGuard};
 use crate::registry::Shared;
@@ -76,16 +77,18 @@ enum Resource {
     /// A manifest. `None` stands for the one that the image's reference points to.
     Manifest(Option<Digest>),
     Blob(Digest),
+    /// The signatures of a manifest. Registries have no such request.
+    Signatures(Digest),
 }
 
-/// Reads the path `/v2/NAME/manifests/REFERENCE` or `/v2/NAME/blobs/DIGEST`, and the image in the
-/// query.
+/// Reads the path `/v2/NAME/KIND/REFERENCE`, and the image in the query.
 fn parse_resource(uri: &Uri) -> Option<(Reference, Resource)> {
     let mut parts = uri.path().strip_prefix("/v2/")?.rsplitn(3, '/');
     let (last, kind, _) = (parts.next()?, parts.next()?, parts.next()?);
     let resource = match (kind, last.parse::<Digest>()) {
         ("manifests", digest) => Resource::Manifest(digest.ok()),
         ("blobs", Ok(digest)) => Resource::Blob(digest),
+        ("signatures", Ok(digest)) => Resource::Signatures(digest),
         _ => return None,
     };
     let url = Url::parse("https://node/")
@@ -122,15 +125,15 @@ async fn answer(
         }
         Answer::NotOffered => return not_offered(&image, ""),
     };
-    let mut response = match resource {
-        Resource::Manifest(digest) => manifest(&contents, digest.as_ref()),
-        Resource::Blob(digest) => blob(shared, &contents, digest, request.headers())
-            .await
-            .unwrap_or_else(|failure| {
-                let status = StatusCode::INTERNAL_SERVER_ERROR;
-                refusal(status, "UNKNOWN", &failure.message)
-            }),
+    let response = match resource {
+        Resource::Manifest(digest) => manifest(shared, &contents, digest.as_ref()).await,
+        Resource::Blob(digest) => blob(shared, &contents, digest, request.headers()).await,
+        Resource::Signatures(digest) => signatures(shared, &contents, digest).await.map(listed),
     };
+    let mut response = response.unwrap_or_else(|failure| {
+        let status = StatusCode::INTERNAL_SERVER_ERROR;
+        refusal(status, "UNKNOWN", &failure.message)
+    });
     if *request.method() == Method::HEAD {
         *response.body_mut() = full(Bytes::new());
     }
@@ -167,7 +170,11 @@ fn later(reason: &str) -> Response<Body> {
     response
 }
 
-fn manifest(contents: &Contents, digest: Option<&Digest>) -> Response<Body> {
+async fn manifest(
+    shared: &Shared,
+    contents: &Contents,
+    digest: Option<&Digest>,
+) -> Result<Response<Body>, Failure> {
     let mut documents = contents.documents.iter();
     let document = match digest {
         Some(digest) => documents.find(|document| document.digest == *digest),
@@ -175,8 +182,10 @@ fn manifest(contents: &Contents, digest: Option<&Digest>) -> Response<Body> {
     };
     let Some(document) = document else {
         let text = "this node has another version of the image";
-        return refusal(StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN", text);
+        return Ok(refusal(StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN", text));
     };
+    let signatures = signatures(shared, contents, document.digest).await?;
+
     let mut response = Response::new(full(Bytes::from(document.bytes.clone())));
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, HeaderValue::from(document.bytes.len()));
@@ -186,7 +195,29 @@ fn manifest(contents: &Contents, digest: Option<&Digest>) -> Response<Body> {
     if let Ok(digest) = HeaderValue::from_str(&document.digest.to_string()) {
         headers.insert(DIGEST, digest);
     }
-    response
+    if !signatures.is_empty() {
+        headers.insert(SIGNED, HeaderValue::from_static("1"));
+    }
+    Ok(response)
+}
+
+/// Returns the signatures of a manifest or an index, if it belongs to the offered image.
+async fn signatures(
+    shared: &Shared,
+    contents: &Contents,
+    digest: Digest,
+) -> Result<Vec<Signature>, Failure> {
+    let mut documents = contents.documents.iter().rev();
+    match documents.position(|document| document.digest == digest) {
+        Some(0) if contents.is_arriving() => Ok(contents.signatures.clone()),
+        Some(_) => shared.images.signatures(digest).await,
+        None => Ok(Vec::new()),
+    }
+}
+
+fn listed(signatures: Vec<Signature>) -> Response<Body> {
+    let list = serde_json::json!({ "signatures": signatures });
+    Response::new(full(Bytes::from(list.to_string())))
 }
 
 async fn blob(

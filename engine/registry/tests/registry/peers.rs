@@ -90,7 +90,7 @@ pub(super) async fn pull(node: &Node, name: &str, peers: Vec<Peer>) -> Result<()
     messages(node.registry.pull(request).await).await.map(drop)
 }
 
-async fn import(node: &Node, name: &str) {
+pub(super) async fn import(node: &Node, name: &str) {
     let files = tar(&[("a", &noise(1, 300_000)), ("b", b"text")]);
     let source = Box::pin(futures::stream::iter([Ok(files.into())]));
     let request = ImportRequest {
