@@ -6,21 +6,28 @@ use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, E
 use http::{Method, Response, StatusCode};
 use shoal_image::Digest;
 
+use crate::digest::AnyDigest;
 use crate::reply::{Body, DIGEST, Refusal, Reply, empty, set, streamed};
 use crate::server::{Call, blocking};
 
-pub(crate) fn unknown(digest: &Digest) -> Refusal {
+pub(crate) fn unknown(digest: &AnyDigest) -> Refusal {
     let text = format!("blob unknown to registry: {digest}");
     Refusal::missing("BLOB_UNKNOWN", text)
 }
 
-pub(crate) async fn get(call: Call, digest: Digest) -> Result<Reply, Refusal> {
+fn resolve(call: &Call, name: &AnyDigest) -> Result<Digest, Refusal> {
+    let digest = call.shared.index.resolve(&call.repository, name)?;
+    digest.ok_or_else(|| unknown(name))
+}
+
+pub(crate) async fn get(call: Call, name: AnyDigest) -> Result<Reply, Refusal> {
     blocking(move || {
+        let digest = resolve(&call, &name)?;
         if !call.shared.index.has_blob(&call.repository, &digest)? {
-            return Err(unknown(&digest));
+            return Err(unknown(&name));
         }
         let size = call.shared.content.size(&digest);
-        let size = size.ok_or_else(|| unknown(&digest))?;
+        let size = size.ok_or_else(|| unknown(&name))?;
         if *call.request.method() == Method::HEAD {
             // The client is about to push a manifest that names this blob.
             let shared = &call.shared;
@@ -32,13 +39,18 @@ pub(crate) async fn get(call: Call, digest: Digest) -> Result<Reply, Refusal> {
         let range = range_of(&call, size)?;
         let part = range.clone().unwrap_or(0..size);
         let (_, bytes) = call.shared.content.stream(&digest, part)?;
-        Ok(describe(&digest, size, range, streamed(bytes)))
+        Ok(describe(&name, size, range, streamed(bytes)))
     })
     .await
 }
 
 /// Returns the response with a blob, or with the part `range` of it.
-pub(crate) fn describe(digest: &Digest, size: u64, range: Option<Range<u64>>, body: Body) -> Reply {
+pub(crate) fn describe(
+    digest: &AnyDigest,
+    size: u64,
+    range: Option<Range<u64>>,
+    body: Body,
+) -> Reply {
     let mut reply = Response::new(body);
     let length = range.as_ref().map_or(size, |part| part.end - part.start);
     set(&mut reply, CONTENT_TYPE, "application/octet-stream");
@@ -83,13 +95,14 @@ fn range(header: &str, size: u64) -> Result<Option<Range<u64>>, Refusal> {
     Ok(Some(range))
 }
 
-pub(crate) async fn delete(call: Call, digest: Digest) -> Result<Reply, Refusal> {
+pub(crate) async fn delete(call: Call, name: AnyDigest) -> Result<Reply, Refusal> {
     blocking(move || {
+        let digest = resolve(&call, &name)?;
         if call.shared.index.remove_blob(&call.repository, &digest)? {
             call.shared.garbage.note();
             Ok(empty(StatusCode::ACCEPTED))
         } else {
-            Err(unknown(&digest))
+            Err(unknown(&name))
         }
     })
     .await

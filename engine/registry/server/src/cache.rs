@@ -20,6 +20,7 @@ use shoal_registry::RegistryOptions;
 use shoal_registry::upstream::{Origin, Upstreams};
 use tokio::time::{Instant, timeout};
 
+use crate::digest::AnyDigest::{Sha256, Sha512};
 use crate::reply::{Refusal, Reply, full, streamed};
 use crate::route::{Name, Target};
 use crate::server::{Call, Shared, blocking};
@@ -185,14 +186,18 @@ pub(crate) async fn answer(
 ) -> Result<Reply, Refusal> {
     let is_read = matches!(*call.request.method(), Method::GET | Method::HEAD);
     let answer = match target {
+        Target::Manifest(Name::Digest(Sha512(_)))
+        | Target::Blob(Sha512(_))
+        | Target::Referrers(Sha512(_)) => {
+            let text = "this registry copies only content with SHA-256 digests";
+            Err(Refusal::invalid("UNSUPPORTED", text))
+        }
         Target::Manifest(name) if is_read => manifest(cache, call, name, &origin).await,
-        Target::Blob(digest) if is_read => blob(cache, call, digest, origin).await,
+        Target::Blob(Sha256(digest)) if is_read => blob(cache, call, digest, origin).await,
         // The list contains only what is here.
         Target::Tags if is_read => blocking(move || lists::tags(&call)).await,
-        // Clients then look for signatures under tags, which come from the other registry.
-        Target::Referrers(_) if is_read => {
-            let text = "this registry does not list the referrers of copies";
-            Err(Refusal::missing("UNSUPPORTED", text))
+        Target::Referrers(Sha256(subject)) if is_read => {
+            referrers(cache, call, subject, &origin).await
         }
         _ => {
             let text = "this registry only has copies: push to the original";
@@ -208,6 +213,30 @@ pub(crate) async fn answer(
         },
         _ => refusal,
     })
+}
+
+/// Lists the referrers that the other registry has, or the copies of them while it does not answer.
+async fn referrers(
+    cache: &Cache,
+    call: Call,
+    subject: Digest,
+    origin: &Origin,
+) -> Result<Reply, Refusal> {
+    let question = cache.upstreams.referrers(origin, &subject);
+    let answer = cache.ask(origin, question).await;
+    blocking(move || {
+        let copies = || call.shared.index.referrers(&call.repository, &subject);
+        match answer {
+            Ok(Some(listed)) => Ok(lists::index_of(&listed)),
+            Err(_) if !copies()?.is_empty() => lists::referrers(&call, &subject.into()),
+            // Clients then look for signatures under tags.
+            _ => {
+                let text = "the other registry does not list referrers";
+                Err(Refusal::missing("UNSUPPORTED", text))
+            }
+        }
+    })
+    .await
 }
 
 async fn manifest(
@@ -302,21 +331,21 @@ async fn blob(
     let is_here = call.shared.index.has_blob(&call.repository, &digest)?
         && call.shared.content.size(&digest).is_some();
     if is_here {
-        return blobs::get(call, digest).await;
+        return blobs::get(call, digest.into()).await;
     }
     if let Some(pin) = call.shared.content.pin(&digest)
         && is_named(&call.shared, &call.repository, &digest)?
     {
         // Another repository has the same content.
         upload::link(&call.shared, &call.repository, pin)?;
-        return blobs::get(call, digest).await;
+        return blobs::get(call, digest.into()).await;
     }
     let question = cache.upstreams.blob_size(&origin, &digest);
     let size = cache.ask(&origin, question).await;
     let size = size.map_err(|failure| refusal(&origin, &failure))?;
     let range = blobs::range_of(&call, size)?;
     if *call.request.method() == Method::HEAD {
-        return Ok(blobs::describe(&digest, size, range, full("")));
+        return Ok(blobs::describe(&digest.into(), size, range, full("")));
     }
     let is_first = cache.loading().insert(digest);
     let loading = is_first.then(|| {
@@ -335,7 +364,12 @@ async fn blob(
     });
     let part = range.clone().unwrap_or(0..size);
     let bytes = arriving(cache, &call.shared, &digest, part, loading).await?;
-    Ok(blobs::describe(&digest, size, range, streamed(bytes)))
+    Ok(blobs::describe(
+        &digest.into(),
+        size,
+        range,
+        streamed(bytes),
+    ))
 }
 
 /// Loads a blob of `size` bytes from the other registry.

@@ -157,8 +157,11 @@ fn needed(manifests: &BTreeMap<Digest, Record>, tagged: &BTreeSet<Digest>) -> BT
     }
     while let Some(manifest) = waiting.pop() {
         if needed.insert(manifest) {
-            waiting.extend(by_subject.get(&manifest).into_iter().flatten());
             let record = manifests.get(&manifest);
+            let alias = record.and_then(|record| Some(record.alias?.key()));
+            for subject in alias.iter().chain([&manifest]) {
+                waiting.extend(by_subject.get(subject).into_iter().flatten());
+            }
             waiting.extend(record.into_iter().flat_map(|record| &record.manifests));
         }
     }

@@ -1,5 +1,8 @@
 //! The database of repositories: their tags, their manifests, and the content that belongs to them.
 
+mod aliases;
+mod record;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +12,9 @@ use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageError, TableDefinition,
     TransactionError, WriteTransaction,
 };
-use serde::{Deserialize, Serialize};
 use shoal_image::Digest;
+
+pub(crate) use record::Record;
 
 /// Digests by repository and tag.
 const TAGS: TableDefinition<'static, (&str, &str), &str> = TableDefinition::new("tags");
@@ -28,28 +32,6 @@ const RENEWAL: u64 = 6 * 3600;
 
 /// Size of the cache in bytes.
 const CACHE: usize = 16 << 20;
-
-/// What the registry knows of a manifest without reading it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Record {
-    pub(crate) media_type: String,
-    pub(crate) size: u64,
-    /// Seconds since the epoch from which no tag needs the manifest, as far as a collection has noticed;
-    /// zero while a tag needs it.
-    pub(crate) untagged: u64,
-    /// Type of the artifact that the manifest describes; empty if it says none.
-    pub(crate) artifact_type: String,
-    pub(crate) annotations: BTreeMap<String, String>,
-    /// Manifest that this one describes, for example as a signature.
-    pub(crate) subject: Option<Digest>,
-    /// Content that the manifest names.
-    pub(crate) blobs: Vec<Digest>,
-    /// Those of the blobs that clients get from other servers, so that the registry may lack them.
-    pub(crate) elsewhere: Vec<Digest>,
-    /// Manifests that an index lists.
-    pub(crate) manifests: Vec<Digest>,
-}
 
 /// A page of a list that is sorted by name.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -93,6 +75,7 @@ impl Index {
         write.open_table(MANIFESTS)?;
         write.open_table(BLOBS)?;
         write.open_table(REFERRERS)?;
+        write.open_table(aliases::ALIASES)?;
         write.commit()?;
         Ok(index)
     }
@@ -491,6 +474,7 @@ impl Index {
                 blobs.remove((repository.as_str(), blob.to_string().as_str()))?;
             }
         }
+        aliases::keep_only(&write, &kept)?;
         write.commit()?;
         Ok(kept)
     }

@@ -23,6 +23,7 @@ mod blobs;
 mod body;
 mod cache;
 mod collect;
+mod digest;
 mod evict;
 mod index;
 mod lists;

@@ -2,10 +2,10 @@
 
 use http::HeaderMap;
 use http::header::{CONTENT_TYPE, HeaderName, LINK};
-use serde_json::json;
-use shoal_image::Digest;
+use serde_json::{Value, json};
 use shoal_image::oci::INDEX;
 
+use crate::digest::AnyDigest;
 use crate::index::Page;
 use crate::reply::{Refusal, Reply, json, set};
 use crate::route::{Action, parameter};
@@ -50,9 +50,12 @@ pub(crate) fn tags(call: &Call) -> Result<Reply, Refusal> {
 }
 
 /// Lists the manifests that refer to `subject`, such as signatures.
-pub(crate) fn referrers(call: &Call, subject: &Digest) -> Result<Reply, Refusal> {
+pub(crate) fn referrers(call: &Call, subject: &AnyDigest) -> Result<Reply, Refusal> {
     let wanted = call.parameter("artifactType").filter(|one| !one.is_empty());
-    let found = call.shared.index.referrers(&call.repository, subject)?;
+    let found = call
+        .shared
+        .index
+        .referrers(&call.repository, &subject.key())?;
     let fitting = found.into_iter().filter(|(_, record)| {
         wanted
             .as_ref()
@@ -62,7 +65,7 @@ pub(crate) fn referrers(call: &Call, subject: &Digest) -> Result<Reply, Refusal>
         .map(|(digest, record)| {
             let mut descriptor = json!({
                 "mediaType": record.media_type,
-                "digest": digest,
+                "digest": record.alias.unwrap_or(digest.into()),
                 "size": record.size,
                 "artifactType": record.artifact_type,
             });
@@ -72,15 +75,21 @@ pub(crate) fn referrers(call: &Call, subject: &Digest) -> Result<Reply, Refusal>
             descriptor
         })
         .collect();
+    let mut reply = index_of(&manifests);
+    let headers: &mut HeaderMap = reply.headers_mut();
+    if wanted.is_some() {
+        headers.insert(FILTERS, http::HeaderValue::from_static("artifactType"));
+    }
+    Ok(reply)
+}
+
+/// Returns the response with an index of these descriptors.
+pub(crate) fn index_of(manifests: &[Value]) -> Reply {
     let mut reply = json(&json!({
         "schemaVersion": 2,
         "mediaType": INDEX,
         "manifests": manifests,
     }));
     set(&mut reply, CONTENT_TYPE, INDEX);
-    let headers: &mut HeaderMap = reply.headers_mut();
-    if wanted.is_some() {
-        headers.insert(FILTERS, http::HeaderValue::from_static("artifactType"));
-    }
-    Ok(reply)
+    reply
 }

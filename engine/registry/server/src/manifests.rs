@@ -7,6 +7,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, LOCATION};
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
+use serde_json::Value;
 use shoal_image::Digest;
 use shoal_image::content::ContentError;
 use shoal_image::oci::{
@@ -15,6 +16,7 @@ use shoal_image::oci::{
 use shoal_proto::error::chain;
 
 use crate::collect;
+use crate::digest::AnyDigest;
 use crate::index::Record;
 use crate::reply::{DIGEST, Refusal, Reply, empty, full, set};
 use crate::route::Name;
@@ -37,7 +39,7 @@ pub(crate) fn find(
     name: &Name,
 ) -> Result<(Digest, Record), Refusal> {
     let digest = match name {
-        Name::Digest(digest) => Some(*digest),
+        Name::Digest(digest) => shared.index.resolve(repository, digest)?,
         Name::Tag(tag) => shared.index.tag(repository, tag)?,
     };
     let digest = digest.ok_or_else(|| unknown(name))?;
@@ -53,6 +55,7 @@ pub(crate) async fn get(call: Call, name: Name) -> Result<Reply, Refusal> {
             let status = StatusCode::INTERNAL_SERVER_ERROR;
             Refusal::new(status, "UNKNOWN", "the manifest is damaged: push it again")
         })?;
+        let digest = name.digest_or(digest);
         let mut reply = Response::new(full(bytes));
         set(&mut reply, CONTENT_TYPE, &record.media_type);
         set(&mut reply, CONTENT_LENGTH, &record.size.to_string());
@@ -126,6 +129,49 @@ pub(crate) fn read(bytes: &[u8], announced: &str) -> Result<Record, Refusal> {
     Ok(record)
 }
 
+/// Reads a manifest whose descriptors may have SHA-512 digests. Also returns its subject as the client has named it.
+fn read_pushed(
+    shared: &Shared,
+    repository: &str,
+    bytes: &[u8],
+    announced: &str,
+) -> Result<(Record, Option<AnyDigest>), Refusal> {
+    let mut document: Value = serde_json::from_slice(bytes)
+        .map_err(|error| Refusal::invalid("MANIFEST_INVALID", chain(&error)))?;
+    let digest_in = |descriptor: &Value| AnyDigest::deserialize(&descriptor["digest"]).ok();
+    let subject = digest_in(&document["subject"]);
+
+    let mut has_aliases = false;
+    for (field, value) in document.as_object_mut().into_iter().flatten() {
+        let descriptors = match (field.as_str(), value) {
+            ("layers" | "manifests", Value::Array(list)) => list.as_mut_slice(),
+            ("config" | "subject", one) => std::slice::from_mut(one),
+            _ => continue,
+        };
+        for descriptor in descriptors {
+            let Some(alias) = digest_in(descriptor).filter(AnyDigest::is_alias) else {
+                continue;
+            };
+            let stored = match shared.index.resolve(repository, &alias)? {
+                _ if field == "subject" => alias.key(),
+                Some(stored) => stored,
+                None if descriptor["urls"][0].is_string() => alias.key(),
+                None => {
+                    let text = format!("content unknown to registry: {alias}");
+                    return Err(Refusal::invalid("MANIFEST_BLOB_UNKNOWN", text));
+                }
+            };
+            descriptor["digest"] = stored.to_string().into();
+            has_aliases = true;
+        }
+    }
+
+    let resolved = has_aliases.then(|| document.to_string().into_bytes());
+    let mut record = read(resolved.as_deref().unwrap_or(bytes), announced)?;
+    record.size = bytes.len() as u64;
+    Ok((record, subject))
+}
+
 pub(crate) async fn put(call: Call, name: Name) -> Result<Reply, Refusal> {
     let announced = call.header(&CONTENT_TYPE);
     let announced = announced.split(';').next().unwrap_or_default().trim();
@@ -145,21 +191,25 @@ pub(crate) async fn put(call: Call, name: Name) -> Result<Reply, Refusal> {
     })?;
     let bytes = bytes.to_bytes();
     blocking(move || {
-        let digest = Digest::of(&bytes);
-        if matches!(name, Name::Digest(expected) if expected != digest) {
-            let text = format!("the manifest has the digest {digest}, not {name}");
-            return Err(Refusal::invalid("DIGEST_INVALID", text));
-        }
-        let record = read(&bytes, &announced)?;
+        let stored = Digest::of(&bytes);
+        let digest = name.digest_or(stored);
+        digest.check(&stored, &*bytes)?;
+
+        let (mut record, subject) = read_pushed(&shared, &repository, &bytes, &announced)?;
+        let known = shared.index.manifest(&repository, &stored)?;
+        record.alias = Some(digest)
+            .filter(AnyDigest::is_alias)
+            .or_else(|| known?.alias);
         keep(&shared, &repository, &name, &bytes, &record, |record| {
             check_content(&shared, &repository, record)
         })?;
+        shared.index.add_name(&repository, &digest, &stored)?;
 
         let mut reply = empty(StatusCode::CREATED);
         let location = format!("/v2/{repository}/manifests/{digest}");
         set(&mut reply, LOCATION, &location);
         set(&mut reply, DIGEST, &digest.to_string());
-        if let Some(subject) = record.subject {
+        if let Some(subject) = subject {
             set(&mut reply, SUBJECT, &subject.to_string());
         }
         Ok(reply)
@@ -224,10 +274,11 @@ pub(crate) async fn delete(call: Call, name: Name) -> Result<Reply, Refusal> {
         let index = &call.shared.index;
         let existed = match &name {
             Name::Tag(tag) => index.remove_tag(&call.repository, tag)?,
-            Name::Digest(digest) => {
+            Name::Digest(_) => {
+                let (digest, _) = find(&call.shared, &call.repository, &name)?;
                 let manifests = index.manifests(&call.repository)?;
                 let tagged = index.tagged(&call.repository)?;
-                let deleted = collect::with_parts(&manifests, &tagged, *digest);
+                let deleted = collect::with_parts(&manifests, &tagged, digest);
                 index.remove_manifests(&call.repository, &deleted)? > 0
             }
         };

@@ -4,13 +4,24 @@ use http::Method;
 use shoal_image::Digest;
 use shoal_image::reference::Reference;
 
+use crate::digest::AnyDigest;
 use crate::reply::Refusal;
 
 /// A tag or a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Name {
     Tag(String),
-    Digest(Digest),
+    Digest(AnyDigest),
+}
+
+impl Name {
+    /// Returns the digest that the client has used, or `stored` for a tag.
+    pub(crate) fn digest_or(&self, stored: Digest) -> AnyDigest {
+        match self {
+            Self::Tag(_) => stored.into(),
+            Self::Digest(digest) => *digest,
+        }
+    }
 }
 
 impl std::fmt::Display for Name {
@@ -26,12 +37,12 @@ impl std::fmt::Display for Name {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     Manifest(Name),
-    Blob(Digest),
+    Blob(AnyDigest),
     /// A place for new uploads.
     Uploads,
     Upload(String),
     Tags,
-    Referrers(Digest),
+    Referrers(AnyDigest),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +97,7 @@ fn split(path: &str) -> Option<Result<(&str, Target), Refusal>> {
     }
     let (rest, last) = path.rsplit_once('/')?;
     let (name, kind) = rest.rsplit_once('/')?;
-    let digest = || digest(last);
+    let digest = || AnyDigest::parse(last);
     let target = match kind {
         "blobs" => digest().map(Target::Blob),
         "referrers" => digest().map(Target::Referrers),
@@ -97,14 +108,6 @@ fn split(path: &str) -> Option<Result<(&str, Target), Refusal>> {
         _ => return None,
     };
     Some(target.map(|target| (name, target)))
-}
-
-/// Parses a digest. Only SHA-256 is supported.
-pub(crate) fn digest(text: &str) -> Result<Digest, Refusal> {
-    text.parse().map_err(|_| {
-        let text = format!("{text:?} is not a SHA-256 digest");
-        Refusal::invalid("DIGEST_INVALID", text)
-    })
 }
 
 fn tag(text: &str) -> Result<String, Refusal> {
@@ -161,7 +164,7 @@ mod tests {
 
     #[test]
     fn paths_name_repositories_of_any_depth() {
-        let digest = Digest::of(b"x");
+        let digest = AnyDigest::from(Digest::of(b"x"));
         let in_app = |target| Route::Repository {
             name: "team/app".to_owned(),
             target,
@@ -224,7 +227,7 @@ mod tests {
 
     #[test]
     fn each_request_needs_one_right() {
-        let digest = Digest::of(b"x");
+        let digest = AnyDigest::from(Digest::of(b"x"));
         for (method, target, action) in [
             (Method::HEAD, Target::Blob(digest), Action::Pull),
             (Method::GET, Target::Tags, Action::Pull),

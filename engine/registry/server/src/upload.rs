@@ -12,17 +12,17 @@ use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Body;
 use parking_lot::{Mutex, MutexGuard};
-use shoal_image::Digest;
 use shoal_image::content::{ContentError, ContentPin, NewContent};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::body::RequestBody;
 use crate::collect;
+use crate::digest::{AnyDigest, check_algorithm};
 use crate::pushes::Pushes;
 use crate::quota::Reservation;
 use crate::reply::{DIGEST, Refusal, Reply, empty, set};
-use crate::route::{Action, digest};
+use crate::route::Action;
 use crate::server::{Call, Shared, blocking};
 
 /// Time after which an upload is deleted that nobody has continued.
@@ -189,7 +189,7 @@ fn progress(status: StatusCode, repository: &str, id: &str, written: u64) -> Rep
     reply
 }
 
-fn created(repository: &str, digest: &Digest) -> Reply {
+fn created(repository: &str, digest: &AnyDigest) -> Reply {
     let mut reply = empty(StatusCode::CREATED);
     set(
         &mut reply,
@@ -202,8 +202,9 @@ fn created(repository: &str, digest: &Digest) -> Reply {
 
 /// Begins an upload, receives a whole blob at once, or takes the blob from another repository.
 pub(crate) async fn begin(call: Call) -> Result<Reply, Refusal> {
+    check_algorithm(call.parameter("digest-algorithm").as_deref())?;
     if let Some(mounted) = call.parameter("mount") {
-        let blob = digest(&mounted)?;
+        let blob = AnyDigest::parse(&mounted)?;
         let source = call.parameter("from");
         let may_read = |source: &String| {
             let access = &call.shared.access;
@@ -224,7 +225,7 @@ pub(crate) async fn begin(call: Call) -> Result<Reply, Refusal> {
         space: call.shared.quota.begin(),
     };
     if let Some(expected) = call.parameter("digest") {
-        let expected = digest(&expected)?;
+        let expected = AnyDigest::parse(&expected)?;
         let Call {
             shared,
             repository,
@@ -255,7 +256,15 @@ fn new_id() -> String {
 }
 
 /// Adds a blob of the repository `source` to another one. Returns whether `source` has it.
-fn mount(shared: &Shared, source: &str, repository: &str, blob: &Digest) -> Result<bool, Refusal> {
+fn mount(
+    shared: &Shared,
+    source: &str,
+    repository: &str,
+    name: &AnyDigest,
+) -> Result<bool, Refusal> {
+    let Some(blob) = &shared.index.resolve(source, name)? else {
+        return Ok(false);
+    };
     let Some(pin) = shared.content.pin(blob) else {
         return Ok(false);
     };
@@ -263,6 +272,7 @@ fn mount(shared: &Shared, source: &str, repository: &str, blob: &Digest) -> Resu
         return Ok(false);
     }
     link(shared, repository, pin)?;
+    shared.index.add_name(repository, name, blob)?;
     Ok(true)
 }
 
@@ -333,19 +343,17 @@ async fn store(
     shared: Arc<Shared>,
     repository: String,
     received: Received,
-    expected: Digest,
+    expected: AnyDigest,
 ) -> Result<Reply, Refusal> {
     blocking(move || {
         let Received { content, space } = received;
         content.sync()?;
         let pin = space.exchange(|| content.finish())?;
         let actual = pin.digest();
-        if actual != expected {
-            let text = format!("provided digest did not match uploaded content: got {actual}");
-            return Err(Refusal::invalid("DIGEST_INVALID", text));
-        }
+        expected.check(&actual, shared.content.open_content(&actual)?)?;
         shared.content.sync_names()?;
         link(&shared, &repository, pin)?;
+        shared.index.add_name(&repository, &expected, &actual)?;
         Ok(created(&repository, &expected))
     })
     .await
@@ -414,7 +422,7 @@ pub(crate) async fn finish(call: Call, id: &str) -> Result<Reply, Refusal> {
     let expected = call
         .parameter("digest")
         .ok_or_else(|| Refusal::invalid("DIGEST_INVALID", "the parameter \"digest\" is missing"))?;
-    let expected = digest(&expected)?;
+    let expected = AnyDigest::parse(&expected)?;
     let (lease, repository, received) = add(call, id).await?;
     store(Arc::clone(&lease.shared), repository, received, expected).await
 }

@@ -26,6 +26,7 @@ mod server {
     mod bodies;
     mod copies;
     mod quota;
+    mod sha512;
 }
 
 /// Clock that a test moves.
