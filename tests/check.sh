@@ -56,6 +56,8 @@ skip_the_impossible() {
     skip "SHOAL_RELEASED names no program of an old release" 'binary(live) & test(/^upgrade::/)'
   [ -n "${SHOAL_BUILD_CLIENTS:-}" ] ||
     skip "needs buildx and compose, which only micromamba installs" 'test(::with_plugins_)'
+  [ -n "${SHOAL_COSIGN:-}" ] ||
+    skip "needs cosign, which only micromamba installs" 'test(::with_cosign_)'
   [ -n "${SHOAL_TRAEFIK:-}" ] ||
     skip "needs Traefik, which only micromamba installs" 'test(::with_traefik_)'
   criu check >/dev/null 2>&1 ||

@@ -63,6 +63,11 @@ need_build_clients() {
   export SHOAL_BUILD_CLIENTS
 }
 
+need_cosign() {
+  SHOAL_COSIGN=$(from_conda cosign=3.0.4)/bin/cosign
+  export SHOAL_COSIGN
+}
+
 need_traefik() {
   SHOAL_TRAEFIK=$(from_conda traefik=3.7.1)/bin/traefik
   export SHOAL_TRAEFIK
@@ -134,6 +139,7 @@ need_live() {
   need_browser
   if has micromamba; then
     need_build_clients
+    need_cosign
     need_traefik
   fi
 }

@@ -55,7 +55,9 @@ impl Registry {
         address: &str,
         flags: &[&str],
     ) -> anyhow::Result<Self> {
-        let (program, folder) = (binary(), format!("{}/served", lab.dir()));
+        let program = binary();
+        let is_cache = flags.contains(&"--cache-of");
+        let folder = lab.dir() + if is_cache { "/cached" } else { "/served" };
         let serve = [
             &program,
             "registry",

@@ -40,6 +40,7 @@ mod response;
 mod router;
 mod routes;
 mod server;
+mod signatures;
 mod software;
 mod stdcopy;
 mod swarm;

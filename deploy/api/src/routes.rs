@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::doctor;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
+use crate::signatures;
 use crate::software;
 use crate::swarm::{
     admission, cluster, jobs, logs, nodes, payloads, rollouts, services, stacks, summary, tasks,
@@ -163,6 +164,8 @@ fn image_routes() -> Vec<Route> {
         route!(DELETE "/images/{name...}", Admin => images::remove),
         route!(GET "/distribution/{name...}/json", ResolveImage => distribution::inspect),
         route!(POST "/distribution/{name...}/platforms", Admin => images::push_list),
+        route!(GET "/shoal/v1/signatures", ResolveImage => signatures::routes::search),
+        route!(POST "/shoal/v1/signatures", Admin => signatures::routes::add),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! The `image` command and its top-level forms, such as `images` and `rmi`.
 
+pub(crate) mod key;
 mod list;
 pub(crate) mod name;
 mod platform;
@@ -7,6 +8,7 @@ pub(crate) mod progress;
 pub(crate) mod pull;
 mod push;
 mod search;
+mod signature;
 pub(crate) mod transfer;
 mod tree;
 mod verify;
@@ -46,6 +48,8 @@ pub(crate) struct ImageArgs {
 #[derive(Debug, Subcommand)]
 enum ImageCommand {
     Build(Box<BuildArgs>),
+    CheckSignature(signature::CheckSignatureArgs),
+    GenerateKey(key::GenerateKeyArgs),
     History(HistoryArgs),
     Import(ImportArgs),
     Inspect(InspectArgs),
@@ -59,6 +63,7 @@ enum ImageCommand {
     #[command(alias = "remove")]
     Rm(RmArgs),
     Save(SaveArgs),
+    Sign(signature::SignArgs),
     Tag(TagArgs),
     Verify(VerifyArgs),
 }
@@ -67,6 +72,8 @@ impl ImageArgs {
     pub(crate) async fn run(self, context: &Context) -> anyhow::Result<()> {
         match self.command {
             ImageCommand::Build(args) => args.run(context).await,
+            ImageCommand::CheckSignature(args) => args.run(context).await,
+            ImageCommand::GenerateKey(args) => args.run().await,
             ImageCommand::History(args) => args.run(context).await,
             ImageCommand::Import(args) => args.run(context).await,
             ImageCommand::Inspect(args) => args.run(context).await,
@@ -90,6 +97,7 @@ impl ImageArgs {
             ImageCommand::Push(args) => args.run(context).await,
             ImageCommand::Rm(args) => args.run(context).await,
             ImageCommand::Save(args) => args.run(context).await,
+            ImageCommand::Sign(args) => args.run(context).await,
             ImageCommand::Tag(args) => args.run(context).await,
             ImageCommand::Verify(args) => args.run(context).await,
         }

@@ -59,6 +59,7 @@ mod rollouts;
 mod roots;
 mod service;
 mod shop;
+mod signatures;
 mod stacks;
 mod stopped;
 mod survive;

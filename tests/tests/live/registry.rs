@@ -88,7 +88,7 @@ fn certificates(folder: &str, address: &str) -> anyhow::Result<()> {
 }
 
 /// Imports the test image under a name.
-fn import(lab: &Lab, host: &str, name: &str) -> anyhow::Result<()> {
+pub(super) fn import(lab: &Lab, host: &str, name: &str) -> anyhow::Result<()> {
     let import = lab.docker_command(host, &["import", "-", name]);
     run_with_input(import, &image::busybox()?)?.ok().map(drop)
 }

@@ -20,7 +20,7 @@ const FOR_VIEWERS: &str = "
     GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";
 
 const FOR_DEPLOYERS: &str = "
-    GET /distribution/{name...}/json
+    GET /distribution/{name...}/json /shoal/v1/signatures
     POST /services/create /networks/create /secrets/create /configs/create";
 
 const FOR_THE_OWN_DEPLOYER: &str = "

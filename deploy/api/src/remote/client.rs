@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use shoal_manager::ManagerHandle;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
 
 use crate::error::ApiError;
-use crate::response::{Body, empty_body};
+use crate::response::{Body, empty_body, full_body};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_LIMIT_BYTES: usize = 32 << 20;
@@ -48,16 +49,23 @@ pub(crate) async fn fetch<T: DeserializeOwned>(
     node: NodeId,
     path: &str,
 ) -> Result<T, ApiError> {
-    let answer = tokio::time::timeout(FETCH_TIMEOUT, read(manager, node, path)).await;
-    Ok(answer.map_err(|_| no_answer(manager, node, "timed out"))??)
+    Ok(ask(manager, node, Request::get(path).body(empty_body())).await?)
+}
+
+async fn ask<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    node: NodeId,
+    request: http::Result<Request<Body>>,
+) -> Result<T, Failure> {
+    let answer = tokio::time::timeout(FETCH_TIMEOUT, read(manager, node, request)).await;
+    answer.map_err(|_| no_answer(manager, node, "timed out"))?
 }
 
 async fn read<T: DeserializeOwned>(
     manager: &ManagerHandle,
     node: NodeId,
-    path: &str,
+    request: http::Result<Request<Body>>,
 ) -> Result<T, Failure> {
-    let request = Request::get(path).body(empty_body());
     let request = request.map_err(|error| Failure::internal(&error))?;
     let (head, body) = send(manager, node, request).await?.into_parts();
 
@@ -94,4 +102,17 @@ pub(crate) async fn from_each<T: DeserializeOwned>(
         .await;
     answers.sort_by_key(|(node, _)| *node);
     answers
+}
+
+/// Posts the same JSON to several nodes, and returns their answers in any order.
+pub(crate) async fn post_to_each<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    nodes: Vec<NodeId>,
+    path: &str,
+    body: &(impl Serialize + Sync),
+) -> Result<Vec<Result<T, Failure>>, Failure> {
+    let body = Bytes::from(serde_json::to_vec(body).map_err(|error| Failure::internal(&error))?);
+    let request = || Request::post(path).body(full_body(body.clone()));
+    let answers = stream::iter(nodes).map(|node| ask(manager, node, request()));
+    Ok(answers.buffer_unordered(FAN_OUT).collect().await)
 }

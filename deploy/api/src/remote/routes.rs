@@ -15,7 +15,7 @@ use crate::doctor;
 use crate::response::empty;
 use crate::router::{Router, route};
 use crate::server::{Server, Transport, serve_connection};
-use crate::{audit, software, usage};
+use crate::{audit, signatures, software, usage};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -29,6 +29,8 @@ fn router() -> Router<Context> {
         route!(GET "/tasks/{id}/top", InspectTask => task::top),
         route!(GET "/tasks/{id}/evidence", ReadLogs => evidence::of_task),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
+        route!(GET "/signatures/{id}", Read => signatures::routes::list_local),
+        route!(POST "/signatures/{id}", Admin => signatures::routes::add_local),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/doctor", AdminRead => doctor::answer),

@@ -21,7 +21,7 @@ pub(crate) struct PushArgs {
     /// Push all tags of an image to the repository
     #[arg(short, long)]
     all_tags: bool,
-    /// Skip image signing (Shoal never signs images)
+    /// Skip image signing (a push never signs images)
     #[arg(long, hide = true)]
     disable_content_trust: bool,
     #[command(flatten)]
