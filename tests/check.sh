@@ -10,6 +10,8 @@ whole() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$@" --workspace --locked;
 
 build() {
   need_compilers
+  # A unit test compares the order of versions with this library of pip.
+  need python3-packaging
   say "build"
   whole build --all-targets
   # The debug build shares its parts with the tests, and it stops when a number overflows.

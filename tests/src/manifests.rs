@@ -117,8 +117,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["shoal-proto", "shoal-signature", "shoal-model"],
     ),
     (
+        "shoal-advisory",
+        &["shoal-proto", "shoal-api-types", "shoal-sbom"],
+    ),
+    (
         "shoal-api",
         &[
+            "shoal-advisory",
             "shoal-api-types",
             "shoal-proto",
             "shoal-signature",

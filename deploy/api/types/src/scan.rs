@@ -43,6 +43,8 @@ pub struct Vulnerability {
     pub path: String,
     /// `None` if no fix is known.
     pub fixed_version: Option<String>,
+    /// A remark of the distribution, such as Debian's urgency; may be empty.
+    pub note: String,
     /// `None` without a valid exception.
     pub excepted_until: Option<String>,
 }
@@ -70,4 +72,28 @@ pub enum GapKind {
     UnknownSystem,
     /// A file is damaged or beyond a limit, or a version cannot be compared.
     Unreadable,
+}
+
+/// The advisories that a node has for one ecosystem, or for one release of a distribution.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AdvisorySet {
+    /// Such as `PyPI` or `Debian:12`.
+    pub ecosystem: String,
+    pub advisories: u64,
+    /// The latest `modified` of the records.
+    pub modified_at: String,
+    pub is_old: bool,
+}
+
+/// The result of an import, a download or a removal, in numbers of records.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AdvisoryChange {
+    pub changed: u64,
+    /// The node has the same revision of these records, or a later one.
+    pub known: u64,
+    /// These records name no package of a supported ecosystem.
+    pub unsupported: u64,
+    pub warnings: Vec<String>,
 }

@@ -1,0 +1,91 @@
+//! Finds the records in a zip file, a tar file or a single JSON file. Only one record is in memory at a time.
+
+use std::fmt::Display;
+use std::io::{BufRead, BufReader, Read, Seek};
+
+use shoal_proto::time::Timestamp;
+use zip::ZipReadOptions;
+use zip::read::Config;
+use zip::unstable::read::ZipIterable;
+
+use crate::advisory::Advisory;
+use crate::{Error, osv};
+
+const RECORD_LIMIT_MIB: u64 = 32;
+
+type Visit<'a> = dyn FnMut(&str, &mut dyn Read) -> Result<(), Error> + 'a;
+
+/// Passes each record to `take`. Fails at the first invalid one.
+pub(crate) fn read(
+    input: impl Read + Seek,
+    now: Timestamp,
+    mut take: impl FnMut(Advisory) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut visit = |name: &str, file: &mut dyn Read| {
+        if !is_record(name) {
+            return Ok(());
+        }
+        take(parse(file, now).map_err(|reason| invalid(format!("{name}: {reason}")))?)
+    };
+
+    let mut input = BufReader::new(input);
+    let start = input.fill_buf()?;
+    if start.starts_with(b"PK") {
+        read_zip(input, &mut visit)
+    } else if start.get(257..262) == Some(b"ustar") && start.contains(&0) {
+        read_tar(input, &mut visit)
+    } else {
+        take(parse(&mut input, now).map_err(invalid)?)
+    }
+}
+
+fn read_zip(input: impl Read + Seek, visit: &mut Visit<'_>) -> Result<(), Error> {
+    // `ZipArchive` would hold the directory of some 100,000 files in memory.
+    let mut archive = ZipIterable::try_new(input, Config::default()).map_err(damaged)?;
+    let files = archive.files().map_err(damaged)?;
+    while let Some(entry) = files.next() {
+        let entry = entry.map_err(damaged)?;
+        let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
+
+        let file = entry.with_reader(files.reader_mut(), ZipReadOptions::default());
+        let mut file = file.map_err(|error| invalid(format!("{name}: {error}")))?;
+        visit(&name, &mut file)?;
+    }
+    Ok(())
+}
+
+fn read_tar(input: impl Read, visit: &mut Visit<'_>) -> Result<(), Error> {
+    for entry in tar::Archive::new(input).entries().map_err(damaged)? {
+        let mut entry = entry.map_err(damaged)?;
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        visit(&name, &mut entry)?;
+    }
+    Ok(())
+}
+
+/// Hidden files are no records. macOS adds `__MACOSX/._NAME` for each file, for example.
+fn is_record(path: &str) -> bool {
+    let is_hidden = |name: &str| name.starts_with('.') && !matches!(name, "." | "..");
+    path.to_lowercase().ends_with(".json") && !path.split(['/', '\\']).any(is_hidden)
+}
+
+fn parse(file: &mut dyn Read, now: Timestamp) -> Result<Advisory, String> {
+    let mut bytes = Vec::new();
+    let mut file = file.take((RECORD_LIMIT_MIB << 20) + 1);
+    file.read_to_end(&mut bytes)
+        .map_err(|error| error.to_string())?;
+    if file.limit() == 0 {
+        return Err(format!("a record may have at most {RECORD_LIMIT_MIB} MiB"));
+    }
+
+    osv::parse(&bytes, now).map_err(|reason| format!("invalid OSV record: {reason}"))
+}
+
+fn damaged(error: impl Display) -> Error {
+    invalid(format!("the archive is damaged or incomplete: {error}"))
+}
+
+/// Messages quote the input, and end up on terminals.
+fn invalid(message: String) -> Error {
+    Error::Invalid(message.replace(char::is_control, "\u{fffd}"))
+}
