@@ -44,7 +44,7 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
 use nix::unistd::{Gid, Uid, setgid};
-use shoal_api::{Dump, Listener};
+use shoal_api::{AdvisoryStore, Dump, Listener};
 use shoal_engine::{Engine, EngineOptions};
 use shoal_kit::clock::SystemClock;
 use shoal_kit::entropy::Entropy;
@@ -131,12 +131,14 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     tokio::spawn(check_images(engine.clone(), shutdown.clone()));
     let (registry, access) = start_registry(&settings, &engine, &shutdown).await?;
     let (servers, manager_streams) = Servers::new(settings.metrics_addr);
-    let node = open_node(&settings, &engine, servers, access, &shutdown).await;
+    let advisories = AdvisoryStore::new(&settings.engine.data_root, settings.advisories.clone());
+    let node = open_node(&settings, &engine, servers, &advisories, access, &shutdown).await;
     node_cell.get_or_init(|| node.clone());
     metrics::start(metrics, &engine, &node, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
+        advisories,
         listeners,
         manager_streams,
         user_endpoint,
@@ -226,10 +228,11 @@ async fn open_node(
     settings: &Settings,
     engine: &Engine,
     servers: Servers,
+    advisories: &Arc<AdvisoryStore>,
     access: ClusterAccess,
     shutdown: &CancellationToken,
 ) -> Node {
-    let node = Node::open(node_options(settings, engine, servers)).await;
+    let node = Node::open(node_options(settings, engine, servers, advisories)).await;
     if let Some(options) = settings.backups.clone() {
         tokio::spawn(backups::run(options, node.clone(), shutdown.clone()));
     }
@@ -280,13 +283,19 @@ async fn tear_down(settings: &Settings) -> anyhow::Result<()> {
     torn_down.context("cannot remove all containers, networks and mounts")
 }
 
-fn node_options(settings: &Settings, engine: &Engine, servers: Servers) -> NodeOptions {
+fn node_options(
+    settings: &Settings,
+    engine: &Engine,
+    servers: Servers,
+    advisories: &Arc<AdvisoryStore>,
+) -> NodeOptions {
     NodeOptions {
         data_dir: settings.engine.data_root.join("cluster"),
         default_advertise_addr: settings.default_advertise_addr.clone(),
         machine: Arc::new(RealMachine {
             engine: engine.clone(),
             servers,
+            advisories: Arc::clone(advisories),
             min_free_disk: settings.min_free_disk,
         }),
         transport: Transport::Tcp,

@@ -9,6 +9,7 @@ use shoal_kit::entropy::Entropy;
 use shoal_node::control::NodeControl;
 use tokio::sync::Notify;
 
+use crate::advisories::Advisories;
 use crate::audit::AuditLog;
 use crate::doctor::ExamineHost;
 use crate::outputs::Outputs;
@@ -57,6 +58,7 @@ pub struct DaemonFacts {
 pub(crate) struct Context {
     pub engine: Engine,
     pub node: Arc<dyn NodeControl>,
+    pub advisories: Advisories,
     pub user_endpoint: Option<UserEndpoint>,
     pub version: VersionInfo,
     pub facts: Arc<ArcSwap<DaemonFacts>>,

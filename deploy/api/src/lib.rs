@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 mod access;
+mod advisories;
 mod audit;
 mod body;
 mod client;
@@ -49,6 +50,7 @@ mod usage;
 mod version;
 mod websocket;
 
+pub use advisories::{AdvisoryOptions, AdvisoryStore, Ecosystem};
 pub use context::{DaemonFacts, Dump, VersionInfo};
 pub use doctor::ExamineHost;
 pub use error::ApiError;
@@ -63,6 +65,7 @@ pub struct ApiOptions {
     pub engine: Engine,
     /// Joins, leaves and manages the cluster for the `/swarm` routes. The daemon implements it.
     pub node: Arc<dyn NodeControl>,
+    pub advisories: Arc<AdvisoryStore>,
     /// Sockets to serve, which the daemon has already bound.
     pub listeners: Vec<Listener>,
     /// Streams on which the managers ask about this node and its tasks.
@@ -85,6 +88,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     let ApiOptions {
         engine,
         node,
+        advisories,
         listeners,
         manager_streams,
         user_endpoint,
@@ -107,6 +111,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         &engine.options().data_root.join("audit"),
     ));
     let context = Arc::new(context::Context {
+        advisories: advisories::Advisories::new(advisories, Arc::clone(&node)),
         engine,
         node,
         user_endpoint,
@@ -122,6 +127,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         usage: parking_lot::Mutex::default(),
         membership_changed: tokio::sync::Notify::new(),
     });
+    let advisories = advisories::maintain(Arc::clone(&context), shutdown.clone());
     let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());
     let recording = usage::services::record(Arc::clone(&context));
     let recording = shutdown.clone().run_until_cancelled_owned(recording);
@@ -136,6 +142,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     };
     async move {
         tokio::join!(
+            advisories,
             recording,
             managers,
             audit_log.write_during(server::run(server, listeners, shutdown)),

@@ -13,6 +13,6 @@ mod splice;
 pub(crate) mod target;
 mod task;
 
-pub(crate) use client::{FAN_OUT, fetch, from_each, post_to_each};
+pub(crate) use client::{FAN_OUT, exchange, fetch, from_each, post_to_each};
 pub(crate) use routes::serve;
 pub(crate) use task::container_of;

@@ -2,6 +2,7 @@
 
 use shoal_proto::object::{Config, Secret};
 
+use crate::advisories;
 use crate::audit;
 use crate::context::Context;
 use crate::doctor;
@@ -47,6 +48,7 @@ pub(crate) fn router() -> Router<Context> {
     routes.extend(object_routes());
     routes.extend(task_routes());
     routes.extend(stack_routes());
+    routes.extend(advisory_routes());
     routes.extend(build_routes());
     routes.extend(refused::routes());
     Router::new(routes)
@@ -61,6 +63,17 @@ fn stack_routes() -> Vec<Route> {
         route!(POST "/shoal/v1/stacks/{id}/deploy", ChangeStack => stacks::deploy),
         route!(POST "/shoal/v1/stacks/{id}/rollback", ChangeStack => stacks::roll_back),
         route!(GET "/shoal/v1/stacks/{id}/history", Read => stacks::history),
+    ]
+}
+
+fn advisory_routes() -> Vec<Route> {
+    vec![
+        route!(GET "/shoal/v1/advisories", Read => advisories::routes::list),
+        route!(DELETE "/shoal/v1/advisories", Admin => advisories::routes::remove),
+        route!(GET "/shoal/v1/advisories/ecosystems", AdminRead => advisories::routes::ecosystems),
+        route!(POST "/shoal/v1/advisories/import", Admin => advisories::routes::import),
+        route!(POST "/shoal/v1/advisories/update", Admin => advisories::routes::update),
+        route!(GET "/shoal/v1/images/{name...}/scan", AdminRead => advisories::routes::scan_image),
     ]
 }
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use futures::future::BoxFuture;
+use shoal_agent::AgentHandle;
 use shoal_manager::ManagerHandle;
 use shoal_manager::backup::Backup;
 use shoal_manager::ca::CaConfig;
@@ -157,4 +158,7 @@ pub trait NodeControl: Send + Sync + 'static {
     /// Returns this node's manager. `None` on workers, outside a cluster, and while the manager is
     /// locked.
     fn manager(&self) -> Option<ManagerHandle>;
+
+    /// Returns the agent, through which a worker asks its manager; `None` outside a cluster.
+    fn agent(&self) -> Option<AgentHandle>;
 }

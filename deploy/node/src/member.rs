@@ -292,6 +292,10 @@ impl Member {
         self.agent.registry_access().await
     }
 
+    pub(crate) fn agent(&self) -> AgentHandle {
+        self.agent.clone()
+    }
+
     /// Makes the end of the agent count as the loss of the node, not as a restart.
     pub(crate) fn announce_absence(&self) {
         self.agent.announce_leave();

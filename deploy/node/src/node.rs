@@ -572,6 +572,10 @@ impl NodeControl for Node {
     fn manager(&self) -> Option<ManagerHandle> {
         self.running_manager()
     }
+
+    fn agent(&self) -> Option<shoal_agent::AgentHandle> {
+        Some(self.member()?.agent())
+    }
 }
 
 fn member_status(member: &Member) -> LocalNodeStatus {

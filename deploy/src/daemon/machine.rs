@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use ipnet::Ipv4Net;
 use shoal_agent::{Agent, AgentHandle};
+use shoal_api::AdvisoryStore;
 use shoal_engine::Engine;
 use shoal_engine::cluster::ClusterNetworks;
 use shoal_engine::network::{ClusterNetworkState, routed_networks};
@@ -33,6 +34,7 @@ use super::tags::EngineTags;
 pub(super) struct RealMachine {
     pub(super) engine: Engine,
     pub(super) servers: Servers,
+    pub(super) advisories: Arc<AdvisoryStore>,
     /// `None` if the node does not watch its disk.
     pub(super) min_free_disk: Option<MinFree>,
 }
@@ -54,6 +56,7 @@ impl Machine for RealMachine {
 
     fn configure_manager(&self, options: &mut ManagerOptions) {
         options.logins = Some(Arc::new(HelperLogins(self.engine.registry().clone())));
+        options.advisories = Some(self.advisories.matcher());
         options.tags = Some(Arc::new(EngineTags(self.engine.clone())));
     }
 

@@ -7,6 +7,7 @@
 //! original flags with the new content of the file. Options that need a restart keep their old
 //! values.
 
+mod advisories;
 mod backups;
 mod build_steps;
 mod builder;

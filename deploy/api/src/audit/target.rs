@@ -42,7 +42,10 @@ fn words(pattern: &str) -> impl Iterator<Item = &str> {
 fn action_name(method: &Method, pattern: &str) -> String {
     let mut words = words(pattern);
     let kind = words.next().unwrap_or("").trim_matches('_');
-    let kind = kind.strip_suffix('s').unwrap_or(kind);
+    let kind = match kind {
+        "advisories" => "advisory",
+        _ => kind.strip_suffix('s').unwrap_or(kind),
+    };
     let rest = Vec::from_iter(words).join(".");
 
     match (method.as_str(), kind, rest.as_str()) {

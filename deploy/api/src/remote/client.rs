@@ -67,6 +67,15 @@ async fn read<T: DeserializeOwned>(
     request: http::Result<Request<Body>>,
 ) -> Result<T, Failure> {
     let request = request.map_err(|error| Failure::internal(&error))?;
+    exchange(manager, node, request).await
+}
+
+/// Returns the JSON answer of a node to any request. The caller limits the time.
+pub(crate) async fn exchange<T: DeserializeOwned>(
+    manager: &ManagerHandle,
+    node: NodeId,
+    request: Request<Body>,
+) -> Result<T, Failure> {
     let (head, body) = send(manager, node, request).await?.into_parts();
 
     let body = Limited::new(body, FETCH_LIMIT_BYTES).collect().await;

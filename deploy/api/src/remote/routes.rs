@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{evidence, task};
 use crate::access::{Caller, Peer};
+use crate::advisories::spread;
 use crate::context::Context;
 use crate::doctor;
 use crate::response::empty;
@@ -31,6 +32,8 @@ fn router() -> Router<Context> {
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),
         route!(GET "/signatures/{id}", Read => signatures::routes::list_local),
         route!(POST "/signatures/{id}", Admin => signatures::routes::add_local),
+        route!(GET "/advisories/digest", Read => spread::show_digest),
+        route!(POST "/advisories", Admin => spread::receive),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/images/software", Read => software::list),
         route!(GET "/doctor", AdminRead => doctor::answer),

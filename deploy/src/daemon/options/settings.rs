@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use ipnet::IpNet;
 use serde_json::{Map, Value};
+use shoal_api::AdvisoryOptions;
 use shoal_engine::EngineOptions;
 use shoal_engine::builder::cache::collect::CacheRules;
 use shoal_engine::builder::history::HistoryLimits;
@@ -26,7 +27,7 @@ use super::host::{self, Guard, Listen};
 use super::registry::{Proxies, Registries};
 use super::users::{self, UserOptions};
 use super::value;
-use super::{backups, build_steps, builder};
+use super::{advisories, backups, build_steps, builder};
 use crate::daemon::disk::MinFree;
 use crate::daemon::tls::TlsFiles;
 use crate::registry::RegistryConfig;
@@ -55,6 +56,7 @@ pub(crate) struct Settings {
     pub(crate) default_advertise_addr: String,
     /// `None` if the node does not watch its disk.
     pub(crate) min_free_disk: Option<MinFree>,
+    pub(crate) advisories: AdvisoryOptions,
     /// Regular backups of the cluster; `None` if there are none.
     pub(crate) backups: Option<BackupOptions>,
     pub(crate) metrics_addr: Option<SocketAddr>,
@@ -203,6 +205,7 @@ impl Settings {
                 .text("swarm-default-advertise-addr")
                 .unwrap_or_default(),
             min_free_disk: MinFree::parse(reader.text("min-free-disk").as_deref())?,
+            advisories: advisories::read(reader)?,
             backups: backups::read(reader)?,
             metrics_addr: reader
                 .text("metrics-addr")

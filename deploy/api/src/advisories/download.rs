@@ -1,0 +1,77 @@
+//! Downloads advisories from a server with the layout of OSV's bucket.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use shoal_advisory::Ecosystem;
+use shoal_api_types::AdvisoryChange;
+use shoal_proto::error::{Failure, chain};
+
+use super::internal;
+use super::store::IDLE_TIMEOUT;
+use crate::context::Context;
+
+/// Longest time between two checks of the schedule, and so between two tries after a failure.
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
+
+pub(super) async fn update(
+    context: &Context,
+    ecosystem: Ecosystem,
+) -> Result<AdvisoryChange, Failure> {
+    let store = &context.advisories.store;
+    let url = format!("{}/{ecosystem}/all.zip", store.options.source);
+    let change = import(context, &url).await.map_err(|failure| {
+        Failure::unavailable(format!("cannot import {}: {failure}", without_login(&url)))
+    })?;
+
+    // The time of this file keeps the schedule across restarts.
+    let marker = store.folder.join(marker_of(ecosystem));
+    tokio::fs::write(marker, "\n").await.map_err(internal)?;
+    Ok(change)
+}
+
+async fn import(context: &Context, url: &str) -> Result<AdvisoryChange, Failure> {
+    let request = context.engine.registry().web_client()?.get(url).send();
+    let answer = tokio::time::timeout(IDLE_TIMEOUT, request)
+        .await
+        .map_err(|_| Failure::unavailable("the server does not answer"))?
+        .and_then(|answer| answer.error_for_status())
+        .map_err(|error| Failure::unavailable(chain(&error.without_url())))?;
+
+    let chunks = answer.bytes_stream();
+    let chunks = chunks.map_err(|error| Failure::unavailable(chain(&error.without_url())));
+    context.advisories.store.import(chunks).await
+}
+
+pub(super) async fn on_schedule(context: &Context) {
+    let store = &context.advisories.store;
+    let Some(every) = store.options.update_every else {
+        return;
+    };
+
+    loop {
+        for &ecosystem in &store.options.ecosystems {
+            if age(&store.folder.join(marker_of(ecosystem))).is_some_and(|age| age < every) {
+                continue;
+            }
+            match update(context, ecosystem).await {
+                Ok(change) => tracing::info!(%ecosystem, change.changed, "updated the advisories"),
+                Err(failure) => tracing::warn!(%failure, "cannot update the advisories"),
+            }
+        }
+        tokio::time::sleep(every.min(CHECK_INTERVAL)).await;
+    }
+}
+
+fn marker_of(ecosystem: Ecosystem) -> String {
+    format!("{ecosystem}.downloaded")
+}
+
+fn age(file: &Path) -> Option<Duration> {
+    file.metadata().ok()?.modified().ok()?.elapsed().ok()
+}
+
+fn without_login(url: &str) -> &str {
+    url.rsplit_once('@').map_or(url, |(_, rest)| rest)
+}
