@@ -2,6 +2,7 @@
 
 use clap::{Command, Parser, Subcommand};
 
+use super::advisory::AdvisoryArgs;
 use super::audit::AuditArgs;
 use super::builder::BuilderArgs;
 use super::checkpoint::CheckpointArgs;
@@ -53,6 +54,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
+    Advisory(AdvisoryArgs),
     Attach(run::AttachArgs),
     Audit(AuditArgs),
     Checkpoint(CheckpointArgs),
@@ -157,6 +159,7 @@ impl Cli {
 
         let context = &Context::new(&self.host, &folder)?;
         match command {
+            TopCommand::Advisory(args) => args.run(context).await,
             TopCommand::Audit(args) => args.run(context).await,
             TopCommand::Checkpoint(args) => args.run(context).await,
             TopCommand::Config(args) => args.run(context, Kind::Config).await,
@@ -274,7 +277,7 @@ const OVERVIEW: [(&str, &[&str]); 5] = [
         "Images, networks, volumes",
         &[
             "build", "builder", "image", "images", "pull", "push", "login", "logout", "load",
-            "import", "save", "tag", "rmi", "network", "volume",
+            "import", "save", "tag", "rmi", "advisory", "network", "volume",
         ],
     ),
     (

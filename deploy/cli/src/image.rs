@@ -7,6 +7,7 @@ mod platform;
 pub(crate) mod progress;
 pub(crate) mod pull;
 mod push;
+mod scan;
 mod search;
 mod signature;
 pub(crate) mod transfer;
@@ -63,6 +64,7 @@ enum ImageCommand {
     #[command(alias = "remove")]
     Rm(RmArgs),
     Save(SaveArgs),
+    Scan(scan::ScanArgs),
     Sign(signature::SignArgs),
     Tag(TagArgs),
     Verify(VerifyArgs),
@@ -97,6 +99,7 @@ impl ImageArgs {
             ImageCommand::Push(args) => args.run(context).await,
             ImageCommand::Rm(args) => args.run(context).await,
             ImageCommand::Save(args) => args.run(context).await,
+            ImageCommand::Scan(args) => args.run(context).await,
             ImageCommand::Sign(args) => args.run(context).await,
             ImageCommand::Tag(args) => args.run(context).await,
             ImageCommand::Verify(args) => args.run(context).await,

@@ -17,6 +17,7 @@
 //!   and skips absent ones. It therefore works with older and newer daemons, and with dockerd.
 //! - Exit codes are docker's: 125 for a usage error, 1 for an unknown command.
 
+mod advisory;
 mod archive_file;
 pub(crate) mod attach;
 mod audit;
@@ -54,6 +55,7 @@ mod project;
 mod proxies;
 mod refresh;
 mod refused;
+mod scan;
 mod service;
 mod stack;
 mod swarm;

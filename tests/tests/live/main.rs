@@ -6,6 +6,7 @@
     reason = "a live test runs many steps on one lab, because a lab takes seconds to start"
 )]
 
+mod advisories;
 mod any_task;
 mod api;
 mod attach;

@@ -37,6 +37,20 @@ pub(crate) fn pack_entries(entries: Vec<(PathBuf, PathBuf)>) -> Chunks {
     stream(fill).0
 }
 
+/// Packs the contents of files, each under the name beside it. Links are followed.
+pub(crate) fn pack_contents(files: Vec<(PathBuf, PathBuf)>) -> Chunks {
+    let fill = move |archive: &mut tar::Builder<Sender>| {
+        archive.follow_symlinks(true);
+        archive.sparse(false);
+        for (path, name) in &files {
+            let added = archive.append_path_with_name(path, name);
+            added.map_err(|error| io::Error::other(format!("cannot read {path:?}: {error}")))?;
+        }
+        Ok(())
+    };
+    stream(fill).0
+}
+
 fn stream(
     fill: impl FnOnce(&mut tar::Builder<Sender>) -> io::Result<()> + Send + 'static,
 ) -> (Chunks, Arc<AtomicU64>) {
