@@ -4,6 +4,7 @@
 //! Workers send their lists of software to a manager.
 
 mod download;
+mod recent;
 pub(crate) mod routes;
 pub(crate) mod spread;
 mod store;

@@ -118,6 +118,10 @@ fn imports_and_removals_reach_all_managers_and_serve_workers() -> anyhow::Result
     for host in ["m3", "w1", "m1", "m2"] {
         await_sets(&lab, host, "Debian:12=1 Go=1")?;
     }
+
+    assert_eq!(scan("high")?.code, 2);
+    lab.own_cli("w1", "advisory rm CVE-2030-1")?.ok()?;
+    assert_eq!(scan("high")?.code, 3);
     lab.down()
 }
 

@@ -20,6 +20,7 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
 
 use super::internal;
+use super::recent::RecentReports;
 
 const FORMAT: u32 = 1;
 const FILE: &str = "records.redb";
@@ -47,6 +48,7 @@ pub struct AdvisoryStore {
     /// `None` before the first use, and after a failure of the disk, from which only a new handle recovers.
     database: Mutex<Option<Arc<Database>>>,
     scans: Semaphore,
+    recent: Mutex<RecentReports>,
     checksum: watch::Sender<u64>,
     /// The checksum, but 0 if there are only tombstones.
     changes: watch::Sender<u64>,
@@ -59,6 +61,7 @@ impl AdvisoryStore {
             folder: data_root.join("advisories"),
             database: Mutex::default(),
             scans: Semaphore::new(SCANS),
+            recent: Mutex::default(),
             checksum: watch::Sender::new(0),
             changes: watch::Sender::new(0),
         })
@@ -89,12 +92,20 @@ impl AdvisoryStore {
         software: Arc<Software>,
     ) -> Result<ScanReport, Failure> {
         let _turn = self.scans.acquire().await;
+        let checksum = *self.checksum.borrow();
+        if let Some(report) = self.recent.lock().find(checksum, &software) {
+            return Ok(report);
+        }
+
         let freshness = self.freshness();
         let list = Arc::clone(&software);
-
         let report = self.read(move |data| shoal_advisory::scan(data, &list, freshness));
-        let report = report.await?;
-        Ok(report.unwrap_or_else(|| shoal_advisory::without_advisories(&software)))
+        let Some(report) = report.await? else {
+            return Ok(shoal_advisory::without_advisories(&software));
+        };
+
+        self.recent.lock().add(checksum, software, report.clone());
+        Ok(report)
     }
 
     pub(super) async fn import(

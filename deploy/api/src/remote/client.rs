@@ -57,17 +57,9 @@ async fn ask<T: DeserializeOwned>(
     node: NodeId,
     request: http::Result<Request<Body>>,
 ) -> Result<T, Failure> {
-    let answer = tokio::time::timeout(FETCH_TIMEOUT, read(manager, node, request)).await;
-    answer.map_err(|_| no_answer(manager, node, "timed out"))?
-}
-
-async fn read<T: DeserializeOwned>(
-    manager: &ManagerHandle,
-    node: NodeId,
-    request: http::Result<Request<Body>>,
-) -> Result<T, Failure> {
     let request = request.map_err(|error| Failure::internal(&error))?;
-    exchange(manager, node, request).await
+    let answer = tokio::time::timeout(FETCH_TIMEOUT, exchange(manager, node, request)).await;
+    answer.map_err(|_| no_answer(manager, node, "timed out"))?
 }
 
 /// Returns the JSON answer of a node to any request. The caller limits the time.
