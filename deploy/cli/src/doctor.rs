@@ -188,7 +188,10 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
         let shown = names.iter().take(most).map(ToString::to_string);
         let objects = format!("{kind} {}", some_of(shown, names.len() as u64));
         let colon = if detail.is_empty() { "" } else { ": " };
-        lines.push(format!("  {}{colon}{detail}", objects.trim_end()));
+        lines.push(format!(
+            "  {}{colon}{detail}",
+            objects.trim_end_matches(' ')
+        ));
         lines.push(format!("    $ {cure}"));
     }
     if entries.len() > most {
