@@ -128,7 +128,26 @@ impl Containers {
         name: Option<String>,
         request: CreateRequest,
     ) -> Result<CreateResponse, Failure> {
-        let work = create::create(&self.inner, name, request);
+        let work = create::create(&self.inner, name, request, None);
+        self.inner.metrics.timed(Action::Create, work).await
+    }
+
+    /// Returns name and id of the image that a new container would get now, and of those that it would mount.
+    pub fn images_for(
+        &self,
+        request: &CreateRequest,
+    ) -> Result<Vec<(String, shoal_image::Digest)>, Failure> {
+        create::images_for(&self.inner, request)
+    }
+
+    /// Creates a container as [`Self::create`] does, but only from these images.
+    pub async fn create_from(
+        &self,
+        name: Option<String>,
+        request: CreateRequest,
+        images: &[shoal_image::Digest],
+    ) -> Result<CreateResponse, Failure> {
+        let work = create::create(&self.inner, name, request, Some(images));
         self.inner.metrics.timed(Action::Create, work).await
     }
 

@@ -8,6 +8,7 @@
 //! - `access` identifies the caller, and checks the action that the route names.
 //! - `remote` passes requests about tasks to their nodes, and `usage` collects figures from the nodes.
 //! - `audit` records changes and refusals.
+//! - `policy` checks the images of new services and containers.
 //! - `error` alone maps kinds of errors to HTTP statuses.
 //! - The JSON types of containers, images, networks and volumes belong to the engine. The JSON
 //!   types of cluster objects are in `shoal-api-types`, and their conversions in `swarm`.
@@ -34,6 +35,7 @@ mod error;
 mod gate;
 mod hijack;
 mod outputs;
+mod policy;
 mod query;
 mod remote;
 mod request;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+mod policy;
 mod token;
 
 use std::io::BufRead as _;
@@ -86,6 +87,8 @@ struct SpecFlags {
     /// protocol=cfssl,url=https://…)
     #[arg(long, value_name = "SPEC")]
     external_ca: Vec<String>,
+    #[command(flatten)]
+    policy: policy::PolicyFlags,
     /// Number of additional Raft snapshots to retain
     #[arg(long, value_name = "N")]
     max_snapshots: Option<u64>,
@@ -144,6 +147,7 @@ impl SpecFlags {
             self.task_history_limit,
         );
         super::look::set_label(spec, NODE_REMOVE_AFTER, self.node_remove_after.clone());
+        self.policy.apply(spec)?;
         ca::set_external(spec, &self.external_ca)
     }
 }

@@ -9,7 +9,7 @@ use shoal_manager::backup::Backup;
 use shoal_manager::ca::CaConfig;
 use shoal_proto::error::Failure;
 use shoal_proto::id::NodeId;
-use shoal_proto::spec::{AddressPools, Availability, ClusterSpec};
+use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, ImagePolicy};
 
 /// Warning for a node whose folder `cluster` was removed while it had tasks.
 pub const STRAY_TASKS: &str = "this node is in no cluster but has containers of tasks, which the cluster may have \
@@ -128,6 +128,9 @@ pub trait NodeControl: Send + Sync + 'static {
     /// calls this function, and because some requests must be answered while the cluster has no
     /// leader.
     fn status(&self) -> LocalNodeStatus;
+
+    /// Returns the image policy of the cluster as this node last knew it. Asks no other node.
+    fn image_policy(&self) -> Result<ImagePolicy, Failure>;
 
     /// Creates a cluster with this node as its first manager. Returns when the node is active.
     fn init(&self, request: InitRequest) -> BoxFuture<'_, Result<NodeId, Failure>>;

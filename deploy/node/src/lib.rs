@@ -10,6 +10,7 @@ pub mod machine;
 mod member;
 mod node;
 mod node_file;
+mod policy_file;
 
 pub use node::{Node, NodeOptions};
 pub use node_file::DATA_PATH_PORT;

@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use super::machine::{AgentStart, Overlays};
 use super::node::NodeOptions;
 use super::node_file::NodeFile;
+use super::policy_file;
 
 /// Time in which a healthy manager finds the leader after its start.
 const STARTING: Duration = Duration::from_secs(1);
@@ -588,6 +589,11 @@ async fn supervise(core: Arc<Core>, agent: AgentHandle) {
     loop {
         let info = session.borrow_and_update().clone();
         core.remember_managers(&info.managers);
+        if info.connected
+            && let Err(failure) = policy_file::write(&core.options.data_dir, &info.image_policy)
+        {
+            tracing::warn!(%failure, "cannot store the cluster's image policy");
+        }
         core.adopt_level(info.level).await;
         let followed = follow(&core, &agent, &info).await;
         if let Some(manager) = core.manager() {

@@ -39,7 +39,7 @@ use shoal_proto::error::{ErrorKind, Failure, chain};
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::FIRST_LEVEL;
-use shoal_proto::spec::NodeRole;
+use shoal_proto::spec::{ImagePolicy, NodeRole};
 use shoal_proto::time::Timestamp;
 use shoal_proto::wire::RegistryAccessResponse;
 use tokio::sync::Mutex;
@@ -520,6 +520,20 @@ impl NodeControl for Node {
                 ..LocalNodeStatus::default()
             },
             Membership::Member(member) => member_status(&member),
+        }
+    }
+
+    fn image_policy(&self) -> Result<ImagePolicy, Failure> {
+        let session = self.member().map(|member| member.session());
+        let Some(session) = session.filter(|session| session.connected) else {
+            return crate::policy_file::read(&self.shared.options.data_dir);
+        };
+
+        // A manager's store has a change before its session does, and so for the user's next command.
+        let store = self.running_manager().map(|manager| manager.local());
+        match store.as_ref().and_then(|store| store.cluster()) {
+            Some(cluster) => Ok(cluster.spec.image_policy.clone()),
+            None => crate::policy_file::decode(&session.image_policy),
         }
     }
 

@@ -14,9 +14,9 @@ use super::record::{MountKind, MountRecord, Record};
 use super::{defaults, files, fills, image_mounts, links, merge, mounts, names, network, validate};
 use crate::engine::{Inner, volumes};
 use crate::volume::LOCAL;
-use shoal_image::ImageRecord;
 use shoal_image::platform::Platform;
 use shoal_image::snapshot::PrepareOptions;
+use shoal_image::{Digest, ImageRecord};
 use shoal_model::options::EngineOptions;
 use shoal_model::{CreateRequest, CreateResponse, HostConfig, VolumeCreate};
 
@@ -28,6 +28,7 @@ pub(crate) async fn create(
     inner: &Arc<Inner>,
     name: Option<String>,
     request: CreateRequest,
+    allowed_images: Option<&[Digest]>,
 ) -> Result<CreateResponse, Failure> {
     if request.config.image.is_empty() {
         return Err(Failure::invalid(
@@ -40,6 +41,14 @@ pub(crate) async fn create(
     let id = inner.new_id();
     let is_any_platform = request.platform.is_empty();
     let (record, mut warnings) = plan(inner, &id, request, &image)?;
+    let mounted = record.mounts.iter().filter_map(|mount| mount.image);
+    if allowed_images
+        .is_some_and(|allowed| !mounted.chain([image.id]).all(|id| allowed.contains(&id)))
+    {
+        return Err(Failure::conflict(
+            "the container would get an image that was not checked: a tag has moved, or --volumes-from names a mounted image",
+        ));
+    }
     if is_any_platform {
         warnings.extend(foreign_platform(&image.platform()));
     }
@@ -69,6 +78,21 @@ pub(crate) async fn create(
             Err(failure)
         }
     }
+}
+
+pub(crate) fn images_for(
+    inner: &Inner,
+    request: &CreateRequest,
+) -> Result<Vec<(String, Digest)>, Failure> {
+    let mut images = vec![(request.config.image.clone(), find_image(inner, request)?.id)];
+    let mounts = request.host_config.mounts.iter().flatten();
+    for mount in mounts.filter(|mount| mount.kind == "image") {
+        images.push((
+            mount.source.clone(),
+            inner.images.resolve(&mount.source)?.id,
+        ));
+    }
+    Ok(images)
 }
 
 /// Returns the image of a new container. One name may stand for images of several platforms.

@@ -48,6 +48,7 @@ mod moved;
 mod package;
 mod parity;
 mod platforms;
+mod policy;
 mod projects;
 mod prometheus;
 mod recovery;

@@ -36,6 +36,7 @@ fn router() -> Router<Context> {
         route!(POST "/advisories", Admin => spread::receive),
         route!(GET "/audit", AdminRead => audit::routes::list_local),
         route!(GET "/images/software", Read => software::list),
+        route!(GET "/images/platforms/software", Read => software::list_platforms),
         route!(GET "/doctor", AdminRead => doctor::answer),
         route!(GET "/stats", Read => usage::tasks::measure),
         route!(GET "/usage", Read => usage::nodes::measure),

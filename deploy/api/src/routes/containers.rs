@@ -19,6 +19,7 @@ use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
 use crate::gate;
+use crate::policy;
 use crate::request::{Request, decode_value};
 use crate::response::{Response, empty, json, json_status, no_content};
 
@@ -94,11 +95,8 @@ pub(super) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         ));
     }
     let told = gate::create(&mut body, request.version, Cgroups::of_host().is_unified())?;
-    let mut created = context
-        .engine
-        .containers()
-        .create(request.query.non_empty("name"), body)
-        .await?;
+    let mut created =
+        policy::containers::create(&context, request.query.non_empty("name"), body).await?;
     if let Some(name) = context.engine.containers().name(&created.id) {
         request.record.name_object(&name);
     }

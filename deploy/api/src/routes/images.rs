@@ -162,7 +162,7 @@ pub(super) async fn prune(context: Arc<Context>, request: Request) -> Answer {
 pub(super) async fn create(context: Arc<Context>, request: Request) -> Answer {
     if let Some(name) = request.query.non_empty("fromImage") {
         request.record.name_object(&name);
-        return pull(&context, &request).await;
+        return pull(context, &request).await;
     }
     if request.query.text("fromSrc").is_empty() {
         return Err(ApiError::invalid("neither fromImage nor fromSrc was given"));
@@ -199,7 +199,7 @@ pub(super) fn credentials(request: &Request) -> Credentials {
     Credentials::from_header(request.header("x-registry-auth"))
 }
 
-async fn pull(context: &Context, request: &Request) -> Answer {
+async fn pull(context: Arc<Context>, request: &Request) -> Answer {
     let query = &request.query;
     let name = query.text("fromImage");
     let tag = query.text("tag");
@@ -219,7 +219,7 @@ async fn pull(context: &Context, request: &Request) -> Answer {
         platform,
         credentials: credentials(request),
     };
-    let messages = context.engine.registry().pull(pull).await?;
+    let messages = crate::policy::containers::pull(context, pull).await?;
     Ok(progress(messages).await)
 }
 

@@ -7,7 +7,7 @@ use shoal_manager_core::privileges::check_cluster_level;
 use shoal_node::control::LocalNodeState;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::Failure;
-use shoal_proto::extension::NODE_REMOVE_AFTER;
+use shoal_proto::extension::{NODE_REMOVE_AFTER, images};
 use shoal_proto::level::Feature;
 
 use super::access::Cluster;
@@ -84,6 +84,9 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
     let spec = convert::cluster_spec(body, &object.spec)?;
     if spec.node_remove_after.is_some() {
         cluster.require(Feature::NodeRemoval, NODE_REMOVE_AFTER)?;
+    }
+    if !spec.image_policy.is_default() {
+        cluster.require(Feature::ImagePolicy, images::POLICY)?;
     }
 
     let root = cluster.manager().prepare_root(&ca).await?;

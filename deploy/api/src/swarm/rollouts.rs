@@ -17,6 +17,7 @@ use super::{convert, find, model};
 use crate::access::hide;
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, empty, json};
 
@@ -32,12 +33,8 @@ async fn open(context: &Context) -> Result<Cluster, ApiError> {
 async fn steer(context: &Context, request: Request, steering: Steering) -> Answer {
     let cluster = open(context).await?;
     let id = find::service(&cluster, request.id())?.id;
-    cluster
-        .control(
-            &request.caller,
-            ControlRequest::SteerService { id, steering },
-        )
-        .await?;
+    let change = ControlRequest::SteerService { id, steering };
+    policy::services::control(context, &cluster, &request.caller, change).await?;
     Ok(empty(StatusCode::OK))
 }
 

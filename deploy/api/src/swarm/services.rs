@@ -25,6 +25,7 @@ use crate::access::{Caller, hide, inherits_login};
 use crate::client::Adaptation;
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, empty, json, json_status};
 
@@ -261,13 +262,8 @@ pub(crate) async fn create(context: Arc<Context>, mut request: Request) -> Answe
         None,
     )
     .await?;
-    match cluster
-        .control(
-            &request.caller,
-            ControlRequest::CreateService(Box::new(spec)),
-        )
-        .await?
-    {
+    let change = ControlRequest::CreateService(Box::new(spec));
+    match policy::services::control(&context, &cluster, &request.caller, change).await? {
         ControlResponse::Service(service, warnings) => {
             let warnings = all_warnings(warnings, warning);
             let body = serde_json::json!({ "ID": service.id.to_string(), "Warnings": warnings });
@@ -329,7 +325,7 @@ pub(crate) async fn update(context: Arc<Context>, mut request: Request) -> Answe
             )));
         }
     };
-    match cluster.control(&request.caller, change).await? {
+    match policy::services::control(&context, &cluster, &request.caller, change).await? {
         ControlResponse::Service(_, warnings) => {
             // A script that finds no status after its update would conclude that nothing is left to do.
             let is_pending = |store: &Store| {

@@ -21,6 +21,7 @@ use super::model;
 use crate::access::Caller;
 use crate::context::Context;
 use crate::error::ApiError;
+use crate::policy;
 use crate::request::Request;
 use crate::response::{Response, json};
 
@@ -37,12 +38,13 @@ async fn open(context: &Context) -> Result<Cluster, ApiError> {
 
 /// Sends a request to the leader, and answers with the warnings of both daemons.
 async fn submit(
+    context: &Context,
     cluster: &Cluster,
     caller: &Caller,
     request: ControlRequest,
     own_warnings: Vec<String>,
 ) -> Answer {
-    match cluster.control(caller, request).await? {
+    match policy::services::control(context, cluster, caller, request).await? {
         ControlResponse::Stack {
             revision,
             mut warnings,
@@ -58,6 +60,7 @@ pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answe
     let cluster = open(&context).await?;
     let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
     submit(
+        &context,
         &cluster,
         &request.caller,
         ControlRequest::DeployStack(Box::new(wanted)),
@@ -68,7 +71,13 @@ pub(crate) async fn deploy(context: Arc<Context>, mut request: Request) -> Answe
 
 pub(crate) async fn plan(context: Arc<Context>, mut request: Request) -> Answer {
     let cluster = open(&context).await?;
-    let (wanted, warnings) = request::read(&context, &cluster, &mut request).await?;
+    let (mut wanted, mut warnings) = request::read(&context, &cluster, &mut request).await?;
+    let specs = wanted
+        .services
+        .iter_mut()
+        .map(|one| &mut one.spec)
+        .collect();
+    warnings.extend(policy::services::rehearse(&context, &cluster, specs).await?);
 
     let store = cluster.manager().local();
     let now = cluster.manager().now();
@@ -91,6 +100,7 @@ pub(crate) async fn roll_back(context: Arc<Context>, request: Request) -> Answer
     let name = request.id().to_owned();
     let cluster = open(&context).await?;
     submit(
+        &context,
         &cluster,
         &request.caller,
         ControlRequest::RollbackStack { name, to },
@@ -103,6 +113,7 @@ pub(crate) async fn remove(context: Arc<Context>, request: Request) -> Answer {
     let name = request.id().to_owned();
     let cluster = open(&context).await?;
     submit(
+        &context,
         &cluster,
         &request.caller,
         ControlRequest::RemoveStack(name),

@@ -74,6 +74,17 @@ pub enum GapKind {
     Unreadable,
 }
 
+impl GapKind {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::MissingAdvisories => "missing-advisories",
+            Self::OldAdvisories => "old-advisories",
+            Self::UnknownSystem => "unknown-system",
+            Self::Unreadable => "unreadable",
+        }
+    }
+}
+
 /// The advisories that a node has for one ecosystem, or for one release of a distribution.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use shoal_node::control::{InitRequest, JoinRequest};
 use shoal_proto::extension::{
-    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended,
+    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended, images,
 };
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, Labels, LogDriver, RaftSpec};
@@ -85,16 +85,19 @@ pub(crate) fn cluster_spec(
     for warning in converted.unknown_extensions() {
         tracing::warn!("{warning}");
     }
-    Ok(converted.with_extensions()?)
+    let converted = converted.with_extensions()?;
+    crate::policy::Keys::of(&converted.image_policy)?;
+    Ok(converted)
 }
 
 /// Returns the labels after an update. SDKs send only the labels that their caller names, which must not switch
-/// encryption off.
+/// encryption or the image policy off.
 fn labels(mut given: Labels, base: &Labels) -> Labels {
     if given.is_empty() {
         return base.clone();
     }
-    for label in [ENCRYPT_NETWORKS, ENCRYPTION_PORT, ENCRYPTION_KEY_GENERATION] {
+    let encryption = [ENCRYPT_NETWORKS, ENCRYPTION_PORT, ENCRYPTION_KEY_GENERATION];
+    for label in encryption.into_iter().chain(images::LABELS) {
         if let Some(value) = base.get(label) {
             given
                 .entry(label.to_owned())

@@ -1,0 +1,171 @@
+//! The place from which nodes will get the image of a service: a registry, or a manager.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_engine::image::platform::Platform;
+use shoal_engine::image::reference::Reference;
+use shoal_engine::registry::{Credentials, Distribution, FindRequest, Located};
+use shoal_engine::sbom::Software;
+use shoal_manager_core::tags::is_denied;
+use shoal_proto::error::Failure;
+use shoal_proto::id::NodeId;
+use shoal_proto::platform::go_architecture;
+use shoal_proto::spec::ImagePolicy;
+
+use super::rules::{allows_local, allows_repository, wrong_origin};
+use crate::context::Context;
+use crate::swarm::access::Cluster;
+use crate::tags;
+use crate::{remote, software};
+
+pub(super) struct Source<'a> {
+    context: &'a Context,
+    cluster: &'a Cluster,
+    /// The name with its digest.
+    image: &'a str,
+    reference: Reference,
+    login: Credentials,
+    /// The manager on which the image was built or loaded; `None` for an image from a registry.
+    owner: Option<NodeId>,
+}
+
+impl<'a> Source<'a> {
+    pub(super) async fn of(
+        context: &'a Context,
+        cluster: &'a Cluster,
+        image: &'a str,
+        login: Credentials,
+    ) -> Result<Self, Failure> {
+        let reference = Reference::parse(image)
+            .map_err(|error| Failure::invalid(format!("{image:?}: {error}")))?;
+        let mut answers = cluster.manager().find_tag(image).await.answers.into_iter();
+        Ok(Self {
+            context,
+            cluster,
+            image,
+            reference,
+            login,
+            owner: answers.find_map(|(node, origin)| origin?.is_own.then_some(node)),
+        })
+    }
+
+    /// Nodes also load images from each other, so a name alone does not prove that its registry has the digest.
+    pub(super) async fn check_origin(&self, policy: &ImagePolicy) -> Result<(), String> {
+        if self.owner.is_some() && allows_local(policy) {
+            return Ok(());
+        }
+        if !allows_repository(policy, &self.reference) {
+            return Err(wrong_origin(policy));
+        }
+
+        let found = self.ask_registry().await.map(drop);
+        found.map_err(|failure| format!("its registry does not confirm it: {failure}"))
+    }
+
+    async fn ask_registry(&self) -> Result<Distribution, Failure> {
+        let found = tags::ask(self.context, self.image, self.login.clone()).await;
+        found.map_err(|mut failure| {
+            if is_denied(&failure) {
+                failure.message.push_str(" (use --with-registry-auth)");
+            }
+            failure
+        })
+    }
+
+    /// Returns the software for each platform that a node of the cluster can run.
+    pub(super) async fn software(&self) -> Result<Vec<Arc<Software>>, Failure> {
+        if let Some(owner) = self.owner {
+            return self.software_on(owner).await;
+        }
+
+        let listed = self.ask_registry().await?.platforms;
+        let mut lists = Vec::new();
+        for platform in runnable(listed, &self.architectures()) {
+            lists.push(self.software_in_registry(platform).await?);
+        }
+        Ok(lists)
+    }
+
+    fn architectures(&self) -> BTreeSet<&str> {
+        let nodes = self.cluster.nodes();
+        let descriptions = nodes.filter_map(|node| node.description.as_ref());
+        descriptions
+            .map(|one| go_architecture(&one.platform.architecture))
+            .collect()
+    }
+
+    async fn software_on(&self, owner: NodeId) -> Result<Vec<Arc<Software>>, Failure> {
+        if self.cluster.local_node() == Some(owner) {
+            return software::of_platforms(self.context, self.image).await;
+        }
+
+        let path = format!("/images/platforms/software?image={}", self.reference);
+        Ok(remote::fetch(self.cluster.manager(), owner, &path).await?)
+    }
+
+    async fn software_in_registry(&self, platform: Platform) -> Result<Arc<Software>, Failure> {
+        let engine = &self.context.engine;
+        let request = FindRequest {
+            name: self.image.to_owned(),
+            platform: platform.clone(),
+            credentials: self.login.clone(),
+        };
+        match engine.registry().find(request).await? {
+            Located::Current => {
+                let image = engine.images().resolve_for(self.image, &platform)?;
+                engine.software(&image.id.to_string()).await
+            }
+            Located::Remote(image) => engine.software_of_layers(image.fetch(&|_| {}).await?).await,
+        }
+    }
+}
+
+/// Returns the platforms of an image that nodes may choose. The result is never empty, so no image passes unread.
+fn runnable(listed: Vec<Platform>, architectures: &BTreeSet<&str>) -> Vec<Platform> {
+    let mut chosen = Vec::new();
+    for architecture in architectures {
+        let is_native = |one: &Platform| one.go_architecture() == *architecture;
+        let node = Platform::parse(&format!("linux/{architecture}"));
+        let has_native = listed.iter().any(|one| is_native(one) && node.runs(one));
+
+        // Nodes do not report the variant of their processor, so all variants count.
+        let may_run = |one: &&Platform| is_native(one) || (!has_native && node.runs(one));
+        let for_linux = listed.iter().filter(|one| one.os != "windows");
+        chosen.extend(for_linux.filter(may_run).cloned());
+    }
+
+    if chosen.is_empty() {
+        chosen.push(listed.into_iter().next().unwrap_or_else(Platform::host));
+    }
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_platforms_of_the_nodes_are_scanned() {
+        let chosen = |listed: &[&str], nodes: &[&str]| {
+            let listed = listed.iter().map(|text| Platform::parse(text)).collect();
+            let found = runnable(listed, &nodes.iter().copied().collect());
+            Vec::from_iter(found.iter().map(ToString::to_string)).join(" ")
+        };
+        let all = [
+            "linux/s390x",
+            "linux/386",
+            "linux/amd64",
+            "linux/amd64/v3",
+            "windows/amd64",
+            "linux/riscv64",
+        ];
+
+        assert_eq!(
+            chosen(&all, &["amd64", "riscv64"]),
+            "linux/amd64 linux/amd64/v3 linux/riscv64"
+        );
+        assert_eq!(chosen(&all[..1], &["amd64"]), "linux/s390x");
+        assert_eq!(chosen(&[], &["amd64"]), Platform::host().to_string());
+    }
+}
