@@ -21,7 +21,7 @@ need_root() { [ "$(id -u)" = 0 ] || { echo "$1 need root" >&2; exit 1; }; }
 # Installs the packages that a lab of hosts and the clients in the tests need.
 need_hosts() {
   need gcc make pkg-config libseccomp-dev nftables iptables iproute2 busybox-static \
-    procps util-linux curl openssl tini python3 tcpdump
+    procps util-linux curl openssl tini python3 tcpdump apache2-utils
 }
 
 need_compilers() { need gcc g++ make pkg-config libseccomp-dev; }

@@ -60,10 +60,16 @@ fn resolves(page: &Path, link: &str) -> bool {
 fn every_relative_link_resolves() {
     let root = Path::new(ROOT).canonicalize().unwrap();
     let manual = root.join("deploy/docs").read_dir().unwrap();
+    let examples = root.join("deploy/examples").read_dir().unwrap();
+    let examples = examples
+        .map(|entry| entry.unwrap().path().join("README.md"))
+        .filter(|path| path.exists());
+    let indexes = ["README.md", "ARCHITECTURE.md", "deploy/examples/README.md"];
     let pages = manual
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-        .chain([root.join("README.md"), root.join("ARCHITECTURE.md")]);
+        .chain(examples)
+        .chain(indexes.map(|name| root.join(name)));
 
     let mut broken = Vec::new();
     for page in pages {

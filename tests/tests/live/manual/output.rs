@@ -1,8 +1,8 @@
 //! Compares the output that a page shows with the real output.
 //!
 //! Both must have the same lines, in any order and with any spacing. If the page has a line `…`,
-//! the real output may have more lines. IDs, tokens, ages, and the slot and node of a task differ
-//! from run to run, and are not compared.
+//! the real output may have more lines. Within a line, `…` stands for any text. IDs, tokens, ages,
+//! and the slot and node of a task differ from run to run, and are not compared.
 
 use anyhow::{Context, ensure};
 
@@ -14,7 +14,7 @@ pub(super) fn compare(shown: &str, real: &str) -> anyhow::Result<()> {
     let shown = masked_lines(shown);
     let mut unmatched = masked_lines(real);
     for line in shown.iter().filter(|line| *line != OMISSION) {
-        let index = unmatched.iter().position(|real| real == line);
+        let index = unmatched.iter().position(|real| matches(line, real));
         unmatched.remove(index.with_context(|| format!("the output lacks {line:?}"))?);
     }
 
@@ -24,6 +24,18 @@ pub(super) fn compare(shown: &str, real: &str) -> anyhow::Result<()> {
         "the page lacks {unmatched:?}"
     );
     Ok(())
+}
+
+fn matches(shown: &str, real: &str) -> bool {
+    let Some((start, rest)) = shown.split_once(OMISSION) else {
+        return shown == real;
+    };
+    let Some(real) = real.strip_prefix(start) else {
+        return false;
+    };
+    (0..=real.len())
+        .filter_map(|omitted| real.get(omitted..))
+        .any(|end| matches(rest, end))
 }
 
 pub(super) fn is_token(word: &str) -> bool {
@@ -109,6 +121,16 @@ mod tests {
             assert!(compare(TASK, &TASK.replace(old, new)).is_err(), "{new}");
         }
         assert!(compare("w1 Down", "w2 Down").is_err());
+    }
+
+    #[test]
+    fn a_line_may_omit_text() {
+        let shown = "took … s for sha256:…";
+        compare(shown, "took 1.5 s for sha256:ab").unwrap();
+        for real in ["it took 1 s for sha256:ab", "took 1 ms for sha256:ab", ""] {
+            assert!(compare(shown, real).is_err(), "{real}");
+        }
+        assert!(compare("… holds", "it holds not").is_err());
     }
 
     #[test]

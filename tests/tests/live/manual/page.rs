@@ -1,10 +1,14 @@
 //! Reads the steps of a tutorial from its Markdown.
 //!
-//! Each `sh` block is a step. Its first line names the hosts, as in `# on m1` or `# on w1 and w2`,
-//! and ends with ` (fails)` if the step must exit with status 1. A `text` block shows the output of
-//! the step before it. Other blocks are refused, so that no command escapes the test.
+//! Each `sh` block is a step. Its first line names the hosts, as in `# on m1` or `# on w1 and w2`.
+//! The line ends with [`FAILS`] if the step must exit with status 1, or with [`REPEAT`] to declare
+//! the step a query. A `text` block shows the output of the step before it. Other blocks are
+//! refused, so that no command escapes the test.
 
 use anyhow::{Context, bail, ensure};
+
+const FAILS: &str = " (fails)";
+const REPEAT: &str = " (repeat if needed)";
 
 #[derive(Debug)]
 pub(super) struct Step {
@@ -13,6 +17,8 @@ pub(super) struct Step {
     pub(super) hosts: Vec<String>,
     pub(super) commands: String,
     pub(super) fails: bool,
+    /// Whether all commands leave the cluster unchanged, so that they can be repeated.
+    pub(super) is_query: bool,
     /// `None` if the page shows no output.
     pub(super) output: Option<String>,
 }
@@ -20,19 +26,15 @@ pub(super) struct Step {
 impl Step {
     fn parse(line: usize, block: &str) -> Option<Self> {
         let (header, commands) = block.strip_prefix("# on ")?.split_once('\n')?;
-        let hosts = header.trim_end_matches(" (fails)");
+        let hosts = header.trim_end_matches(FAILS).trim_end_matches(REPEAT);
         Some(Self {
             line,
             hosts: hosts.split(" and ").map(str::to_owned).collect(),
             commands: commands.to_owned(),
-            fails: hosts != header,
+            fails: header.ends_with(FAILS),
+            is_query: header.ends_with(REPEAT) || commands.lines().all(is_query),
             output: None,
         })
-    }
-
-    /// Returns whether all commands leave the cluster unchanged, so that they can be repeated.
-    pub(super) fn is_query(&self) -> bool {
-        self.commands.lines().all(is_query)
     }
 }
 
@@ -105,7 +107,14 @@ mod tests {
     #[test]
     fn a_step_with_a_change_is_no_query() {
         let step = |block| Step::parse(1, block).unwrap();
-        assert!(step("# on m1\nshoal node ls\ncurl m1").is_query());
-        assert!(!step("# on m1\nshoal node rm w1\nshoal node ls").is_query());
+        assert!(step("# on m1\nshoal node ls\ncurl m1").is_query);
+        assert!(!step("# on m1\nshoal node rm w1\nshoal node ls").is_query);
+    }
+
+    #[test]
+    fn a_page_can_declare_a_query() {
+        let step = Step::parse(1, "# on m1 (repeat if needed)\n./look").unwrap();
+        assert_eq!(step.hosts, ["m1"]);
+        assert!(step.is_query && !step.fails);
     }
 }
