@@ -178,3 +178,36 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, stack: shop, service: shop_web, slot: 1, node: w1}
             exp_annotations: {summary: 'Task shop_web.1 reaches its CPU limit most of the time'}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_service_vulnerabilities{stack="shop",service="shop_web",severity="high"}', values: 0x30 2x60}
+    alert_rule_test:
+      - {alertname: ShoalServiceVulnerable, eval_time: 30m}
+      - alertname: ShoalServiceVulnerable
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, stack: shop, service: shop_web}
+            exp_annotations: {summary: 'A service has severe vulnerabilities. See "shoal service scan shop_web"'}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_service_scan_gaps{stack="shop",service="shop_web"}', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShoalScanIncomplete, eval_time: 30m}
+      - alertname: ShoalScanIncomplete
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: info, stack: shop, service: shop_web}
+            exp_annotations: {summary: 'Parts of a service are not checked. See "shoal service scan shop_web"'}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shoal_advisories_age_seconds{ecosystem="PyPI"}', values: 600000x30 610000x60}
+    alert_rule_test:
+      - {alertname: ShoalAdvisoriesOld, eval_time: 30m}
+      - alertname: ShoalAdvisoriesOld
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: 'The newest advisory is over a week old. Run "shoal advisory update"'}

@@ -60,6 +60,8 @@ skip_the_impossible() {
     skip "needs buildx and compose, which only micromamba installs" 'test(::with_plugins_)'
   [ -n "${SHOAL_COSIGN:-}" ] ||
     skip "needs cosign, which only micromamba installs" 'test(::with_cosign_)'
+  [ -n "${SHOAL_SYFT:-}" ] ||
+    skip "needs syft, which only micromamba installs" 'test(::with_syft_)'
   [ -n "${SHOAL_TRAEFIK:-}" ] ||
     skip "needs Traefik, which only micromamba installs" 'test(::with_traefik_)'
   criu check >/dev/null 2>&1 ||

@@ -68,6 +68,11 @@ need_cosign() {
   export SHOAL_COSIGN
 }
 
+need_syft() {
+  SHOAL_SYFT=$(from_conda syft=1.44.0)/bin/syft
+  export SHOAL_SYFT
+}
+
 need_traefik() {
   SHOAL_TRAEFIK=$(from_conda traefik=3.7.1)/bin/traefik
   export SHOAL_TRAEFIK
@@ -138,6 +143,8 @@ need_live() {
   need_python_clients
   need_browser
   if has micromamba; then
+    need liblog4j2-java
+    need_syft
     need_build_clients
     need_cosign
     need_traefik

@@ -106,3 +106,24 @@ groups:
         labels: {severity: info}
         annotations:
           summary: Task {{ $labels.service }}.{{ $labels.slot }} reaches its CPU limit most of the time
+
+      - alert: ShoalServiceVulnerable
+        expr: sum by (stack, service) (shoal_service_vulnerabilities{severity=~"high|critical"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A service has severe vulnerabilities. See "shoal service scan {{ $labels.service }}"
+
+      - alert: ShoalScanIncomplete
+        expr: max by (stack, service) (shoal_service_scan_gaps) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: Parts of a service are not checked. See "shoal service scan {{ $labels.service }}"
+
+      - alert: ShoalAdvisoriesOld
+        expr: min(shoal_advisories_age_seconds) > 7 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The newest advisory is over a week old. Run "shoal advisory update"

@@ -111,11 +111,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
     let engine = open_engine(&settings, &listeners).await?;
     let facts = Arc::new(ArcSwap::from_pointee(reload::facts(&settings)));
-    let describe: Dump = {
-        let engine = engine.clone();
-        let runtime = tokio::runtime::Handle::current();
-        Arc::new(move || dump::describe(&engine, &runtime))
-    };
+    let describe = describer(engine.clone());
     let reloader = Arc::new(Reloader::new(
         options,
         engine.clone(),
@@ -134,7 +130,8 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     let advisories = AdvisoryStore::new(&settings.engine.data_root, settings.advisories.clone());
     let node = open_node(&settings, &engine, servers, &advisories, access, &shutdown).await;
     node_cell.get_or_init(|| node.clone());
-    metrics::start(metrics, &engine, &node, &shutdown);
+    let exposure = Arc::default();
+    metrics::start(metrics, &engine, &node, &exposure, &shutdown);
     let api = shoal_api::serve(shoal_api::ApiOptions {
         engine: engine.clone(),
         node: Arc::new(node.clone()),
@@ -145,6 +142,7 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
         shutdown: shutdown.clone(),
         version: version_info(),
         facts,
+        exposure,
         dump: describe,
         examine_host: doctor::examiner(given, &reloader, &engine, &node),
         entropy: Entropy::from_system(),
@@ -156,6 +154,11 @@ pub(crate) async fn run(given: DaemonOptions) -> anyhow::Result<()> {
     drop(registry.await);
     signals.abort();
     Ok(())
+}
+
+fn describer(engine: Engine) -> Dump {
+    let runtime = tokio::runtime::Handle::current();
+    Arc::new(move || dump::describe(&engine, &runtime))
 }
 
 /// Checks everything that the options name, and prints that it is valid.

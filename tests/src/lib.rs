@@ -10,6 +10,7 @@ pub mod lab;
 pub mod mounts;
 pub mod registry;
 pub mod servers;
+pub mod software;
 pub mod users;
 pub mod wait;
 

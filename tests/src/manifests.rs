@@ -150,6 +150,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "shoal-cli",
         &[
             "shoal-dashboard",
+            "shoal-sbom",
             "shoal-doctor",
             "shoal-compose",
             "shoal-api-types",

@@ -12,7 +12,7 @@ mod store;
 use std::sync::Arc;
 
 use shoal_advisory::{Software, without_advisories};
-use shoal_api_types::ScanReport;
+use shoal_api_types::{AdvisorySet, ScanReport};
 use shoal_node::control::NodeControl;
 use shoal_proto::error::Failure;
 use tokio::sync::watch;
@@ -54,6 +54,15 @@ impl Advisories {
             answer if *self.changes().borrow() == 0 => answer,
             _ => self.store.report(software).await,
         }
+    }
+
+    pub(crate) async fn sets(&self) -> Result<Vec<AdvisorySet>, Failure> {
+        let freshness = self.store.freshness();
+        let sets = self
+            .store
+            .read(move |data| Ok(data.sets(freshness)))
+            .await?;
+        Ok(sets.unwrap_or_default())
     }
 
     /// Returns a number that changes with this node's advisories. It is 0 while there are none.

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use crate::advisories::Advisories;
 use crate::audit::AuditLog;
 use crate::doctor::ExamineHost;
+use crate::exposure::Monitor;
 use crate::outputs::Outputs;
 use crate::swarm::logs::NamedTasks;
 use crate::swarm::users::UserEndpoint;
@@ -66,6 +67,7 @@ pub(crate) struct Context {
     pub examine_host: ExamineHost,
     pub entropy: Entropy,
     pub audit_log: Arc<AuditLog>,
+    pub exposure: Monitor,
     pub outputs: Outputs,
     pub tag_answers: Answers,
     pub named_tasks: NamedTasks,

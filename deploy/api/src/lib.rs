@@ -32,6 +32,7 @@ mod client;
 mod context;
 mod doctor;
 mod error;
+mod exposure;
 mod gate;
 mod hijack;
 mod outputs;
@@ -57,6 +58,7 @@ pub use context::{DaemonFacts, Dump, VersionInfo};
 pub use doctor::ExamineHost;
 pub use error::ApiError;
 pub use server::{Listener, TlsClient, TlsPolicy};
+pub use shoal_api_types::Exposure;
 pub use shoal_node::control::NodeControl;
 pub use swarm::services::status as service_status;
 pub use swarm::users::UserEndpoint;
@@ -78,6 +80,8 @@ pub struct ApiOptions {
     pub version: VersionInfo,
     /// Options of the daemon that `info` shows.
     pub facts: Arc<ArcSwap<DaemonFacts>>,
+    /// Receives the vulnerabilities of the running services, for the metrics.
+    pub exposure: Arc<ArcSwap<Exposure>>,
     /// Describes the daemon's internal state, for `/debug`.
     pub dump: Dump,
     pub examine_host: ExamineHost,
@@ -97,6 +101,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         shutdown,
         version,
         facts,
+        exposure,
         dump,
         examine_host,
         entropy,
@@ -123,6 +128,7 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         examine_host,
         entropy,
         audit_log: Arc::clone(&audit_log),
+        exposure: exposure::Monitor::new(exposure),
         outputs: outputs::Outputs::default(),
         tag_answers: tags::Answers::default(),
         named_tasks: swarm::logs::NamedTasks::default(),
@@ -133,6 +139,8 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
     let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());
     let recording = usage::services::record(Arc::clone(&context));
     let recording = shutdown.clone().run_until_cancelled_owned(recording);
+    let matching = exposure::follow(Arc::clone(&context));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(matching));
     let managers = remote::serve(Arc::clone(&context), manager_streams, shutdown.clone());
     let server = server::Server {
         auditor: Some(audit::Auditor(Arc::clone(&context))),

@@ -6,6 +6,7 @@ use crate::advisories;
 use crate::audit;
 use crate::context::Context;
 use crate::doctor;
+use crate::exposure;
 use crate::remote::{forward, target};
 use crate::router::{Router, route};
 use crate::signatures;
@@ -89,6 +90,8 @@ fn task_routes() -> Vec<Route> {
         route!(PUT "/shoal/v1/tasks/{id}/archive", EnterTask => forward::extract),
         route!(GET "/shoal/v1/tasks/{id}/top", InspectTask => forward::top),
         route!(POST "/shoal/v1/tasks/{id}/connect", EnterTask => forward::connect),
+        route!(GET "/shoal/v1/scan", Read => exposure::scan),
+        route!(GET "/shoal/v1/exposure", Read => exposure::show),
         route!(GET "/shoal/v1/usage/tasks", Read => usage::tasks::collect),
         route!(GET "/shoal/v1/usage/nodes", Read => usage::nodes::list),
         route!(GET "/shoal/v1/nodes/{id}/usage", Read => usage::nodes::inspect),

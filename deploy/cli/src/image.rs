@@ -7,6 +7,7 @@ mod platform;
 pub(crate) mod progress;
 pub(crate) mod pull;
 mod push;
+mod sbom;
 mod scan;
 mod search;
 mod signature;
@@ -64,6 +65,7 @@ enum ImageCommand {
     #[command(alias = "remove")]
     Rm(RmArgs),
     Save(SaveArgs),
+    Sbom(sbom::SbomArgs),
     Scan(scan::ScanArgs),
     Sign(signature::SignArgs),
     Tag(TagArgs),
@@ -99,6 +101,7 @@ impl ImageArgs {
             ImageCommand::Push(args) => args.run(context).await,
             ImageCommand::Rm(args) => args.run(context).await,
             ImageCommand::Save(args) => args.run(context).await,
+            ImageCommand::Sbom(args) => args.run(context).await,
             ImageCommand::Scan(args) => args.run(context).await,
             ImageCommand::Sign(args) => args.run(context).await,
             ImageCommand::Tag(args) => args.run(context).await,

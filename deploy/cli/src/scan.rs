@@ -41,7 +41,8 @@ pub(crate) struct ScanOptions {
     /// Format of the output
     #[arg(long, value_enum, default_value_t)]
     pub(crate) format: Format,
-    /// Let these gaps pass --fail-on: missing-advisories, old-advisories, unknown-system, unreadable
+    /// Let these gaps pass --fail-on: missing-advisories, old-advisories, unknown-system, unreadable,
+    /// not-checked
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = gap_kind)]
     ignore_gaps: Vec<GapKind>,
 }

@@ -14,6 +14,7 @@ mod references;
 mod rollback;
 mod run;
 mod scale;
+mod scan;
 mod settings;
 pub(crate) mod spec;
 mod stats;
@@ -90,6 +91,7 @@ Example:
     Rollback(rollback::RollbackArgs),
     Run(run::RunArgs),
     Scale(scale::ScaleArgs),
+    Scan(scan::ScanArgs),
     Stats(stats::StatsArgs),
     /// Display the running processes of a task on any node
     #[command(
@@ -179,6 +181,7 @@ impl ServiceArgs {
             ServiceCommand::Stats(args) => args.run(context).await,
             ServiceCommand::Top(args) => args.run_in(context, Kind::Task).await,
             ServiceCommand::Update(args) => args.run(context).await,
+            ServiceCommand::Scan(args) => args.run(context).await,
             ServiceCommand::Why(args) => args.run(context).await,
         }
     }

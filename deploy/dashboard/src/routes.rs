@@ -11,6 +11,7 @@ const READS: &[&str] = &[
     "/nodes/*",
     "/services/*",
     "/shoal/v1/audit",
+    "/shoal/v1/exposure",
     "/shoal/v1/nodes/*/drain",
     "/shoal/v1/nodes/*/tasks",
     "/shoal/v1/nodes/*/usage",

@@ -12,6 +12,7 @@ import { EventsPage } from "./pages/events.js";
 import { NodePage } from "./pages/node.js";
 import { nodesPage } from "./pages/nodes.js";
 import { OverviewPage } from "./pages/overview.js";
+import { SecurityPage } from "./pages/security.js";
 import { ServicePage } from "./pages/service.js";
 import { servicesPage } from "./pages/services.js";
 import { StacksPage } from "./pages/stacks.js";
@@ -21,7 +22,7 @@ import { h, html } from "./parts/html.js";
 import { icon } from "./parts/icons.js";
 
 /** @type {import("./parts/icons.js").Icon[]} */
-const SECTIONS = ["overview", "services", "stacks", "nodes", "events", "audit"];
+const SECTIONS = ["overview", "services", "stacks", "nodes", "security", "events", "audit"];
 const CALLER_PAUSE_MS = 60_000;
 
 const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
@@ -78,6 +79,8 @@ function page(summary, section, id, tab) {
       const node = summary.Nodes.find((one) => one.ID === id);
       return node ? h(NodePage, { node }) : notFound("node", id);
     }
+    case "security":
+      return h(SecurityPage, null);
     case "events":
       return h(EventsPage, null);
     case "audit":

@@ -7,6 +7,7 @@
 mod cluster;
 mod discovery;
 mod dockerd;
+mod exposure;
 mod page;
 mod restarts;
 mod usage;
@@ -16,11 +17,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use shoal_api::Exposure;
 use shoal_engine::Engine;
 use shoal_manager::ManagerHandle;
 use shoal_node::Node;
@@ -41,6 +44,7 @@ const CLIENTS: usize = 16;
 struct Sources {
     engine: Engine,
     node: Node,
+    exposure: Arc<ArcSwap<Exposure>>,
     restarts: Arc<Restarts>,
 }
 
@@ -57,12 +61,14 @@ pub(crate) fn start(
     listener: Option<TcpListener>,
     engine: &Engine,
     node: &Node,
+    exposure: &Arc<ArcSwap<Exposure>>,
     shutdown: &CancellationToken,
 ) {
     if let Some(listener) = listener {
         let sources = Sources {
             engine: engine.clone(),
             node: node.clone(),
+            exposure: Arc::clone(exposure),
             restarts: Arc::default(),
         };
         let counting = Arc::clone(&sources.restarts).follow(node.clone());
@@ -159,8 +165,10 @@ async fn render(sources: &Sources) -> anyhow::Result<String> {
     // Counting the tasks of a large cluster would delay the heartbeats on this thread.
     let members = leader.members().await;
     let restarts = Arc::clone(&sources.restarts);
+    let exposure = sources.exposure.load_full();
     let rendering = tokio::task::spawn_blocking(move || {
         cluster::add(&mut page, &leader.local(), &members, &restarts);
+        exposure::add(&mut page, &leader.local(), &exposure, leader.now());
         page.0
     });
     Ok(rendering.await?)

@@ -62,6 +62,7 @@ mod roots;
 mod service;
 mod shop;
 mod signatures;
+mod software;
 mod stacks;
 mod stopped;
 mod survive;

@@ -5,6 +5,7 @@ use serde_json::Value;
 use shoal_tests::command::{command, run, run_with_input};
 use shoal_tests::follower::Follower;
 use shoal_tests::lab::Lab;
+use shoal_tests::software::import_advisory;
 use shoal_tests::wait::until;
 
 const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");
@@ -75,6 +76,7 @@ fn prometheus_finds_the_nodes_and_sees_their_tasks() -> anyhow::Result<()> {
     )?;
     let prometheus = start(&lab)?;
     lab.load_image(&["m1", "w1"])?;
+    import_advisory(&lab, "CVE-2030-1")?;
 
     let limits =
         "--constraint node.hostname==w1 --limit-cpu 0.05 --limit-memory 32m --reserve-memory 16m";

@@ -16,6 +16,7 @@ const FOR_VIEWERS: &str = "
     GET /shoal/v1/summary /shoal/v1/services/{id}/tasks /shoal/v1/nodes/{id}/tasks
     GET /services /services/{id} /services/{id}/logs /tasks /tasks/{id} /tasks/{id}/logs
     GET /shoal/v1/services/{id}/history /shoal/v1/services/{id}/rebalance
+    GET /shoal/v1/scan /shoal/v1/exposure
     GET /shoal/v1/targets/{name} /shoal/v1/usage/tasks /shoal/v1/usage/nodes
     GET /shoal/v1/nodes/{id}/usage /shoal/v1/services/{id}/usage /shoal/v1/services/{id}/why
     GET /shoal/v1/stacks /shoal/v1/stacks/{id} /shoal/v1/stacks/{id}/history";

@@ -24,10 +24,7 @@ pub(crate) async fn scan_image(context: Arc<Context>, request: Request) -> Answe
 }
 
 pub(crate) async fn list(context: Arc<Context>, _: Request) -> Answer {
-    let store = &context.advisories.store;
-    let freshness = store.freshness();
-    let sets = store.read(move |data| Ok(data.sets(freshness))).await?;
-    json(&sets.unwrap_or_default())
+    json(&context.advisories.sets().await?)
 }
 
 /// Lists the ecosystems that the daemon is set to download.

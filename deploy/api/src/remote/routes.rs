@@ -16,7 +16,7 @@ use crate::doctor;
 use crate::response::empty;
 use crate::router::{Router, route};
 use crate::server::{Server, Transport, serve_connection};
-use crate::{audit, signatures, software, usage};
+use crate::{audit, exposure, signatures, software, usage};
 
 fn router() -> Router<Context> {
     Router::new(vec![
@@ -27,6 +27,7 @@ fn router() -> Router<Context> {
         route!(HEAD "/tasks/{id}/archive", InspectTask => task::stat),
         route!(GET "/tasks/{id}/archive", EnterTask => task::archive),
         route!(PUT "/tasks/{id}/archive", EnterTask => task::extract),
+        route!(GET "/tasks/images", Read => exposure::task_images),
         route!(GET "/tasks/{id}/top", InspectTask => task::top),
         route!(GET "/tasks/{id}/evidence", ReadLogs => evidence::of_task),
         route!(POST "/tasks/{id}/connect", EnterTask => task::connect),

@@ -72,6 +72,8 @@ pub enum GapKind {
     UnknownSystem,
     /// A file is damaged or beyond a limit, or a version cannot be compared.
     Unreadable,
+    /// The image of a task could not be listed or matched at all, for example because its node is down.
+    NotChecked,
 }
 
 impl GapKind {
@@ -81,6 +83,7 @@ impl GapKind {
             Self::OldAdvisories => "old-advisories",
             Self::UnknownSystem => "unknown-system",
             Self::Unreadable => "unreadable",
+            Self::NotChecked => "not-checked",
         }
     }
 }

@@ -169,11 +169,34 @@ export interface Caller {
   Stacks: string[];
 }
 
+export interface ServiceExposure {
+  Name: string;
+  Counts: Record<string, number>;
+  Gaps: string[];
+}
+
+interface Vulnerability {
+  ID: string;
+  Summary: string;
+  Severity: string;
+  Package: string;
+  Version: string;
+  FixedVersion: string | null;
+}
+
+export interface Exposure {
+  Advisories: { Ecosystem: string; Advisories: number; ModifiedAt: string; IsOld: boolean }[];
+  Services: ServiceExposure[];
+  Vulnerabilities: { Vulnerability: Vulnerability; Services: string[] }[];
+  OmittedVulnerabilities: number;
+}
+
 /** The answer of each route that the pages read. A `*` stands for an ID. */
 export interface Answers {
   "/nodes/*": NodeDetails;
   "/services/*": ServiceDetails;
   "/shoal/v1/audit?limit=500": { Entries: AuditEntry[]; Warnings: string[] };
+  "/shoal/v1/exposure": Exposure;
   "/shoal/v1/nodes/*/drain": Drain;
   "/shoal/v1/nodes/*/tasks": Tasks;
   "/shoal/v1/nodes/*/usage": NodeUsage;

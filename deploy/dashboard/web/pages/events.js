@@ -65,6 +65,6 @@ function subject({ Type, Action, Actor }) {
 /** @param {ClusterEvent} event */
 function tone({ Action, Actor }) {
   const state = Actor.Attributes["state.new"] ?? Actor.Attributes["jobstate.new"] ?? Action;
-  if (["failed", "rejected", "down"].includes(state)) return "bad";
+  if (["failed", "rejected", "down", "vulnerable"].includes(state)) return "bad";
   return state === "running" ? "good" : "idle";
 }

@@ -204,7 +204,7 @@ pub(super) fn node_labels(store: &Store, node: NodeId) -> Labels {
     ]
 }
 
-fn labels(service: &Service) -> Labels {
+pub(super) fn labels(service: &Service) -> Labels {
     let stack = service.spec.labels.get(NAMESPACE_LABEL);
     vec![
         ("stack", stack.cloned().unwrap_or_default()),
@@ -212,7 +212,7 @@ fn labels(service: &Service) -> Labels {
     ]
 }
 
-fn labels_with(service: &Service, name: &'static str, value: &str) -> Labels {
+pub(super) fn labels_with(service: &Service, name: &'static str, value: &str) -> Labels {
     let mut labels = labels(service);
     labels.push((name, value.to_owned()));
     labels

@@ -66,6 +66,7 @@ pub fn format_of(path: &str, is_executable: bool) -> Option<Format> {
         "poetry.lock" | "uv.lock" => Format::PythonLock,
         "METADATA" if folder.ends_with(".dist-info") => Format::PythonMetadata,
         "PKG-INFO" if folder.ends_with(".egg-info") => Format::PythonMetadata,
+        _ if name.ends_with(".egg-info") => Format::PythonMetadata,
         "requirements.txt" => Format::PythonRequirements,
         _ if is_java_archive(name) => Format::JavaArchive,
         _ => match unsupported_manager(folder, name) {

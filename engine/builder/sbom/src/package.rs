@@ -154,6 +154,8 @@ impl Package {
             // The specification demands these forms.
             Kind::Python => self.name.to_lowercase().replace('_', "-"),
             Kind::Composer => self.name.to_lowercase(),
+            // A group is required, too. As in syft, the artifact stands in for an unknown one.
+            Kind::Maven if !self.name.contains(':') => format!("{0}/{0}", self.name),
             Kind::Maven => self.name.replace(':', "/"),
             _ => self.name.clone(),
         };

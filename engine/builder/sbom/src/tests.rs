@@ -245,6 +245,7 @@ fn damaged_files_give_warnings() {
         ("a/go.sum", "one"),
         ("a/go.mod", "no module"),
         ("a.dist-info/METADATA", "Version: 1\n"),
+        ("a.egg-info", "Version: 1\n"),
     ];
     files.sort_unstable();
     let (inventory, warnings) = scan(&files);

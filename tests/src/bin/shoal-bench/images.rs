@@ -101,7 +101,7 @@ pub(crate) fn measure() -> anyhow::Result<()> {
 }
 
 /// Returns a field of the daemon's `/proc/PID/status` in MiB.
-fn memory_mib(lab: &Lab, field: &str) -> anyhow::Result<f64> {
+pub(crate) fn memory_mib(lab: &Lab, field: &str) -> anyhow::Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", lab.daemon("m1")?))?;
     let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|line| line.split_whitespace().nth(1));

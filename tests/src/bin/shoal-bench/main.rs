@@ -2,8 +2,8 @@
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
 //! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
-//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard]`. The default is to
-//! run all benchmarks.
+//! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard] [scan]`. The default
+//! is to run all benchmarks.
 
 mod agents;
 mod builds;
@@ -19,6 +19,7 @@ mod images;
 mod memory;
 mod overlay;
 mod ports;
+mod scan;
 mod spread;
 mod start;
 mod steps;
@@ -29,7 +30,7 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 15] = [
+const GROUPS: [Group; 16] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
@@ -45,6 +46,7 @@ const GROUPS: [Group; 15] = [
     ("overlay", overlay::measure),
     ("compose", compose::measure),
     ("dashboard", dashboard::measure),
+    ("scan", scan::measure),
 ];
 
 /// The benchmarks whose comparisons the chart shows.
