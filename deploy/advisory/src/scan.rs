@@ -18,6 +18,29 @@ use crate::{Error, Snapshot};
 use finding::Findings;
 pub use gaps::{Freshness, without_advisories};
 
+/// Limits of one scan. An image chooses its packages, and each can match thousands of advisories.
+const REPORT_BYTES: usize = 32 << 20;
+const COMPARISONS: usize = 1_000_000;
+
+/// The work that a scan has done.
+#[derive(Default)]
+struct Effort {
+    report_bytes: usize,
+    comparisons: usize,
+}
+
+impl Effort {
+    fn add(&mut self, found: &Vulnerability) {
+        let texts = [&found.summary, &found.package, &found.version, &found.path];
+        let texts = texts.into_iter().chain(&found.aliases);
+        self.report_bytes += size_of_val(found) + texts.map(String::len).sum::<usize>();
+    }
+
+    fn is_excessive(&self) -> bool {
+        self.report_bytes > REPORT_BYTES || self.comparisons > COMPARISONS
+    }
+}
+
 /// A package as advisories name it. The packages that a distribution builds from one source share a subject.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Subject<'a> {
@@ -37,7 +60,11 @@ pub fn scan(
 
     let system = Scope::of_system(&software.system, &software.release);
     let mut subjects = BTreeMap::<_, Vec<_>>::new();
-    for package in &software.packages {
+    for package in software
+        .packages
+        .iter()
+        .filter(|one| !is_kernel_header(one))
+    {
         if let Some(subject) = Subject::of(package, system.as_ref()) {
             subjects.entry(subject).or_default().push(package);
         }
@@ -50,14 +77,27 @@ pub fn scan(
             .extend(gaps::of_scope(scope, data.modified(scope), freshness));
     }
     report.gaps.extend(gaps::of_software(software));
+
+    let mut effort = Effort::default();
     for (subject, packages) in &subjects {
-        subject.check(data, packages, &mut report)?;
+        subject.check(data, packages, &mut report, &mut effort)?;
+        if effort.is_excessive() {
+            report.gaps.push(gaps::of_excess());
+            break;
+        }
     }
 
     report.vulnerabilities.sort_by(|a, b| rank(a).cmp(&rank(b)));
     // A library can be installed for several architectures.
     report.vulnerabilities.dedup();
     Ok(report)
+}
+
+/// Images with a compiler have these packages. Their source is the kernel, but containers run the host's.
+fn is_kernel_header(package: &Installed) -> bool {
+    let is_named = |start| package.name.starts_with(start);
+    matches!(package.kind, Kind::Debian | Kind::Alpine)
+        && (is_named("linux-libc-dev") || is_named("linux-headers"))
 }
 
 fn rank(found: &Vulnerability) -> impl Ord {
@@ -109,9 +149,11 @@ impl<'a> Subject<'a> {
         data: &Snapshot,
         packages: &[&Installed],
         report: &mut ScanReport,
+        effort: &mut Effort,
     ) -> Result<(), Error> {
         let ecosystem = self.scope.ecosystem;
         let entries = data.about(&self.scope, &self.name)?;
+        effort.comparisons += entries.len();
 
         let mut findings = Findings::default();
         let mut incomparable = BTreeSet::new();
@@ -129,8 +171,14 @@ impl<'a> Subject<'a> {
                 Some(severity) => severity,
                 None => data.rating(&finding.id)?.unwrap_or_default(),
             };
-            let found = packages.iter().map(|package| finding.of(package, severity));
-            report.vulnerabilities.extend(found);
+            for package in packages {
+                let found = finding.of(package, severity);
+                effort.add(&found);
+                if effort.is_excessive() {
+                    return Ok(());
+                }
+                report.vulnerabilities.push(found);
+            }
         }
         Ok(())
     }

@@ -65,6 +65,18 @@ impl Advisories {
         Ok(sets.unwrap_or_default())
     }
 
+    /// Fails if the advisories lack one of the ids, because a search for it would look clean. Without any advisories,
+    /// each report has a gap instead.
+    pub(crate) async fn check_ids(&self, ids: Vec<String>) -> Result<(), Failure> {
+        let unknown = self.store.read(move |data| data.unknown(ids)).await?;
+        match unknown.iter().flatten().next() {
+            None => Ok(()),
+            Some(id) => Err(Failure::not_found(format!(
+                "no advisory has the id {id:?}: check its spelling, or run `shoal advisory update`"
+            ))),
+        }
+    }
+
     /// Returns a number that changes with this node's advisories. It is 0 while there are none.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.store.changes()

@@ -44,6 +44,10 @@ pub(crate) async fn show(context: Arc<Context>, _: Request) -> Result<Response, 
 
 pub(crate) async fn scan(context: Arc<Context>, request: Request) -> Result<Response, ApiError> {
     let cluster = Cluster::open(&context).await?;
+    context
+        .advisories
+        .check_ids(request.query.all("id"))
+        .await?;
     let selection = Selection::new(request.query.all("id"), &request.query.all("package"));
     let mut named = BTreeSet::new();
     for name in request.query.all("service") {

@@ -19,6 +19,7 @@ use shoal_proto::spec::ImagePolicy;
 use shoal_signature::Signature;
 
 use crate::context::Context;
+use crate::signatures;
 use rules::Verdict;
 
 pub(crate) use rules::Keys;
@@ -30,12 +31,22 @@ async fn check_signatures(
     exact: &str,
     login: Credentials,
 ) -> Result<(), String> {
-    let digest = exact.rsplit('@').next().unwrap_or_default();
+    let (_, parsed) = signatures::exact(exact).map_err(|failure| failure.message)?;
+    let digest = &parsed.to_string();
     let is_enough = |found: &[Signature]| keys.check(found, digest).is_ok();
 
-    let found = crate::signatures::find(context, exact, login, &is_enough).await;
-    let found = found.map_err(|failure| format!("cannot find its signatures: {failure}"))?;
-    keys.check(&found, digest)
+    let found = signatures::find(context, exact, login, &is_enough).await;
+    let mut found = found.map_err(|failure| {
+        format!("no valid signature is known, and its registry cannot be asked: {failure}")
+    })?;
+    keys.check(&found, digest)?;
+
+    // The next check needs no other machine. A node keeps few signatures, so foreign ones must not displace these.
+    found.retain(|signature| keys.trust(signature, digest));
+    if let Err(failure) = context.engine.images().add_signatures(parsed, found).await {
+        tracing::warn!(image = exact, %failure, "cannot keep signatures");
+    }
+    Ok(())
 }
 
 /// Judges the software of each platform of an image.

@@ -56,13 +56,6 @@ pub(crate) async fn find(
         let answer = tokio::time::timeout(REGISTRY_TIMEOUT, search).await;
         answer.map_err(|_| Failure::unavailable(silence))??;
     }
-
-    // The next check needs no other machine.
-    if is_enough(&found)
-        && let Err(failure) = images.add_signatures(digest, found.clone()).await
-    {
-        tracing::warn!(image, %failure, "cannot keep signatures");
-    }
     Ok(found)
 }
 
@@ -119,7 +112,7 @@ fn parse(image: &str) -> Result<Reference, Failure> {
     Ok(name.for_lookup())
 }
 
-fn exact(image: &str) -> Result<(Reference, Digest), Failure> {
+pub(crate) fn exact(image: &str) -> Result<(Reference, Digest), Failure> {
     let name = parse(image)?;
     match name.digest().copied() {
         Some(digest) => Ok((name, digest)),

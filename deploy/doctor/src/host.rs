@@ -94,7 +94,7 @@ impl Host {
             None => (DISK_FILLING, format!("{} % are in use", disk.used_percent)),
         };
         let cure = match self.daemon {
-            Some(_) => "shoal builder prune --all && shoal system prune".to_owned(),
+            Some(_) => "shoal builder prune --all && shoal image prune".to_owned(),
             None => format!(
                 "du -xh -d 3 \"$(stat -c %m {})\" | sort -h | tail",
                 quote_path(&disk.folder)

@@ -91,6 +91,19 @@ impl Snapshot {
         Ok(entries.map(|entry| Ok(codec::decode(entry?.1.value())?)))
     }
 
+    /// Returns the ids that no record has as its own or as an alias. May read all records.
+    pub fn unknown(&self, mut ids: Vec<String>) -> Result<Vec<String>, Error> {
+        let mut heads = self.heads()?;
+        while !ids.is_empty()
+            && let Some(head) = heads.next().transpose()?
+        {
+            for known in head.aliases.iter().chain([&head.id]) {
+                ids.retain(|id| !id.eq_ignore_ascii_case(known));
+            }
+        }
+        Ok(ids)
+    }
+
     /// Returns the time of the latest change in a scope; `None` if its advisories are missing.
     pub(crate) fn modified(&self, scope: &Scope) -> Option<Timestamp> {
         self.coverage.get(&scope.to_string())?.modified

@@ -52,6 +52,13 @@ pub(super) fn of_scope(
         .then(|| gap(GapKind::OldAdvisories, message))
 }
 
+pub(super) fn of_excess() -> Gap {
+    gap(
+        GapKind::Unreadable,
+        "the scan stopped early: too many advisories concern these packages",
+    )
+}
+
 pub(super) fn of_software(software: &Software) -> Vec<Gap> {
     let unsupported = |name| format!("packages of {name} are not supported, and not checked");
     let mut unknown = Vec::from_iter(software.unsupported.iter().map(unsupported));

@@ -240,3 +240,36 @@ fn unchecked_software_is_never_clean() {
         assert_eq!(gaps(&records, &software, 10), [expected], "{software:?}");
     }
 }
+
+#[test]
+fn headers_do_not_have_the_vulnerabilities_of_the_kernel() {
+    let software = image(
+        "debian 12",
+        Kind::Debian,
+        &["linux-libc-dev 6.1 linux 6.1", "usbip 2 linux 6.1"],
+    );
+    assert_eq!(
+        found(&[plain("A", "Debian:12 linux")], &software),
+        ["A unknown usbip unfixed"]
+    );
+}
+
+#[test]
+fn a_report_has_a_limit_and_says_so() {
+    let records = Vec::from_iter((0..40).map(|number| plain(&format!("A-{number}"), "PyPI kelp")));
+    let mut software = image("", Kind::Python, &["kelp 1"]);
+    software.packages[0].path = "x".repeat(REPORT_BYTES / 32);
+
+    assert_eq!(report(&records, &software, 10).vulnerabilities.len(), 31);
+    assert_eq!(gaps(&records, &software, 10), [Unreadable]);
+}
+
+#[test]
+fn a_mistyped_id_is_unknown() {
+    let database = database(&[plain("CVE-2030-44228", "PyPI kelp")]);
+    let ids = ["cve-2030-44228", "CVE-2030-4428"].map(str::to_owned);
+    assert_eq!(
+        database.snapshot().unwrap().unknown(ids.into()).unwrap(),
+        ["CVE-2030-4428"]
+    );
+}

@@ -115,5 +115,7 @@ async fn check_any_digest(context: &Context, keys: &Keys, id: &Digest) -> Result
             break;
         }
     }
-    checked
+    checked.map_err(|reason| {
+        format!("{reason} (a new pull fetches the signatures of a private image)")
+    })
 }

@@ -32,7 +32,7 @@ pub(super) fn allows_repository(policy: &ImagePolicy, image: &Reference) -> bool
 
 pub(super) fn wrong_origin(policy: &ImagePolicy) -> String {
     let allowed = policy.registries.join(", ");
-    format!("it is not from an allowed registry ({allowed})")
+    format!("it was neither pulled from nor pushed to an allowed registry ({allowed})")
 }
 
 /// The parsed [`ImagePolicy::keys`].
@@ -48,6 +48,13 @@ impl Keys {
         groups
             .map(Self)
             .map_err(|error| Failure::invalid(format!("invalid key in {KEYS}: {error}")))
+    }
+
+    pub(super) fn trust(&self, signature: &Signature, digest: &str) -> bool {
+        self.0
+            .iter()
+            .flatten()
+            .any(|key| signature.is_valid(key, digest))
     }
 
     pub(super) fn check(&self, signatures: &[Signature], digest: &str) -> Result<(), String> {

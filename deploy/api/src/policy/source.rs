@@ -19,6 +19,9 @@ use crate::swarm::access::Cluster;
 use crate::tags;
 use crate::{remote, software};
 
+/// Number of requests for the software of an image. A manager goes on reading a large one after a timeout.
+const ATTEMPTS: usize = 6;
+
 pub(super) struct Source<'a> {
     context: &'a Context,
     cluster: &'a Cluster,
@@ -101,7 +104,13 @@ impl<'a> Source<'a> {
         }
 
         let path = format!("/images/platforms/software?image={}", self.reference);
-        Ok(remote::fetch(self.cluster.manager(), owner, &path).await?)
+        let fetch = || remote::fetch(self.cluster.manager(), owner, &path);
+        for _ in 1..ATTEMPTS {
+            if let Ok(lists) = fetch().await {
+                return Ok(lists);
+            }
+        }
+        Ok(fetch().await?)
     }
 
     async fn software_in_registry(&self, platform: Platform) -> Result<Arc<Software>, Failure> {
@@ -125,14 +134,16 @@ impl<'a> Source<'a> {
 fn runnable(listed: Vec<Platform>, architectures: &BTreeSet<&str>) -> Vec<Platform> {
     let mut chosen = Vec::new();
     for architecture in architectures {
-        let is_native = |one: &Platform| one.go_architecture() == *architecture;
-        let node = Platform::parse(&format!("linux/{architecture}"));
-        let has_native = listed.iter().any(|one| is_native(one) && node.runs(one));
-
         // Nodes do not report the variant of their processor, so all variants count.
-        let may_run = |one: &&Platform| is_native(one) || (!has_native && node.runs(one));
-        let for_linux = listed.iter().filter(|one| one.os != "windows");
-        chosen.extend(for_linux.filter(may_run).cloned());
+        let is_native =
+            |one: &&Platform| one.os == "linux" && one.go_architecture() == *architecture;
+        chosen.extend(listed.iter().filter(is_native).cloned());
+
+        // A node may prefer yet another entry, such as one without an architecture.
+        let node = Platform::parse(&format!("linux/{architecture}"));
+        if listed.iter().any(|one| node.runs(one)) && !chosen.contains(&node) {
+            chosen.push(node);
+        }
     }
 
     if chosen.is_empty() {
@@ -164,6 +175,10 @@ mod tests {
         assert_eq!(
             chosen(&all, &["amd64", "riscv64"]),
             "linux/amd64 linux/amd64/v3 linux/riscv64"
+        );
+        assert_eq!(
+            chosen(&["linux/amd64", "linux"], &["amd64", "riscv64"]),
+            "linux/amd64 linux/riscv64"
         );
         assert_eq!(chosen(&all[..1], &["amd64"]), "linux/s390x");
         assert_eq!(chosen(&[], &["amd64"]), Platform::host().to_string());

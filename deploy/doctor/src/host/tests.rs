@@ -110,7 +110,7 @@ fn low_limits_are_raised() {
 #[test]
 fn only_a_running_daemon_can_prune_its_disk() {
     let found = after(|host| host.disks[0].used_percent = 90);
-    assert_only(&found, "disk-filling", "shoal system prune");
+    assert_only(&found, "disk-filling", "shoal image prune");
 
     let found = after(|host| {
         host.disks[0].shortage = Some("0 inodes are free".to_owned());

@@ -36,6 +36,21 @@ pub enum Format {
 }
 
 impl Format {
+    fn is_lock_file(self) -> bool {
+        matches!(
+            self,
+            Self::CargoLock
+                | Self::GemfileLock
+                | Self::GoMod
+                | Self::GoSum
+                | Self::NpmLock
+                | Self::PnpmLock
+                | Self::PythonLock
+                | Self::PythonRequirements
+                | Self::YarnLock
+        )
+    }
+
     /// Returns whether the file tells which files belong to a package.
     pub fn names_owners(self) -> bool {
         matches!(self, Self::Apk | Self::DpkgFiles)
@@ -45,7 +60,7 @@ impl Format {
 /// Returns the format of a file by its path, which is relative to the root of the image.
 pub fn format_of(path: &str, is_executable: bool) -> Option<Format> {
     let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-    Some(match name {
+    let format = match name {
         "status" if folder == "var/lib/dpkg" => Format::Dpkg,
         _ if folder == "var/lib/dpkg/status.d" && name.ends_with(".md5sums") => Format::DpkgFiles,
         _ if folder == "var/lib/dpkg/status.d" => Format::Dpkg,
@@ -74,7 +89,21 @@ pub fn format_of(path: &str, is_executable: bool) -> Option<Format> {
             None if is_executable => Format::Program,
             None => return None,
         },
-    })
+    };
+    (!(format.is_lock_file() && is_in_library(folder))).then_some(format)
+}
+
+/// Libraries often ship the lock files of their own development, whose packages nobody has installed.
+fn is_in_library(folder: &str) -> bool {
+    [
+        "node_modules/",
+        "site-packages/",
+        "dist-packages/",
+        "pkg/mod/",
+        "registry/src/",
+    ]
+    .iter()
+    .any(|part| folder.contains(part))
 }
 
 fn unsupported_manager(folder: &str, name: &str) -> Option<&'static str> {

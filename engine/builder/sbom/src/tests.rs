@@ -278,3 +278,14 @@ fn only_files_at_their_places_count() {
         assert_eq!(format_of(path, false), Some(Format::NpmPackage), "{path}");
     }
 }
+
+#[test]
+fn the_lock_files_of_installed_libraries_do_not_count() {
+    assert_eq!(format_of("app/yarn.lock", false), Some(Format::YarnLock));
+    for path in [
+        "app/node_modules/uri/yarn.lock",
+        "go/pkg/mod/kelp@v1/go.sum",
+    ] {
+        assert_eq!(format_of(path, false), None);
+    }
+}

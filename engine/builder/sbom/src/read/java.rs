@@ -62,6 +62,8 @@ struct Archive<'a> {
     /// Memory that is left for the archives in this one.
     free_bytes: u64,
     manifest_version: Option<String>,
+    /// The last part of the manifest's `Bundle-SymbolicName`.
+    bundle: Option<String>,
 }
 
 impl<'a> Archive<'a> {
@@ -71,6 +73,7 @@ impl<'a> Archive<'a> {
             depth,
             free_bytes,
             manifest_version: None,
+            bundle: None,
         }
     }
 
@@ -86,7 +89,11 @@ impl<'a> Archive<'a> {
         // The manifest decides where the version begins in `log4j-1.2-api-2.19.0`.
         let stated = self.manifest_version.as_deref();
         let confirmed = splits.clone().find(|(_, version)| Some(*version) == stated);
-        let (name, version) = confirmed.or(splits.next()).or(Some(stem).zip(stated))?;
+        // Tomcat installs `tomcat-catalina` as `catalina.jar`.
+        let bundle = self.bundle.as_deref().filter(|name| name.ends_with(stem));
+        let (name, version) = confirmed
+            .or(splits.next())
+            .or(bundle.or(Some(stem)).zip(stated))?;
         Some(Package::new(Kind::Maven, name, version))
     }
 }
@@ -146,6 +153,10 @@ impl Reader<'_> {
                 let version = value(&text, "Implementation-Version")
                     .or_else(|| value(&text, "Bundle-Version"));
                 archive.manifest_version = version.map(str::to_owned);
+                let bundle = value(&text, "Bundle-SymbolicName");
+                archive.bundle = bundle
+                    .and_then(|name| name.rsplit('.').next())
+                    .map(str::to_owned);
             }
             Member::Properties => {
                 let package = properties(&self.budget.read_text(content)?)?;
