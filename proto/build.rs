@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = protox::compile(["proto/shoal.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")
+        .codec_path("crate::wire_codec::WireCodec")
         .compile_fds(files)?;
     Ok(())
 }

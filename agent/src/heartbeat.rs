@@ -12,8 +12,11 @@ use futures::stream::{self, BoxStream, PollNext};
 use futures::{Stream, StreamExt};
 use shoal_kit::silence::Silence;
 use shoal_proto::wire::agent_message::Message;
-use shoal_proto::wire::{AgentMessage, AllowsImageRequest, Heartbeat, SessionState};
+use shoal_proto::wire::{
+    AgentMessage, AllowsImageRequest, Heartbeat, HeartbeatAnswer, SessionState,
+};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::attachments::Client;
 
@@ -23,9 +26,23 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// Period until the manager names one, and the time between two probes.
 const FIRST_PERIOD: Duration = Duration::from_secs(1);
 
+/// The time between two heartbeats.
+#[derive(Debug, Clone, Copy)]
+struct Period {
+    configured: Duration,
+    /// The part that grows with the cluster.
+    stretch: Duration,
+}
+
+impl Period {
+    fn total(self) -> Duration {
+        self.configured + self.stretch
+    }
+}
+
 /// Sends heartbeats, and watches whether the manager lives.
 pub(crate) struct Heartbeats {
-    period: watch::Sender<Duration>,
+    period: watch::Sender<Period>,
     heard: Silence,
     /// The answers to probes; `None` if the manager answers heartbeats.
     probes: Option<BoxStream<'static, ()>>,
@@ -34,7 +51,10 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     pub(crate) fn new() -> Self {
         Self {
-            period: watch::Sender::new(FIRST_PERIOD),
+            period: watch::Sender::new(Period {
+                configured: FIRST_PERIOD,
+                stretch: Duration::ZERO,
+            }),
             heard: Silence::begin(),
             probes: None,
         }
@@ -58,10 +78,18 @@ impl Heartbeats {
     /// Adopts the manager's settings.
     pub(crate) fn follow(&mut self, state: &SessionState) {
         let millis = state.heartbeat_period_ms.clamp(20, 3_600_000);
-        self.period.send_replace(Duration::from_millis(millis));
+        self.period
+            .send_modify(|period| period.configured = Duration::from_millis(millis));
         if state.answers_heartbeats {
             self.probes = None;
         }
+    }
+
+    /// Adopts the time that a large cluster adds to the period.
+    pub(crate) fn stretch(&self, answer: &HeartbeatAnswer) {
+        let stretch = Duration::from_millis(answer.stretch_ms.min(60_000));
+        self.period
+            .send_if_modified(|period| std::mem::replace(&mut period.stretch, stretch) != stretch);
     }
 
     /// Records a message of the manager.
@@ -71,7 +99,7 @@ impl Heartbeats {
 
     /// Waits until the manager has been silent for too long. The caller may drop the future.
     pub(crate) async fn silence(&mut self, slack: Duration) {
-        let limit = *self.period.borrow() + ANSWER + slack;
+        let limit = self.period.borrow().total() + ANSWER + slack;
         loop {
             let probes = &mut self.probes;
             tokio::select! {
@@ -88,13 +116,20 @@ impl Heartbeats {
 }
 
 async fn next_beat(
-    mut period: watch::Receiver<Duration>,
-) -> Option<(AgentMessage, watch::Receiver<Duration>)> {
-    let pause = *period.borrow_and_update();
-    tokio::select! {
-        () = tokio::time::sleep(pause) => {}
-        changed = period.changed() => changed.ok()?,
+    mut period: watch::Receiver<Period>,
+) -> Option<(AgentMessage, watch::Receiver<Period>)> {
+    let last = Instant::now();
+    let mut latest = *period.borrow_and_update();
+    let configured = latest.configured;
+    // The manager applies a new setting from the next heartbeat on, so that one is due at once.
+    while latest.configured == configured {
+        tokio::select! {
+            () = tokio::time::sleep_until(last + latest.total()) => break,
+            changed = period.changed() => changed.ok()?,
+        }
+        latest = *period.borrow_and_update();
     }
+
     let message = Some(Message::Heartbeat(Heartbeat {}));
     Some((AgentMessage { message }, period))
 }
@@ -113,8 +148,6 @@ async fn probe(mut client: Client) -> Option<((), Client)> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -129,6 +162,25 @@ mod tests {
             sent.next().await.unwrap().message,
             Some(Message::Heartbeat(Heartbeat {}))
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stretch_moves_the_heartbeat_that_waits() {
+        let heartbeats = Heartbeats::new();
+        let mut sent = heartbeats.add_to(stream::pending()).boxed();
+        for stretch_ms in [9_000, 2_000] {
+            let last = Instant::now();
+            assert!(futures::poll!(sent.next()).is_pending());
+            heartbeats.stretch(&HeartbeatAnswer {
+                slack_ms: 0,
+                stretch_ms,
+            });
+            sent.next().await.unwrap();
+            assert_eq!(
+                last.elapsed(),
+                FIRST_PERIOD + Duration::from_millis(stretch_ms)
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

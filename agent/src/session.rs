@@ -13,6 +13,7 @@ use shoal_proto::codec;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::packed;
 use shoal_proto::parts::{self, Parts};
+use shoal_proto::sparse::Sparse;
 use shoal_proto::wire;
 use shoal_proto::wire::agent_message::Message as ToManager;
 use shoal_proto::wire::dispatcher_client::DispatcherClient;
@@ -177,6 +178,7 @@ pub(crate) async fn run<E: Executor>(
                 heartbeats.hear();
                 match parts.join(message)? {
                     Some(FromManager::Heartbeat(answer)) => {
+                        heartbeats.stretch(&answer);
                         *context.slack = Duration::from_millis(answer.slack_ms.min(60_000));
                     }
                     Some(FromManager::Session(state)) => {
@@ -320,7 +322,7 @@ impl<'a> Outbox<'a> {
             .into_iter()
             .map(|(id, status)| wire::TaskStatusUpdate {
                 task_id: id.to_string(),
-                status: codec::encode(&status).into(),
+                status: codec::encode(&Sparse(&status)).into(),
             })
             .collect();
         send(

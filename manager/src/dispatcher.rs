@@ -18,6 +18,7 @@
 mod absence;
 mod allowance;
 mod doubt;
+mod flood;
 pub(crate) mod hub;
 pub(crate) mod logs;
 pub(crate) mod orphans;

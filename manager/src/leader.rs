@@ -16,6 +16,7 @@ use shoal_kit::blocking;
 use shoal_manager_core::change::Change;
 use shoal_manager_core::plan::Plan;
 use shoal_manager_core::reconcile::Planner;
+use shoal_manager_core::store::Store;
 use shoal_manager_core::timeline::corrections;
 use shoal_proto::time::Timestamp;
 use tokio::task::{JoinError, JoinSet};
@@ -35,6 +36,8 @@ const GAP: Duration = Duration::from_millis(2);
 const GAP_LIMIT: Duration = Duration::from_millis(50);
 /// Interval between passes over everything, in case a change was overlooked.
 const RESYNC: Duration = Duration::from_secs(30);
+/// Such a pass delays all other plans, so the interval grows by this time for each task and node.
+const RESYNC_PER_OBJECT: Duration = Duration::from_millis(3);
 /// Number of attempts to correct times. What remains is corrected by the next leader.
 const CORRECTIONS: usize = 5;
 /// Number of corrected objects in one entry. If one of them has changed, the whole entry is refused.
@@ -53,6 +56,11 @@ enum PassError {
     Planner(String),
     #[error("cannot commit a plan: {0}")]
     Write(String),
+}
+
+fn resync_interval(store: &Store) -> Duration {
+    let objects = u32::try_from(store.task_count() + store.nodes().len()).unwrap_or(u32::MAX);
+    RESYNC.max(RESYNC_PER_OBJECT * objects)
 }
 
 /// Waits until one of the loops panics. Loops that end in another way do not count.
@@ -152,14 +160,15 @@ impl Inner {
         let leading_since = Instant::now();
         // An earlier leader may have had a wrong clock.
         let mut planned_at = Timestamp::MAX;
-        let mut resync_at = Instant::now() + RESYNC;
+        let mut resynced_at = Instant::now();
         let mut logged = None;
         loop {
             states.borrow_and_update();
             let began = Instant::now();
-            if began >= resync_at {
+            let resync = resync_interval(&self.store());
+            if began >= resynced_at + resync {
                 planner.reset();
-                resync_at = began + RESYNC;
+                resynced_at = began;
                 logged = None;
             }
 
@@ -208,7 +217,7 @@ impl Inner {
                 .map(|at| at.since(self.options.clock.now()));
             let timer = due
                 .unwrap_or(RESYNC)
-                .min(resync_at.saturating_duration_since(Instant::now()));
+                .min(resync.saturating_sub(resynced_at.elapsed()));
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return PassError::Deposed },
                 () = tokio::time::sleep(timer) => {}

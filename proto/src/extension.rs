@@ -9,6 +9,7 @@ pub mod host;
 pub mod images;
 pub mod ports;
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::bandwidth::Bandwidth;
@@ -22,6 +23,7 @@ pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const ENCRYPT_NETWORKS: &str = "shoal.encrypt-networks";
 pub const ENCRYPTION_KEY_GENERATION: &str = "shoal.encryption-key-generation";
 pub const ENCRYPTION_PORT: &str = "shoal.encryption-port";
+pub const HEARTBEAT_RATE: &str = "shoal.heartbeat-rate";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const SCHEDULE: &str = "shoal.schedule";
@@ -190,6 +192,11 @@ impl Extended for ServiceSpec {
 impl Extended for ClusterSpec {
     const EXTENSIONS: &'static [Extension<Self>] = &[
         Extension {
+            label: HEARTBEAT_RATE,
+            values: "a number of at least 10",
+            set: set_heartbeat_rate,
+        },
+        Extension {
             label: NODE_DOWN_AFTER,
             values: "a duration from 100ms to 24h",
             set: set_node_down_after,
@@ -327,6 +334,11 @@ fn set_encryption_key_generation(spec: &mut ClusterSpec, text: &str) -> Option<(
 fn set_drain_deadline(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     let time = Duration::from_nanos(duration::nanoseconds(text).ok()?.try_into().ok()?);
     (time <= Drain::LONGEST_DEADLINE).then(|| spec.drain_deadline = Some(time))
+}
+
+fn set_heartbeat_rate(spec: &mut ClusterSpec, text: &str) -> Option<()> {
+    let rate: NonZeroU32 = text.parse().ok()?;
+    (rate.get() >= 10).then(|| spec.heartbeat_rate = Some(rate))
 }
 
 fn set_node_down_after(spec: &mut ClusterSpec, text: &str) -> Option<()> {

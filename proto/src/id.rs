@@ -63,9 +63,13 @@ fn decode(text: &str) -> Result<u128, InvalidId> {
     }
 
     text.bytes().try_fold(0u128, |bits, byte| {
-        let digit = DIGITS.iter().position(|d| *d == byte).ok_or_else(invalid)?;
+        let digit = match byte {
+            b'0'..=b'9' => byte - b'0',
+            b'a'..=b'z' => byte - b'a' + 10,
+            _ => return Err(invalid()),
+        };
         bits.checked_mul(36)
-            .and_then(|b| b.checked_add(digit as u128))
+            .and_then(|b| b.checked_add(u128::from(digit)))
             .ok_or_else(invalid)
     })
 }

@@ -28,6 +28,7 @@ pub mod parts;
 pub mod platform;
 pub mod rollout;
 pub mod size;
+pub mod sparse;
 pub mod spec;
 pub mod stack;
 pub mod subnets;
@@ -36,6 +37,7 @@ pub mod template;
 pub mod text;
 pub mod time;
 pub mod vulnerability;
+mod wire_codec;
 
 /// Messages and services of the cluster port, generated from `proto/shoal.proto`.
 #[allow(

@@ -12,8 +12,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use shoal_proto::extension::host::SERVICE_PRIVILEGES;
 use shoal_proto::extension::{
-    DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, NODE_DOWN_AFTER,
-    NODE_REMOVE_AFTER,
+    DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, HEARTBEAT_RATE,
+    NODE_DOWN_AFTER, NODE_REMOVE_AFTER,
 };
 
 use super::context::Context;
@@ -68,6 +68,9 @@ struct SpecFlags {
     /// Dispatcher heartbeat period (default 1s)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     dispatcher_heartbeat: Option<i64>,
+    /// Heartbeats a second of all nodes together, above which their period grows (default 250)
+    #[arg(long, value_name = "N")]
+    heartbeat_rate: Option<String>,
     /// Time after which a drain stops the tasks that have not moved (default 10m)
     #[arg(long, value_name = "DURATION", value_parser = duration::nanoseconds)]
     drain_deadline: Option<i64>,
@@ -128,6 +131,7 @@ impl SpecFlags {
             DRAIN_DEADLINE,
             self.drain_deadline.map(duration::show),
         );
+        crate::look::set_label(spec, HEARTBEAT_RATE, self.heartbeat_rate.clone());
         crate::look::set_label(spec, SERVICE_PRIVILEGES, self.service_privileges.clone());
         crate::look::set_label(
             spec,

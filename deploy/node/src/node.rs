@@ -598,7 +598,7 @@ fn member_status(member: &Member) -> LocalNodeStatus {
     let managers = match &manager {
         Some(manager) => {
             let store = manager.local();
-            let members = store.nodes().filter_map(|node| {
+            let members = store.manager_nodes().filter_map(|node| {
                 let addr = node.manager.as_ref()?.addr;
                 Some(RemoteManager {
                     node_id: Some(node.id),

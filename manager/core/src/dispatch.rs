@@ -6,8 +6,8 @@
 //! node can be computed from any version of the store. To find the changes for a node, the hub
 //! computes the data of the changed objects from the old and from the new version, and compares the
 //! results. A changed endpoint is built and encoded once, and the messages to all nodes on its network
-//! share the bytes ([`message`]). The complete data of a node is compared only if tasks were added to the
-//! node or removed from it. So the cost of a change grows with the number of nodes that need it.
+//! share the bytes ([`message`]). The complete data of a node is compared only if it gets or loses a task with a
+//! network, secret or config. So the cost of a change grows with the number of nodes that need it.
 //!
 //! When many nodes connect at the same time, each needs the contents of its networks. The hub keeps them
 //! encoded ([`contents`]).
@@ -204,9 +204,8 @@ impl Hub {
         let old = std::mem::replace(&mut self.store, store.clone());
         let is_switched =
             encryption::settings(&old).covers_all != encryption::settings(store).covers_all;
-        let Some(events) = store.changes_since(old.version()).filter(|_| !is_switched) else {
-            // The change log does not reach back far enough, or all networks have changed. So every node gets its
-            // complete data.
+        if is_switched {
+            // All networks have changed, so every node gets its complete data.
             self.contents.clear();
             let nodes: Vec<NodeId> = self.sequences.keys().copied().collect();
             return nodes
@@ -216,8 +215,11 @@ impl Hub {
                     self.number(node, message)
                 })
                 .collect();
-        };
+        }
 
+        let events = store
+            .changes_since(old.version())
+            .unwrap_or_else(|| store.difference_from(&old));
         let differences = self.differences(&old, &events);
         let mut messages = Vec::with_capacity(differences.len());
         for (node, difference) in differences {
@@ -294,8 +296,8 @@ impl Hub {
             self.network_record(old, *network, &mut per_node);
         }
 
-        for task in &touched.tasks {
-            self.own_task(old, *task, &mut per_node);
+        for (id, [before, after]) in &touched.versions {
+            self.own_task(*id, *before, *after, &mut per_node);
         }
 
         for attachment in &touched.attachments {
@@ -311,7 +313,7 @@ impl Hub {
     fn populations(
         &mut self,
         old: &Store,
-        touched: &Touched,
+        touched: &Touched<'_>,
         per_node: &mut BTreeMap<NodeId, Difference>,
     ) -> BTreeSet<(NetworkId, NodeId)> {
         let new = self.store.clone();
@@ -367,9 +369,15 @@ impl Hub {
     }
 
     /// Adds a changed task to the messages for its present node and for a node that it has left.
-    fn own_task(&self, old: &Store, id: TaskId, per_node: &mut BTreeMap<NodeId, Difference>) {
-        let before = old.task(id).filter(|task| record::is_assigned(task));
-        let after = self.store.task(id).filter(|task| record::is_assigned(task));
+    fn own_task(
+        &self,
+        id: TaskId,
+        before: Option<&Arc<Task>>,
+        after: Option<&Arc<Task>>,
+        per_node: &mut BTreeMap<NodeId, Difference>,
+    ) {
+        let before = before.filter(|task| record::is_assigned(task));
+        let after = after.filter(|task| record::is_assigned(task));
         let node_of = |task: Option<&Arc<Task>>| task.and_then(|task| task.node_id);
         let key = AssignmentKey::Task(id);
         if let Some(left) = node_of(before).filter(|node| node_of(after) != Some(*node))
@@ -415,7 +423,7 @@ impl Hub {
     }
 
     /// Adds secrets and configs with changed labels, for the nodes that use them.
-    fn payloads(&self, touched: &Touched, per_node: &mut BTreeMap<NodeId, Difference>) {
+    fn payloads(&self, touched: &Touched<'_>, per_node: &mut BTreeMap<NodeId, Difference>) {
         if touched.secrets.is_empty() && touched.configs.is_empty() {
             return;
         }

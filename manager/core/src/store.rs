@@ -15,6 +15,8 @@
 mod address;
 mod apply;
 mod availability;
+mod counts;
+mod difference;
 mod former_homes;
 mod homes;
 mod images;
@@ -128,6 +130,14 @@ impl Store {
     /// All nodes, ordered by id.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Arc<Node>> {
         self.nodes.values()
+    }
+
+    /// The nodes that are recorded as members of the raft group, ordered by id.
+    pub fn manager_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.index
+            .managers
+            .iter()
+            .filter_map(|id| self.nodes.get(id))
     }
 
     /// Returns a service, even if its removal was requested.

@@ -1,6 +1,7 @@
 //! Decides when a silent node is suspect, and when it is down: traffic moves at once, and tasks move after a delay.
 
 use std::collections::HashMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use shoal_manager_core::store::Store;
@@ -9,6 +10,8 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState};
+use shoal_proto::spec::ClusterSpec;
+use shoal_proto::time::Timestamp;
 use tokio::time::Instant;
 
 use crate::dispatcher::standing::MISSED;
@@ -20,6 +23,11 @@ const DOWN_AFTER: Duration = Duration::from_secs(12);
 /// Time that a manager needs for each agent if all of them connect at once, and the limit of the sum.
 const SLACK_PER_NODE: Duration = Duration::from_millis(1);
 const LONGEST_SLACK: Duration = Duration::from_secs(10);
+/// Default number of heartbeats a second in the whole cluster.
+const HEARTBEAT_RATE: u32 = 250;
+const LONGEST_PERIOD: Duration = Duration::from_secs(30);
+/// Distance between the times at which stretched heartbeats arrive.
+const GRID: Duration = Duration::from_millis(500);
 /// Time after an overload in which no node goes down. Agents that were turned away try again within it.
 const AFTER_OVERLOAD: Duration = Duration::from_secs(6);
 /// Time after which a report without effect is repeated.
@@ -29,6 +37,34 @@ const REPEAT: Duration = Duration::from_secs(2);
 pub(super) fn slack(store: &Store) -> Duration {
     let nodes = u32::try_from(store.nodes().len()).unwrap_or(u32::MAX);
     SLACK_PER_NODE.saturating_mul(nodes).min(LONGEST_SLACK)
+}
+
+/// Returns the time that agents add to the period of their heartbeats, so that a large cluster costs no more than a
+/// small one. Managers of a lower level would not wait for so long.
+pub(super) fn stretch(store: &Store) -> Duration {
+    let cluster = store
+        .cluster()
+        .filter(|_| store.allows(Feature::SuspectNodes));
+    cluster.map_or(Duration::ZERO, |cluster| {
+        stretch_for(store.nodes().len(), &cluster.spec)
+    })
+}
+
+/// Shortens a stretch so that heartbeats arrive in groups. Waking the manager costs more than reading one. `due` is the
+/// time of the next heartbeat without a stretch.
+pub(super) fn aligned(stretch: Duration, due: Timestamp) -> Duration {
+    let arrival = due.after(stretch).since(Timestamp::ZERO);
+    stretch.saturating_sub(Duration::from_nanos_u128(
+        arrival.as_nanos() % GRID.as_nanos(),
+    ))
+}
+
+fn stretch_for(nodes: usize, spec: &ClusterSpec) -> Duration {
+    let rate = spec.heartbeat_rate.map_or(HEARTBEAT_RATE, NonZeroU32::get);
+    let period = Duration::from_secs(nodes as u64) / rate;
+    period
+        .min(LONGEST_PERIOD)
+        .saturating_sub(spec.heartbeat_period)
 }
 
 /// A change of a node's state that a manager has to report.
@@ -53,6 +89,8 @@ pub(super) struct Limits {
     pub(super) down_after: Duration,
     /// Extra time that a new session takes in a large or slow cluster.
     pub(super) slack: Duration,
+    /// Extra time that an agent may need to notice the loss of its session.
+    pub(super) stretch: Duration,
     /// When this manager was last overloaded; `None` if it never was.
     pub(super) overloaded_at: Option<Instant>,
     /// Whether the level of the cluster can store that a node is suspect.
@@ -69,6 +107,7 @@ impl Limits {
             period: inner.heartbeat_period(),
             down_after: flawed.or(chosen).unwrap_or(DOWN_AFTER),
             slack: slack(store) + inner.raft.pace.slowness() * 2,
+            stretch: stretch(store),
             overloaded_at: inner.dispatcher.overload.last(),
             has_suspects: store.allows(Feature::SuspectNodes),
         }
@@ -149,6 +188,7 @@ pub(super) const DEFAULTS: Limits = Limits {
     period: Duration::from_secs(1),
     down_after: DOWN_AFTER,
     slack: Duration::ZERO,
+    stretch: Duration::ZERO,
     overloaded_at: None,
     has_suspects: true,
 };
@@ -156,6 +196,24 @@ pub(super) const DEFAULTS: Limits = Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alignment_only_brings_a_heartbeat_forward() {
+        let due = Timestamp(1_120_000_000);
+        assert_eq!(aligned(Duration::from_secs(3), due).as_millis(), 2_880);
+        assert_eq!(aligned(Duration::ZERO, due), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_period_grows_only_in_a_large_cluster() {
+        let mut spec = ClusterSpec::default();
+        let seconds =
+            [1, 250, 1_000, 5_000, 100_000].map(|nodes| stretch_for(nodes, &spec).as_secs());
+        assert_eq!(seconds, [0, 0, 3, 19, 29]);
+
+        spec.heartbeat_rate = NonZeroU32::new(5_000);
+        assert_eq!(stretch_for(5_000, &spec), Duration::ZERO);
+    }
 
     #[test]
     fn a_skipped_report_does_not_postpone_the_next_one() {

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 /// Time that each message takes from the allowance. Sending it takes about an eighth of that.
 const COST: Duration = Duration::from_micros(200);
+/// Least cost of a pass, which changes threads even if it sends nothing.
+const PASS: Duration = Duration::from_millis(2);
 /// Largest allowance that a quiet time saves up.
 const SAVINGS: Duration = Duration::from_millis(400);
 /// Longest pause, whatever the number of nodes.
@@ -28,7 +30,7 @@ impl Allowance {
     pub(super) fn spend(&mut self, messages: usize, now: Instant) -> Duration {
         let cost = COST.saturating_mul(u32::try_from(messages).unwrap_or(u32::MAX));
         let earlier = self.full_at.map(|at| at.saturating_duration_since(now));
-        let spent = (earlier.unwrap_or_default() + cost).min(SAVINGS + LONGEST);
+        let spent = (earlier.unwrap_or_default() + cost.max(PASS)).min(SAVINGS + LONGEST);
         self.full_at = Some(now + spent);
         spent.saturating_sub(SAVINGS)
     }

@@ -21,7 +21,7 @@ use tonic::Status;
 
 use crate::ca::service::{due_role, removed};
 use crate::dispatcher::allowance::Allowance;
-use crate::dispatcher::{OUTBOUND, Outbound, message};
+use crate::dispatcher::{OUTBOUND, Outbound, flood, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
 use crate::raft::types::RaftMember;
@@ -159,6 +159,14 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
             changed = states.changed() => if changed.is_err() { return },
             changed = views.changed() => if changed.is_err() { return },
         }
+
+        let state = || task.inner.raft.cell().load();
+        let new_tasks = state()
+            .store
+            .task_count()
+            .saturating_sub(task.store.task_count());
+        let missing_tasks = || state().store.missing_tasks();
+        flood::await_end(new_tasks as u64, task.attached.len(), missing_tasks).await;
         while waiting.len() < QUEUE
             && let Ok(command) = commands.try_recv()
         {

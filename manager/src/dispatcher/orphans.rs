@@ -79,7 +79,8 @@ struct Group {
 impl Group {
     fn deadlines(&self, node: &Node, sign: Sign, limits: &Limits) -> Deadlines {
         let failure = sign.at + self.unconfirmed;
-        let moved = failure + self.silence + limits.period.mul_f64(MOVE) + limits.slack * 2;
+        let noticed = failure + limits.stretch;
+        let moved = noticed + self.silence + limits.period.mul_f64(MOVE) + limits.slack * 2;
         let is_own = node
             .manager
             .as_ref()
@@ -95,7 +96,7 @@ impl Group {
         };
         Deadlines {
             suspect,
-            down: moved.max(failure + limits.down_after),
+            down: moved.max(noticed + limits.down_after),
         }
     }
 }
@@ -131,8 +132,8 @@ pub(crate) async fn run(inner: Arc<Inner>, term: u64) {
             };
             let mut due = group.deadlines(node, *sign, &limits);
             // After this manager was isolated or restarted, all nodes get more time to connect.
-            due.suspect = due.suspect.max(contact + grace);
-            due.down = due.down.max(contact + limits.down_after);
+            due.suspect = due.suspect.max(contact + grace + limits.stretch);
+            due.down = due.down.max(contact + limits.stretch + limits.down_after);
             next = next.min(if due.suspect > now {
                 due.suspect
             } else {

@@ -154,6 +154,7 @@ impl DispatcherRpc for DispatcherService {
             expires,
             admission: Some(admission),
             answers_heartbeats: hello.reads_parts,
+            stretch: Duration::ZERO,
         };
         tokio::spawn(session.run(inbound));
         let messages = ReceiverStream::new(receiver);

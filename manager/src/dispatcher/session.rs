@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use crate::dispatcher::absence::slack;
+use crate::dispatcher::absence::{aligned, slack, stretch};
 use crate::dispatcher::hub::{Command, millis};
 use crate::dispatcher::reporter::submit;
 use crate::dispatcher::service::decode_description;
@@ -74,6 +74,8 @@ pub(crate) struct Session {
     /// Held until the node is stored as ready.
     pub(crate) admission: Option<OwnedSemaphorePermit>,
     pub(crate) answers_heartbeats: bool,
+    /// The longest time that the agent adds to its period.
+    pub(crate) stretch: Duration,
 }
 
 /// Registers the session. An older session of the same node is closed.
@@ -108,7 +110,7 @@ async fn close_reason(closing: &mut watch::Receiver<Option<Status>>) -> Status {
 
 impl Session {
     fn silence(&self) -> Duration {
-        self.inner.heartbeat_period().mul_f64(MISSED)
+        self.inner.heartbeat_period().mul_f64(MISSED) + self.stretch
     }
 
     pub(crate) async fn run(mut self, inbound: Streaming<AgentMessage>) {
@@ -206,12 +208,15 @@ impl Session {
     }
 
     /// Any message shows the agent that this manager lives, so an answer takes no place in a queue that has others.
-    fn answer_heartbeat(&self) {
+    fn answer_heartbeat(&mut self) {
         let outbound = &self.handle.outbound;
         if self.answers_heartbeats && outbound.capacity() == OUTBOUND {
-            let slack_ms = millis(slack(&self.inner.raft.cell().load().store));
+            let store = &self.inner.raft.cell().load().store;
+            let due = self.inner.now().after(self.inner.heartbeat_period());
+            self.stretch = stretch(store);
             let _ = outbound.try_send(Ok(message(ToAgent::Heartbeat(HeartbeatAnswer {
-                slack_ms,
+                slack_ms: millis(slack(store)),
+                stretch_ms: millis(aligned(self.stretch, due)),
             }))));
         }
     }

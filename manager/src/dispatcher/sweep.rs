@@ -106,11 +106,11 @@ fn deadlines(
         // The containers of a restarting daemon go on serving.
         Some(since) if node.status.restarting => since + limits.silence().max(RETURN),
         Some(since) => since + limits.silence(),
-        None => contact + grace + limits.slack,
+        None => contact + grace + limits.slack + limits.stretch,
     };
 
     // A gap may have begun just before the next heartbeat was due.
-    let down = heard.unwrap_or(contact) + limits.period + limits.down_after;
+    let down = heard.unwrap_or(contact) + limits.period + limits.stretch + limits.down_after;
     Deadlines { suspect, down }
 }
 

@@ -107,7 +107,9 @@ pub(crate) fn plan(group: &Group, store: &Store) -> Vec<Step> {
         );
     }
 
-    for node in store.nodes() {
+    let recorded = store.manager_nodes().map(|node| node.id);
+    let concerned = BTreeSet::from_iter(recorded.chain(by_node.keys().copied()));
+    for node in concerned.into_iter().filter_map(|id| store.node(id)) {
         let member = by_node.get(&node.id);
         if node.manager.as_ref() != member {
             steps.push(Step::Record(node.id, member.cloned()));

@@ -49,7 +49,7 @@ const SIMULATED_GROUP_LIMIT: usize = 8;
 /// Limits for the durable entries that are kept in memory for followers and the state machine:
 /// their number, and their total size in bytes.
 const CACHED_ENTRIES: usize = 8192;
-const CACHED_BYTES: usize = 32 << 20;
+const CACHED_BYTES: usize = 8 << 20;
 /// Largest size in bytes of one read for replication. A larger entry is read alone.
 const READ_LIMIT: usize = 2 << 20;
 

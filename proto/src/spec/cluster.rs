@@ -1,5 +1,6 @@
 //! Cluster-wide settings, and the specs of secrets and configs.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -22,6 +23,9 @@ pub struct ClusterSpec {
     /// Interval between the heartbeats of an agent. A node is suspect after 2.5 intervals
     /// without a heartbeat.
     pub heartbeat_period: Duration,
+    /// Heartbeats a second of all nodes together, above which their period grows; `None` selects 250.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heartbeat_rate: Option<NonZeroU32>,
     /// Validity period of node certificates.
     pub node_cert_expiry: Duration,
     /// Counter from Swarm's API that requests a new root certificate when it changes.
@@ -60,6 +64,7 @@ impl Default for ClusterSpec {
             force_rotate: 0,
             auto_lock_managers: false,
             default_log_driver: None,
+            heartbeat_rate: None,
             node_down_after: None,
             node_remove_after: None,
             service_privileges: None,

@@ -35,6 +35,7 @@ mod encryption;
 mod engine;
 mod exchange;
 mod grpc;
+mod heartbeats;
 mod host_networks;
 mod hostile;
 mod inspect;

@@ -42,12 +42,18 @@ impl Cluster {
     /// Reads the current state (linearizable), or fails with the reason why this node has no
     /// manager.
     pub(crate) async fn open(context: &Context) -> Result<Self, ApiError> {
+        let mut cluster = Self::unconfirmed(context)?;
+        cluster.store = cluster.manager.read().await?;
+        Ok(cluster)
+    }
+
+    /// Takes the state that this node has stored. This saves a round trip for a request that only the leader judges.
+    pub(crate) fn unconfirmed(context: &Context) -> Result<Self, ApiError> {
         let status = context.node.status();
         let manager = manager_of(context, &status)?;
-        let store = manager.read().await?;
         Ok(Self {
+            store: manager.local(),
             manager,
-            store,
             local_node: status.node_id,
         })
     }
@@ -56,17 +62,11 @@ impl Cluster {
     /// this node has stored, which may be out of date. Returns `None` if this node is not a
     /// manager.
     pub(crate) async fn look(context: &Context) -> Option<Self> {
-        let status = context.node.status();
-        let manager = manager_of(context, &status).ok()?;
-        let store = match tokio::time::timeout(LEADER_TIMEOUT, manager.read()).await {
-            Ok(Ok(store)) => store,
-            _ => manager.local(),
-        };
-        Some(Self {
-            manager,
-            store,
-            local_node: status.node_id,
-        })
+        let mut cluster = Self::unconfirmed(context).ok()?;
+        if let Ok(Ok(store)) = tokio::time::timeout(LEADER_TIMEOUT, cluster.manager.read()).await {
+            cluster.store = store;
+        }
+        Some(cluster)
     }
 
     pub(crate) fn manager(&self) -> &ManagerHandle {

@@ -77,8 +77,10 @@ pub(crate) fn node<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Node>, Ap
 }
 
 pub(crate) fn task<'a>(store: &'a Store, text: &str) -> Result<&'a Arc<Task>, ApiError> {
-    let by_id = text.parse().ok().and_then(|id| store.task(id));
-    let exact = by_id.or_else(|| store.tasks().find(|task| task.name() == text));
+    // The name of a task ends with its id.
+    let id = text.rsplit('.').next().unwrap_or(text);
+    let by_id = id.parse().ok().and_then(|id| store.task(id));
+    let exact = by_id.filter(|task| id == text || task.name() == text);
     exact_or_by_prefix("task", text, exact, store.tasks(), |task| {
         task.id.to_string()
     })

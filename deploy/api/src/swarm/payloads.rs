@@ -161,7 +161,7 @@ async fn body(request: &mut Request) -> Result<model::PayloadSpec, ApiError> {
 }
 
 pub(crate) async fn create<P: Payload>(context: Arc<Context>, mut request: Request) -> Answer {
-    let cluster = Cluster::open(&context).await?;
+    let cluster = Cluster::unconfirmed(&context)?;
     let spec = convert::payload_spec(P::SPEC, body(&mut request).await?)?;
     request.record.name_object(&spec.name);
     let response = cluster.control(&request.caller, P::create(spec)).await?;

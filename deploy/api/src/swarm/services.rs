@@ -1,6 +1,5 @@
 //! Routes of services.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,12 +42,6 @@ fn shown(caller: &Caller, store: &Store, service: &Service) -> model::Service {
     shown
 }
 
-/// Returns whether a task counts as running. A task on a node that is down or disconnected does not
-/// count, because the task has been or will be replaced.
-fn runs(store: &Store, task: &Task) -> bool {
-    task.status.state == TaskState::Running && !lacks_node(store, task)
-}
-
 /// Returns whether a task has no node, or one that is down or disconnected.
 pub(crate) fn lacks_node(store: &Store, task: &Task) -> bool {
     let node = task.node_id.and_then(|id| store.node(id));
@@ -57,26 +50,18 @@ pub(crate) fn lacks_node(store: &Store, task: &Task) -> bool {
 
 /// Counts the running and the desired tasks of a service.
 pub fn status(store: &Store, service: &Service) -> model::ServiceStatus {
-    let mut status = model::ServiceStatus::default();
-    // An update can keep the old task of a node until the new one is prepared.
-    let mut nodes = BTreeSet::new();
-    for task in store.tasks_of_service(service.id) {
-        if runs(store, task) {
-            status.running_tasks += 1;
-        }
-        if task.desired_state <= TaskState::Running {
-            nodes.insert(task.node_id);
-        }
-    }
     let progress = Progress::of(store, service);
-    status.completed_tasks = progress.completed;
-    status.desired_tasks = match service.spec.mode {
+    let desired_tasks = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicas,
-        ServiceMode::Global => nodes.len() as u64,
+        ServiceMode::Global => store.wanted_nodes(service.id),
         ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
         ServiceMode::GlobalJob => progress.total() - progress.completed,
     };
-    status
+    model::ServiceStatus {
+        running_tasks: store.running_tasks(service.id),
+        desired_tasks,
+        completed_tasks: progress.completed,
+    }
 }
 
 pub(super) fn mode_name(service: &Service) -> &'static str {

@@ -69,7 +69,7 @@ fn node(store: &Store, node: &Node, manager: Option<model::ManagerStatus>) -> mo
 fn service(store: &Store, service: &Arc<Service>, now: Timestamp) -> model::ServiceSummary {
     let mut recent_failures = 0;
     let mut newest_error = None;
-    for task in store.tasks_of_service(service.id) {
+    for task in store.notable_tasks(service.id) {
         // A program that puts itself into the background exits without an error, again and again.
         let has_quit = task.status.state == TaskState::Complete && !service.spec.mode.is_job();
         let error = if has_quit {

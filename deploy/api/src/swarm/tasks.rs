@@ -179,6 +179,12 @@ impl<'a> Wanted<'a> {
                 Box::new(services.iter().flat_map(|id| store.tasks_of_service(*id)))
             }
             (None, Some(nodes)) => Box::new(nodes.iter().flat_map(|id| store.tasks_of_node(*id))),
+            (None, None) if self.filters.contains("label") => Box::new(
+                store
+                    .services()
+                    .filter(|one| self.filters.matches_labels("label", &one.spec.labels))
+                    .flat_map(|one| store.tasks_of_service(one.id)),
+            ),
             (None, None) => Box::new(store.tasks()),
         }
     }

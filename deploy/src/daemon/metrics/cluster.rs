@@ -127,7 +127,7 @@ fn add_restarts(page: &mut Page, store: &Store, services: &[&Service], restarts:
         }
 
         let wanted = store
-            .tasks_of_service(service.id)
+            .notable_tasks(service.id)
             .filter(|task| task.desired_state <= TaskState::Running);
         for task in wanted.filter(|task| task.restart.attempts > 0) {
             let slot = match task.slot() {

@@ -66,9 +66,9 @@ fn cluster(page: &mut Page, manager: &ManagerHandle) {
             .count();
         page.line("swarm_manager_nodes", &[("state", state.as_str())], count);
     }
-    let mut tasks = BTreeMap::from(TaskState::ALL.map(|state| (state, 0_usize)));
-    for task in store.tasks() {
-        *tasks.entry(task.status.state).or_default() += 1;
+    let mut tasks = BTreeMap::from(TaskState::ALL.map(|state| (state, 0)));
+    for (_, state, count) in store.task_counts() {
+        *tasks.entry(state).or_default() += count;
     }
     page.head(
         "swarm_manager_tasks_total",

@@ -12,6 +12,7 @@ use serde::Serialize;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
 use shoal_proto::packed::{self, Part};
+use shoal_proto::sparse::Sparse;
 use shoal_proto::wire::PackedAssignments;
 
 /// A part of messages that is equal for several nodes.
@@ -111,7 +112,7 @@ impl Message {
     /// Returns the short form of the message.
     pub fn pack(&self) -> PackedAssignments {
         PackedAssignments {
-            own: codec::encode(&self.own).into(),
+            own: codec::encode(&Sparse(&self.own)).into(),
             parts: self.shared.iter().map(|part| part.packed()).collect(),
         }
     }

@@ -503,16 +503,16 @@ fn given_up_tasks_are_forgotten_and_detached_nodes_left_alone() {
 }
 
 #[test]
-fn whoever_is_too_far_behind_gets_everything() {
+fn a_hub_behind_the_log_of_changes_sends_only_the_difference() {
     let mut world = World::new(1);
     let web = world.create(replicated("web", 3));
     let mut sessions = Sessions::of(world);
     sessions.world.run();
 
-    // A restored store has an empty change log, so every node gets its complete data.
+    // A restored store has an empty change log.
     sessions.world.fail_over();
     let told = sessions.told();
-    assert!(told[&1].complete);
+    assert!(!told[&1].complete);
     assert_eq!(
         (told[&1].sequence, told[&1].put.len()),
         (2, sessions.world.running(web).len())

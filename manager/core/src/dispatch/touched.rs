@@ -17,11 +17,14 @@ use crate::store::{Event, Store};
 
 /// Objects that changed between two versions of the store.
 #[derive(Default)]
-pub(super) struct Touched {
+pub(super) struct Touched<'a> {
+    /// The first and the last version of each changed task.
+    pub(super) versions: BTreeMap<TaskId, [Option<&'a Arc<Task>>; 2]>,
+    /// Tasks whose endpoints may have changed.
     pub(super) tasks: BTreeSet<TaskId>,
     /// Nodes whose address, reachability or address on the routing mesh changed.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// Nodes whose set of tasks changed.
+    /// Nodes that may need other networks, secrets or configs.
     pub(super) populations: BTreeSet<NodeId>,
     pub(super) services: BTreeSet<ServiceId>,
     pub(super) networks: BTreeSet<NetworkId>,
@@ -30,8 +33,8 @@ pub(super) struct Touched {
     pub(super) attachments: BTreeSet<AttachmentId>,
 }
 
-impl Touched {
-    pub(super) fn event(&mut self, event: &Event) {
+impl<'a> Touched<'a> {
+    pub(super) fn event(&mut self, event: &'a Event) {
         let Event { before, after, .. } = event;
         match before.as_ref().or(after.as_ref()) {
             Some(Object::Task(task)) => self.task(task.id, before.as_ref(), after.as_ref()),
@@ -52,6 +55,8 @@ impl Touched {
             Some(Object::Network(network)) => {
                 self.networks.insert(network.id);
             }
+            // Only a task can make a node gain or lose a secret or config.
+            Some(Object::Secret(_) | Object::Config(_)) if before.is_none() || after.is_none() => {}
             Some(Object::Secret(secret)) => {
                 self.secrets.insert(secret.id);
             }
@@ -72,33 +77,29 @@ impl Touched {
         }
     }
 
-    fn task(&mut self, id: TaskId, before: Option<&Object>, after: Option<&Object>) {
-        self.tasks.insert(id);
-        let task = |object: Option<&Object>| match object {
-            Some(Object::Task(task)) => Some(Arc::clone(task)),
+    fn task(&mut self, id: TaskId, before: Option<&'a Object>, after: Option<&'a Object>) {
+        let [before, after] = [before, after].map(|object| match object {
+            Some(Object::Task(task)) => Some(task),
             _ => None,
-        };
-        let before = task(before);
-        let after = task(after);
-        let alive = |task: &Option<Arc<Task>>| {
-            task.as_ref()
-                .is_some_and(|task| record::is_alive_on_node(task))
-        };
-        let same = match (&before, &after) {
-            (Some(old), Some(new)) => {
-                alive(&before) == alive(&after)
-                    && old.node_id == new.node_id
-                    && Arc::ptr_eq(&old.spec, &new.spec)
-                    && old.networks == new.networks
+        });
+        self.versions.entry(id).or_insert([before, None])[1] = after;
+
+        let has_same_needs = before.zip(after).is_some_and(|(old, new)| {
+            record::is_alive_on_node(old) == record::is_alive_on_node(new)
+                && old.node_id == new.node_id
+                && Arc::ptr_eq(&old.spec, &new.spec)
+                && old.networks == new.networks
+        });
+        for task in before.into_iter().chain(after) {
+            let container = &task.spec.container;
+            let has_networks = !task.networks.is_empty();
+            let has_files = !container.secrets.is_empty() || !container.configs.is_empty();
+            if has_networks {
+                self.tasks.insert(id);
             }
-            _ => false,
-        };
-        if !same {
-            let nodes = [&before, &after]
-                .into_iter()
-                .flatten()
-                .filter_map(|task| task.node_id);
-            self.populations.extend(nodes);
+            if !has_same_needs && (has_networks || has_files) {
+                self.populations.extend(task.node_id);
+            }
         }
     }
 
@@ -191,7 +192,7 @@ impl Touched {
 pub(super) fn network_items(
     old: &Store,
     new: &Store,
-    touched: &Touched,
+    touched: &Touched<'_>,
 ) -> BTreeMap<NetworkId, Items> {
     let mut changed: BTreeMap<NetworkId, Items> = BTreeMap::new();
     let mut compare =

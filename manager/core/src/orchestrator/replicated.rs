@@ -9,11 +9,17 @@ use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 
 use crate::draft::Draft;
-use crate::plan::SlotKey;
+use crate::plan::{Due, SlotKey};
 use crate::restart::{has_ended_by_itself, should_restart};
 use crate::scheduler::spread_value;
 use crate::slot::{Origin, Slots, fill, is_finished, is_runnable, newest};
 use crate::store::Store;
+
+/// Number of changes in a plan from which large services get their tasks in the next pass. A plan holds a copy of each
+/// new task, and no other work is planned until all of them are stored.
+const FULL_PLAN: u64 = 10_000;
+/// Number of missing tasks that a service gets even in a full plan.
+const FEW: u64 = 100;
 
 /// Adds or removes slots until the service has `replicas` of them.
 pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots, replicas: u64) {
@@ -23,6 +29,10 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
         |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
     let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
     let mut missing = replicas.saturating_sub(count);
+    if missing > FEW && draft.revision() >= FULL_PLAN {
+        return draft.wake(Due::Service(service.id), now);
+    }
+
     let mut empty: BTreeMap<u64, &[Arc<Task>]> = BTreeMap::new();
     for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
         // A task that had to leave its node keeps its number, which may be in the names of its volumes.

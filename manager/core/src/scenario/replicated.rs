@@ -254,3 +254,16 @@ fn scaling_up_waits_for_a_removed_task_only_if_it_has_data() {
         assert_eq!(world.running(web).len(), expected, "{}", world.show(web));
     }
 }
+
+#[test]
+fn a_full_plan_postpones_large_services_but_not_small_ones() {
+    let mut world = World::new(2);
+    for (name, replicas) in [("first", 10_000), ("second", 500), ("small", 3)] {
+        world.create(replicated(name, replicas));
+    }
+
+    for missing in [500, 0] {
+        world.plan();
+        assert_eq!(world.store.missing_tasks(), missing);
+    }
+}

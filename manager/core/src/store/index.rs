@@ -14,6 +14,7 @@ use shoal_proto::spec::{EndpointMode, Protocol, PublishMode};
 use shoal_proto::task_state::TaskState;
 
 use super::address::AddressSpace;
+use super::counts::Counts;
 use super::tunnels::TunnelEnds;
 use crate::change::ApplyError;
 pub use usage::{NodeUsage, PlacementCount};
@@ -35,6 +36,8 @@ pub(crate) struct Index {
     pub(super) unallocated: OrdSet<(ServiceId, TaskId)>,
     /// Tasks that have their addresses and wait for a node.
     pub(super) unassigned: OrdSet<(ServiceId, u64, TaskId)>,
+    pub(super) managers: OrdSet<NodeId>,
+    pub(super) counts: Counts,
     pub(super) usage: OrdMap<NodeId, Arc<NodeUsage>>,
     pub(super) placement: OrdMap<(ServiceId, NodeId), PlacementCount>,
     pub(super) network_tasks: OrdSet<(NetworkId, TaskId)>,
@@ -86,6 +89,8 @@ impl Index {
         before: Option<&Task>,
         after: Option<&Task>,
     ) -> Result<(), ApplyError> {
+        self.counts.task_changed(before, after);
+
         let (Some(old), Some(new)) = (before, after) else {
             if let Some(old) = before {
                 self.remove_task(old);
@@ -477,6 +482,13 @@ impl Index {
         after: Option<&Node>,
     ) -> Result<(), ApplyError> {
         self.tunnel_ends.node_changed(before, after);
+        self.counts.node_changed(before, after);
+        if let Some(old) = before {
+            self.managers.remove(&old.id);
+        }
+        if let Some(new) = after.filter(|new| new.manager.is_some()) {
+            self.managers.insert(new.id);
+        }
 
         let old = before.and_then(|node| node.ingress_address);
         let new = after.and_then(|node| node.ingress_address);

@@ -77,16 +77,12 @@ impl ChangeLog {
             return None;
         }
 
-        let start = match self.events.binary_search_by(|event| {
-            if event.version > version {
-                std::cmp::Ordering::Greater
-            } else {
-                std::cmp::Ordering::Less
-            }
-        }) {
-            Ok(index) | Err(index) => index,
-        };
-        Some(self.events.skip(start).iter().cloned().collect())
+        let newer = self
+            .newest_first()
+            .take_while(|event| event.version > version);
+        let mut events = Vec::from_iter(newer.cloned());
+        events.reverse();
+        Some(events)
     }
 }
 

@@ -174,3 +174,10 @@ fn a_live_session_is_reported_again_if_the_store_lacks_something() {
         [(NODE, 1, GIVEN_UP)]
     );
 }
+
+#[test]
+fn rare_heartbeats_leave_a_node_its_whole_time_to_return() {
+    let case = || Case::new().with(|case| case.limits.stretch = SECOND * 19);
+    assert_eq!(case().absent().times(), [Some(2_500), Some(32_000)]);
+    assert_eq!(case().times(), [Some(29_000), Some(32_000)]);
+}

@@ -74,6 +74,7 @@ pub(crate) fn cluster_spec(
             name: driver.name,
             options: driver.options,
         }),
+        heartbeat_rate: None,
         node_down_after: None,
         service_privileges: None,
         image_policy: Default::default(),

@@ -28,6 +28,7 @@ use crate::change::Object;
 
 fn cluster() -> Object {
     let mut cluster = Cluster::default();
+    cluster.spec.heartbeat_rate = std::num::NonZeroU32::new(100);
     cluster.spec.node_down_after = Some(Duration::from_secs(5));
     cluster.spec.drain_deadline = Some(Duration::from_secs(6));
     cluster.spec.service_privileges = Some(shoal_proto::spec::ServicePrivileges::All);

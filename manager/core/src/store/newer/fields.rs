@@ -78,6 +78,7 @@ impl Restrict for Cluster {
         }
         if !Feature::SuspectNodes.is_in(level) {
             self.spec.node_down_after = None;
+            self.spec.heartbeat_rate = None;
         }
         if !Feature::RootRotation.is_in(level) {
             self.root_ca.external_cas.clear();

@@ -1,0 +1,217 @@
+//! Numbers of tasks, so that a list of services costs the same however many tasks they have.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use shoal_proto::id::{NodeId, ServiceId, TaskId};
+use shoal_proto::object::{Node, NodeState, Task};
+use shoal_proto::spec::ServiceMode;
+use shoal_proto::task_state::TaskState;
+
+use super::Store;
+
+/// Counters by key, without those that are zero.
+#[derive(Debug, Clone, PartialEq)]
+struct Tally<K: Ord + Clone>(OrdMap<K, u64>);
+
+impl<K: Ord + Clone> Default for Tally<K> {
+    fn default() -> Self {
+        Self(OrdMap::new())
+    }
+}
+
+impl<K: Ord + Copy> Tally<K> {
+    fn get(&self, key: K) -> u64 {
+        self.0.get(&key).copied().unwrap_or(0)
+    }
+
+    /// Moves one unit between keys. Returns the key that has fallen to zero, and the one that has left zero.
+    fn shift(&mut self, from: Option<K>, to: Option<K>) -> (Option<K>, Option<K>) {
+        if from == to {
+            return (None, None);
+        }
+        (
+            from.filter(|key| self.lower(*key)),
+            to.filter(|key| self.raise(*key)),
+        )
+    }
+
+    fn lower(&mut self, key: K) -> bool {
+        if let Some(count @ 2..) = self.0.get_mut(&key) {
+            *count -= 1;
+            return false;
+        }
+        self.0.remove(&key);
+        true
+    }
+
+    fn raise(&mut self, key: K) -> bool {
+        if let Some(count) = self.0.get_mut(&key) {
+            *count += 1;
+            return false;
+        }
+        self.0.insert(key, 1);
+        true
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(super) struct Counts {
+    states: Tally<(ServiceId, TaskState)>,
+    running_on: Tally<NodeId>,
+    /// Tasks of global services that should run. During an update, a node can have two.
+    wanted_on: Tally<(ServiceId, NodeId)>,
+    wanted_nodes: Tally<ServiceId>,
+    reachable: OrdSet<NodeId>,
+    /// Nodes that have running tasks, but are down, disconnected or removed.
+    stranded: OrdSet<NodeId>,
+    notable: OrdSet<(ServiceId, TaskId)>,
+}
+
+fn is_notable(task: &Task) -> bool {
+    !task.status.error.is_empty()
+        || task.status.state == TaskState::Complete
+        || task.restart.attempts > 0
+}
+
+impl Counts {
+    pub(super) fn task_changed(&mut self, before: Option<&Task>, after: Option<&Task>) {
+        let state = |task: &Task| (task.service_id, task.status.state);
+        self.states.shift(before.map(state), after.map(state));
+
+        let running = |task: &Task| {
+            task.node_id
+                .filter(|_| task.status.state == TaskState::Running)
+        };
+        let (emptied, entered) = self
+            .running_on
+            .shift(before.and_then(running), after.and_then(running));
+        for node in emptied.into_iter().chain(entered) {
+            self.check_stranded(node);
+        }
+
+        let wanted = |task: &Task| {
+            let node = task.slot().node()?;
+            (task.desired_state <= TaskState::Running).then_some((task.service_id, node))
+        };
+        let (emptied, entered) = self
+            .wanted_on
+            .shift(before.and_then(wanted), after.and_then(wanted));
+        self.wanted_nodes
+            .shift(emptied.map(|key| key.0), entered.map(|key| key.0));
+
+        if let Some(task) = before.filter(|task| is_notable(task)) {
+            self.notable.remove(&(task.service_id, task.id));
+        }
+        if let Some(task) = after.filter(|task| is_notable(task)) {
+            self.notable.insert((task.service_id, task.id));
+        }
+    }
+
+    pub(super) fn node_changed(&mut self, before: Option<&Node>, after: Option<&Node>) {
+        let reachable = |node: &Node| {
+            let is_lost = matches!(node.status.state, NodeState::Down | NodeState::Disconnected);
+            (!is_lost).then_some(node.id)
+        };
+        if let Some(id) = before.and_then(reachable).xor(after.and_then(reachable)) {
+            if self.reachable.remove(&id).is_none() {
+                self.reachable.insert(id);
+            }
+            self.check_stranded(id);
+        }
+    }
+
+    fn check_stranded(&mut self, node: NodeId) {
+        if self.running_on.get(node) > 0 && !self.reachable.contains(&node) {
+            self.stranded.insert(node);
+        } else {
+            self.stranded.remove(&node);
+        }
+    }
+}
+
+impl Store {
+    /// Returns the number of tasks for each service and state.
+    pub fn task_counts(&self) -> impl Iterator<Item = (ServiceId, TaskState, u64)> {
+        let counts = self.index.counts.states.0.iter();
+        counts.map(|((service, state), count)| (*service, *state, *count))
+    }
+
+    /// Returns the number of a service's running tasks. Tasks on lost nodes do not count, because they are replaced.
+    pub fn running_tasks(&self, service: ServiceId) -> u64 {
+        let Counts {
+            states, stranded, ..
+        } = &self.index.counts;
+        let reported = states.get((service, TaskState::Running));
+        let is_lost = |task: &&Arc<Task>| {
+            task.status.state == TaskState::Running
+                && task.node_id.is_some_and(|node| stranded.contains(&node))
+        };
+
+        // A large outage has more lost nodes than most services have tasks.
+        let lost = if reported < stranded.len() as u64 {
+            self.tasks_of_service(service).filter(is_lost).count()
+        } else {
+            let tasks = stranded
+                .iter()
+                .flat_map(|node| self.tasks_of_service_on(service, *node));
+            tasks.filter(is_lost).count()
+        };
+        reported - lost as u64
+    }
+
+    /// Returns a lower bound for the number of tasks that replicated services have yet to get.
+    pub fn missing_tasks(&self) -> u64 {
+        let mut missing = 0_u64;
+        for service in self.services().filter(|service| !service.pending_delete) {
+            if let ServiceMode::Replicated { replicas } = service.spec.mode {
+                let counts = self
+                    .index
+                    .counts
+                    .states
+                    .0
+                    .range((service.id, TaskState::New)..);
+                let own = counts.take_while(|((id, _), _)| *id == service.id);
+                missing = missing
+                    .saturating_add(replicas.saturating_sub(own.map(|(_, count)| count).sum()));
+            }
+        }
+        missing
+    }
+
+    /// Returns the number of nodes on which a task of a global service should run.
+    pub fn wanted_nodes(&self, service: ServiceId) -> u64 {
+        self.index.counts.wanted_nodes.get(service)
+    }
+
+    /// The tasks of a service that have an error, have completed, or replace a failed task.
+    pub fn notable_tasks(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        let range = (service, TaskId::from_bits(0))..=(service, TaskId::from_bits(u128::MAX));
+        let ids = self.index.counts.notable.range(range);
+        ids.filter_map(|(_, task)| self.tasks.get(task))
+    }
+}
+
+/// Compares the numbers with those from reading all tasks.
+#[cfg(test)]
+pub(super) fn check(store: &Store) {
+    for id in store.services().map(|service| service.id) {
+        let is_lost = |node| {
+            let node = store.node(node);
+            node.is_none_or(|node| {
+                matches!(node.status.state, NodeState::Down | NodeState::Disconnected)
+            })
+        };
+        let running = store.tasks_of_service(id).filter(|task| {
+            task.status.state == TaskState::Running && !task.node_id.is_some_and(is_lost)
+        });
+        assert_eq!(store.running_tasks(id), running.count() as u64);
+
+        let nodes: OrdSet<NodeId> = store
+            .tasks_of_service(id)
+            .filter(|task| task.desired_state <= TaskState::Running)
+            .filter_map(|task| task.slot().node())
+            .collect();
+        assert_eq!(store.wanted_nodes(id), nodes.len() as u64);
+    }
+}
