@@ -63,6 +63,10 @@ fn a_jar_without_properties_of_its_own_is_named_by_file_and_manifest() {
         assert_eq!(listed(file, &plain), [format!("{package} {file}")]);
     }
 
+    let bundle = b"Bundle-SymbolicName: org.example.reef-core\nBundle-Version: 9.0\n";
+    let bundle = jar(&[("META-INF/MANIFEST.MF", bundle)]);
+    assert_eq!(listed("core.jar", &bundle), ["reef-core 9.0 core.jar"]);
+
     assert_eq!(listed("merged-1.0.jar", &jar(&[POM])).len(), 2);
     assert_eq!(listed("renamed-2.14.1.jar", &jar(&[POM])).len(), 1);
 }
