@@ -134,6 +134,18 @@ need_servers() {
   need redis-tools "${libraries[@]}"
 }
 
+# Unpacks etcd. Installing its package would start it on this machine.
+need_etcd() {
+  local folder
+  folder=$(target_folder)/tools/etcd
+  export SHOAL_ETCD=$folder/usr/bin/etcd
+  [ ! -x "$SHOAL_ETCD" ] || return 0
+  say "unpacking etcd"
+  apt-get update -qq
+  mkdir -p "$folder"
+  (cd "$folder" && apt-get download -qq etcd-server && dpkg-deb --extract etcd-server_*.deb .)
+}
+
 need_live() {
   need_root "the live tests"
   need_hosts

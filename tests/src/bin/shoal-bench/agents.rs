@@ -1,11 +1,11 @@
 //! Benchmark of one manager with 1,000 simulated agents. The agents use the real protocol but run
 //! no containers.
 
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use shoal_tests::command::command;
+use shoal_tests::command::{Process, command};
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::{now, pause, time_until};
@@ -19,16 +19,6 @@ pub(crate) const REPLICAS: usize = 10_000;
 /// Number of agents that keep the endpoints of their networks. With all of them, the process of the agents
 /// needs so much time that their heartbeats stop.
 const READERS: usize = 10;
-
-/// Process of the simulated agents, killed when the value is dropped.
-pub(crate) struct Agents(Child);
-
-impl Drop for Agents {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 pub(crate) fn create(lab: &Lab, name: &str, replicas: usize, flags: &str) -> anyhow::Result<()> {
     // The host does not have the image, and must not look for it at Docker Hub.
@@ -85,7 +75,7 @@ pub(crate) fn manager() -> anyhow::Result<Lab> {
 }
 
 /// Starts the agents, and waits until all are ready.
-pub(crate) fn join(lab: &Lab) -> anyhow::Result<Agents> {
+pub(crate) fn join(lab: &Lab) -> anyhow::Result<Process> {
     let line = format!(
         "lab agents --name {} --count {AGENTS} --readers {READERS}",
         lab.name
@@ -94,7 +84,7 @@ pub(crate) fn join(lab: &Lab) -> anyhow::Result<Agents> {
         .stdout(Stdio::null())
         .spawn()
         .context("start the agents")?;
-    let agents = Agents(child);
+    let agents = Process(child);
     until_ready(lab, 120)?;
     Ok(agents)
 }

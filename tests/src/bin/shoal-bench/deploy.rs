@@ -9,7 +9,7 @@ use shoal_tests::wait::{now, pause, time_until};
 
 use crate::figures::{Docker, row, seconds};
 
-const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
+pub(crate) const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
 
 /// Arguments for a lab of dockerd. It needs the kernel module IPVS for virtual addresses, and a
 /// machine may lack that. So its tasks get no network, and it runs without rules and bridge.

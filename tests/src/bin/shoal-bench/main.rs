@@ -1,7 +1,7 @@
 //! Benchmarks of Shoal relative to the dockerd in `PATH`. Both are measured alternately on the
 //! same machine. If `SHOAL_CHART` names a file, a chart of the main results is written there.
 //!
-//! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [steps]
+//! Usage: `shoal-bench [start] [deploy] [failover] [idle] [memory] [agents] [scale] [steps]
 //! [images] [spread] [builds] [crowded] [ports] [overlay] [compose] [dashboard] [scan]`. The default
 //! is to run all benchmarks.
 
@@ -19,6 +19,7 @@ mod images;
 mod memory;
 mod overlay;
 mod ports;
+mod scale;
 mod scan;
 mod spread;
 mod start;
@@ -30,13 +31,19 @@ use shoal_tests::command::run;
 /// Name and function of a benchmark.
 type Group = (&'static str, fn() -> anyhow::Result<()>);
 
-const GROUPS: [Group; 16] = [
+const GROUPS: [Group; 22] = [
     ("start", start::measure),
     ("deploy", deploy::measure),
     ("failover", failover::measure),
     ("idle", idle::measure),
     ("memory", memory::measure),
     ("agents", agents::measure),
+    ("scale-tasks", scale::tasks),
+    ("scale-million", scale::million),
+    ("scale-upheaval", scale::upheaval),
+    ("scale-beside", scale::beside),
+    ("scale-writes", scale::writes),
+    ("scale-containers", scale::containers),
     ("steps", steps::measure),
     ("images", images::measure),
     ("spread", spread::measure),
@@ -60,7 +67,7 @@ fn main() -> anyhow::Result<()> {
     for word in &wanted {
         let names = GROUPS.map(|(name, _)| name);
         anyhow::ensure!(
-            names.contains(&word.as_str()),
+            names.iter().any(|name| selects(word, name)),
             "unknown benchmark {word}: expected one of {}",
             names.join(", ")
         );
@@ -70,7 +77,7 @@ fn main() -> anyhow::Result<()> {
     println!("the peer is {peer}");
     let mut charted = Vec::new();
     for (name, measure) in GROUPS {
-        if wanted.is_empty() || wanted.iter().any(|word| word == name) {
+        if wanted.is_empty() || wanted.iter().any(|word| selects(word, name)) {
             println!("-- {name}");
             measure()?;
             let comparisons = std::mem::take(&mut *figures::COMPARISONS.lock());
@@ -88,6 +95,11 @@ fn main() -> anyhow::Result<()> {
         println!("the chart is {path}");
     }
     Ok(())
+}
+
+/// Returns whether a word names a benchmark, or its family: `scale` selects `scale-tasks`.
+fn selects(word: &str, name: &str) -> bool {
+    word == name || name.split('-').next() == Some(word)
 }
 
 /// Returns the name and version of the peer, such as `dockerd 28.5.2`.

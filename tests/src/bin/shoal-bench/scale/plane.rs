@@ -1,0 +1,124 @@
+//! Real managers with agents that only pretend to run containers.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use shoal_tests::command::{Process, command};
+use shoal_tests::lab::Lab;
+use shoal_tests::wait::now;
+
+use super::api::{Api, items};
+use crate::figures::seconds;
+use crate::idle::processor_time;
+
+/// Number of tasks in each of the services that fill a cluster.
+pub(super) const REPLICAS: u64 = 10_000;
+
+pub(super) struct Plane {
+    agents: Option<Process>,
+    pub(super) lab: Lab,
+    pub(super) api: Api,
+    program: String,
+    services: u64,
+    tasks: u64,
+}
+
+pub(super) fn service(name: &str, replicas: u64) -> Value {
+    json!({
+        "Name": name,
+        "TaskTemplate": {"ContainerSpec": {"Image": "pretended:1"}},
+        "Mode": {"Replicated": {"Replicas": replicas}},
+    })
+}
+
+impl Plane {
+    /// Starts real nodes, which run no tasks.
+    pub(super) async fn start(program: &str, managers: u32, workers: u32) -> anyhow::Result<Self> {
+        let lab = Lab::up_with("bench-scale", managers, workers, &["--program", program])?;
+        for node in lab.ok("m1", "node ls -q")?.lines() {
+            lab.ok("m1", &format!("node update --availability drain {node}"))?;
+        }
+        Ok(Self {
+            agents: None,
+            api: Api::connect(&lab, "m1").await?,
+            lab,
+            program: program.to_owned(),
+            services: 0,
+            tasks: 0,
+        })
+    }
+
+    /// Starts agents of the managers' release. Returns the seconds until all are ready.
+    pub(super) async fn join(&mut self, count: u64) -> anyhow::Result<f64> {
+        let begin = now();
+        let arguments = [
+            "lab",
+            "agents",
+            "--name",
+            &self.lab.name,
+            "--count",
+            &count.to_string(),
+        ];
+        let mut child = command(&self.program, &arguments)
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let output = child.stdout.take().context("no output")?;
+        self.agents = Some(Process(child));
+
+        // A list of all nodes costs more than many joins, so it waits for the last certificate.
+        let joined = BufReader::new(output).read_line(&mut String::new())?;
+        ensure!(joined > 0, "the agents have ended");
+        self.until_ready().await?;
+        Ok(seconds(begin.elapsed()))
+    }
+
+    async fn until_ready(&mut self) -> anyhow::Result<()> {
+        let is_ready = |node: &Value| node["Status"]["State"] == "ready";
+        self.api
+            .until("/nodes", |nodes| items(nodes).all(is_ready))
+            .await
+    }
+
+    /// Adds services. Returns the seconds until their tasks run.
+    pub(super) async fn fill(&mut self, services: u64, replicas: u64) -> anyhow::Result<f64> {
+        let begin = now();
+        for _ in 0..services {
+            let spec = service(&format!("fill-{}", self.services), replicas);
+            self.api.post("/services/create", &spec).await?;
+            self.services += 1;
+            self.tasks += replicas;
+        }
+        self.api.until_running("fill-", self.tasks).await?;
+        Ok(seconds(begin.elapsed()))
+    }
+
+    /// Returns the number of tasks that have ended or lost their node.
+    pub(super) async fn replaced(&mut self) -> anyhow::Result<usize> {
+        let ended = self
+            .api
+            .get(r#"/tasks?filters={"desired-state":["shutdown"]}"#);
+        Ok(items(&ended.await?).count())
+    }
+
+    /// Returns the resident memory of the first manager.
+    pub(super) fn memory_kib(&self) -> anyhow::Result<f64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.lab.daemon("m1")?))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        Ok(line
+            .context("no VmRSS")?
+            .trim_end_matches("kB")
+            .trim()
+            .parse()?)
+    }
+
+    pub(super) fn processor_seconds(&self) -> anyhow::Result<f64> {
+        processor_time(self.lab.daemon("m1")?).map(seconds)
+    }
+
+    pub(super) fn stop(self) -> anyhow::Result<()> {
+        drop(self.agents);
+        self.lab.down()
+    }
+}
