@@ -25,7 +25,8 @@ const SLACK_PER_NODE: Duration = Duration::from_millis(1);
 const LONGEST_SLACK: Duration = Duration::from_secs(10);
 /// Default number of heartbeats a second in the whole cluster.
 const HEARTBEAT_RATE: u32 = 250;
-const LONGEST_PERIOD: Duration = Duration::from_secs(30);
+/// The kernel closes a connection after 20 seconds without a packet, and a gap of eight must not end a session.
+const LONGEST_PERIOD: Duration = Duration::from_secs(12);
 /// Distance between the times at which stretched heartbeats arrive.
 const GRID: Duration = Duration::from_millis(500);
 /// Time after an overload in which no node goes down. Agents that were turned away try again within it.
@@ -39,8 +40,8 @@ pub(super) fn slack(store: &Store) -> Duration {
     SLACK_PER_NODE.saturating_mul(nodes).min(LONGEST_SLACK)
 }
 
-/// Returns the time that agents add to the period of their heartbeats, so that a large cluster costs no more than a
-/// small one. Managers of a lower level would not wait for so long.
+/// Returns the time that agents add to the period of their heartbeats, so that a large cluster keeps its managers
+/// less busy. Managers of a lower level would not wait for so long.
 pub(super) fn stretch(store: &Store) -> Duration {
     let cluster = store
         .cluster()
@@ -209,7 +210,7 @@ mod tests {
         let mut spec = ClusterSpec::default();
         let seconds =
             [1, 250, 1_000, 5_000, 100_000].map(|nodes| stretch_for(nodes, &spec).as_secs());
-        assert_eq!(seconds, [0, 0, 3, 19, 29]);
+        assert_eq!(seconds, [0, 0, 3, 11, 11]);
 
         spec.heartbeat_rate = NonZeroU32::new(5_000);
         assert_eq!(stretch_for(5_000, &spec), Duration::ZERO);

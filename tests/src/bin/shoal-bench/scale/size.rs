@@ -11,8 +11,8 @@ use super::plot::{self, Series};
 
 const AGENTS: u64 = 5_000;
 const TASKS: u64 = 200_000;
-/// A whole number of heartbeat periods on both sides.
-const IDLE: Duration = Duration::from_secs(20);
+/// Close to a whole number of heartbeat periods on both sides.
+const IDLE: Duration = Duration::from_secs(24);
 /// Time in which a manager finishes the work that joins or tasks leave behind.
 const SETTLING: Duration = Duration::from_secs(5);
 
