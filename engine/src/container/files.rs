@@ -40,10 +40,16 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let written = std::fs::File::options()
         .write(true)
         .create(true)
-        .truncate(true)
+        .truncate(false)
         .mode(0o644)
         .open(path)
-        .and_then(|mut file| file.write_all(text.as_bytes()));
+        .and_then(|mut file| {
+            // After a truncation, ext4 writes the file to the disk when it is closed.
+            if file.metadata()?.len() > text.len() as u64 {
+                file.set_len(0)?;
+            }
+            file.write_all(text.as_bytes())
+        });
     written.map_err(|error| failed("write", path, &error))
 }
 
