@@ -81,6 +81,14 @@ async function open(browser, link, faults) {
   });
 
   const page = await context.newPage();
+  page.on("requestfailed", (request) => {
+    const reason = request.failure()?.errorText;
+    console.error(request.url(), reason);
+    // Chromium aborts its requests when another test changes the machine's addresses.
+    if (reason === "net::ERR_NETWORK_CHANGED" && request.resourceType() === "script") {
+      page.reload().catch(console.error);
+    }
+  });
   await page.goto(link, { waitUntil: "commit" });
   return page;
 }
