@@ -13,9 +13,8 @@ pub(crate) const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
 
 /// Arguments for a lab of dockerd. It needs the kernel module IPVS for virtual addresses, and a
 /// machine may lack that. So its tasks get no network, and it runs without rules and bridge.
-pub(crate) const PEER: [&str; 4] = [
-    "--engine",
-    "dockerd",
+pub(crate) const PEER: [&str; 4] = ["--engine", "dockerd", NO_NETWORK[0], NO_NETWORK[1]];
+pub(crate) const NO_NETWORK: [&str; 2] = [
     "--daemon-argument=--iptables=false",
     "--daemon-argument=--bridge=none",
 ];

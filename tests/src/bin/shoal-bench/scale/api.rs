@@ -13,7 +13,7 @@ use shoal_tests::lab::Lab;
 use shoal_tests::wait::now;
 use tokio::net::UnixStream;
 
-const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(super) struct Api(http1::SendRequest<String>);
 
@@ -86,13 +86,23 @@ impl Api {
 
     /// Waits until the services whose names begin with `prefix` have so many running tasks.
     pub(super) async fn until_running(&mut self, prefix: &str, tasks: u64) -> anyhow::Result<()> {
-        let path = format!(r#"/services?status=true&filters={{"name":["{prefix}"]}}"#);
-        let running = |one: &Value| one["ServiceStatus"]["RunningTasks"].as_u64();
-        self.until(&path, |all| {
-            items(all).filter_map(running).sum::<u64>() == tasks
-        })
-        .await
+        self.until(&status_path(prefix), |all| running(all) == tasks)
+            .await
     }
+
+    pub(super) async fn running(&mut self, prefix: &str) -> anyhow::Result<u64> {
+        Ok(running(&self.get(&status_path(prefix)).await?))
+    }
+}
+
+fn status_path(prefix: &str) -> String {
+    format!(r#"/services?status=true&filters={{"name":["{prefix}"]}}"#)
+}
+
+fn running(services: &Value) -> u64 {
+    items(services)
+        .filter_map(|one| one["ServiceStatus"]["RunningTasks"].as_u64())
+        .sum()
 }
 
 pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::api::Api;
 use super::beside::scale;
-use crate::deploy::{HOSTS, PEER, refuse_names};
+use crate::deploy::{HOSTS, NO_NETWORK, PEER, refuse_names};
 use crate::figures::{median, row, seconds};
 
 const ROUNDS: usize = 3;
@@ -82,10 +82,19 @@ async fn medians(name: &str, arguments: &[&str]) -> anyhow::Result<[f64; 3]> {
 }
 
 pub(super) async fn measure() -> anyhow::Result<()> {
-    let ours = medians("bench-scale", &[]).await?;
     let theirs = medians("peer-scale", &PEER).await?;
-    row("100 replicas on 4 workers, by the API", ours[0], theirs[0]);
-    row("scaling from 20 to 60", ours[1], theirs[1]);
-    row("rolling update of 60, 10 at a time", ours[2], theirs[2]);
+    for (title, arguments) in [
+        (
+            "Shoal's tasks on a bridge, dockerd's without a network:",
+            &[][..],
+        ),
+        ("both without a network:", &NO_NETWORK),
+    ] {
+        let ours = medians("bench-scale", arguments).await?;
+        println!("{title}");
+        row("100 replicas on 4 workers, by the API", ours[0], theirs[0]);
+        row("scaling from 20 to 60", ours[1], theirs[1]);
+        row("rolling update of 60, 10 at a time", ours[2], theirs[2]);
+    }
     Ok(())
 }

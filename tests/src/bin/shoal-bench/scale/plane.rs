@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
@@ -9,7 +10,7 @@ use shoal_tests::command::{Process, command};
 use shoal_tests::lab::Lab;
 use shoal_tests::wait::now;
 
-use super::api::{Api, items};
+use super::api::{Api, PATIENCE, items};
 use crate::figures::seconds;
 use crate::idle::processor_time;
 
@@ -22,7 +23,6 @@ pub(super) struct Plane {
     pub(super) api: Api,
     program: String,
     services: u64,
-    tasks: u64,
 }
 
 pub(super) fn service(name: &str, replicas: u64) -> Value {
@@ -46,7 +46,6 @@ impl Plane {
             lab,
             program: program.to_owned(),
             services: 0,
-            tasks: 0,
         })
     }
 
@@ -84,13 +83,22 @@ impl Plane {
     /// Adds services. Returns the seconds until their tasks run.
     pub(super) async fn fill(&mut self, services: u64, replicas: u64) -> anyhow::Result<f64> {
         let begin = now();
-        for _ in 0..services {
-            let spec = service(&format!("fill-{}", self.services), replicas);
-            self.api.post("/services/create", &spec).await?;
-            self.services += 1;
-            self.tasks += replicas;
+        let numbers = self.services..self.services + services;
+        self.services = numbers.end;
+        let names = Vec::from_iter(numbers.map(|number| format!("fill-{number:03}")));
+        for name in &names {
+            self.api
+                .post("/services/create", &service(name, replicas))
+                .await?;
         }
-        self.api.until_running("fill-", self.tasks).await?;
+
+        // Release 0.2 reads the tasks of each listed service, so frequent lists of all would slow it down.
+        for name in &names {
+            while self.api.running(name).await? != replicas {
+                ensure!(begin.elapsed() < PATIENCE, "{name} does not converge");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
         Ok(seconds(begin.elapsed()))
     }
 
@@ -104,10 +112,18 @@ impl Plane {
 
     /// Returns the resident memory of the first manager.
     pub(super) fn memory_kib(&self) -> anyhow::Result<f64> {
+        self.status_kib("VmRSS:")
+    }
+
+    pub(super) fn peak_memory_kib(&self) -> anyhow::Result<f64> {
+        self.status_kib("VmHWM:")
+    }
+
+    fn status_kib(&self, key: &str) -> anyhow::Result<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.lab.daemon("m1")?))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let line = status.lines().find_map(|line| line.strip_prefix(key));
         Ok(line
-            .context("no VmRSS")?
+            .with_context(|| format!("no {key}"))?
             .trim_end_matches("kB")
             .trim()
             .parse()?)

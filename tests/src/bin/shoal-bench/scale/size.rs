@@ -14,7 +14,7 @@ const TASKS: u64 = 200_000;
 /// Close to a whole number of heartbeat periods on both sides.
 const IDLE: Duration = Duration::from_secs(24);
 /// Time in which a manager finishes the work that joins or tasks leave behind.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLING: Duration = Duration::from_secs(6);
 
 /// Returns name, value and unit of each cost.
 async fn costs(
@@ -40,6 +40,7 @@ async fn costs(
     let after_tasks = plane.processor_seconds()?;
     sleep(SETTLING).await;
     let with_tasks = plane.memory_kib()?;
+    let peak = plane.peak_memory_kib()?;
     plane.stop()?;
 
     Ok(vec![
@@ -65,6 +66,7 @@ async fn costs(
             (with_tasks - with_agents) / TASKS as f64,
             "KiB",
         ),
+        ("  at the peak", (peak - with_agents) / TASKS as f64, "KiB"),
     ])
 }
 

@@ -20,11 +20,12 @@ fn managers(lab: &Lab, host: &str) -> anyhow::Result<String> {
     )
 }
 
-fn newest_snapshot(lab: &Lab, host: &str) -> anyhow::Result<Option<std::path::PathBuf>> {
+fn newest_snapshot(lab: &Lab, host: &str) -> anyhow::Result<Option<std::ffi::OsString>> {
     let folder = format!("{}/{host}/data/cluster/raft/snapshots", lab.dir());
     let paths = std::fs::read_dir(folder)?.flatten().map(|file| file.path());
     Ok(paths
         .filter(|path| path.extension().is_some_and(|end| end == "snapshot"))
+        .filter_map(|path| path.file_name().map(ToOwned::to_owned))
         .max())
 }
 
@@ -81,10 +82,22 @@ pub(super) async fn measure() -> anyhow::Result<()> {
         },
     )?;
 
+    let received = newest_snapshot(lab, "w1")?.context("the new manager has no snapshot")?;
+    let has_sent =
+        |host| newest_snapshot(lab, host).is_ok_and(|own| own.as_ref() == Some(&received));
+    ensure!(
+        ["m1", "m2", "m3"].into_iter().any(has_sent),
+        "{received:?} is not the leader's snapshot"
+    );
+
     tokio::time::sleep(AFTERMATH).await;
     plane.api = Api::connect(lab, other).await?;
     let replaced = plane.replaced().await?;
     println!("{:<44} {replaced:>9}", "tasks replaced meanwhile");
     ensure!(replaced == 0, "healthy tasks were replaced");
+    ensure!(
+        plane.api.running("fill-").await? == 20 * REPLICAS,
+        "not all tasks run"
+    );
     plane.stop()
 }

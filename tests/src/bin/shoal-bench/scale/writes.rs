@@ -18,7 +18,7 @@ use super::api::Api;
 use crate::figures::seconds;
 
 const CLIENTS: [usize; 2] = [1, 64];
-const DURATION: Duration = Duration::from_secs(3);
+const DURATION: Duration = Duration::from_secs(5);
 const VALUE_BYTES: usize = 255;
 
 trait Client {
@@ -117,7 +117,8 @@ async fn rates<C: Client>(
     Ok(rates)
 }
 
-/// Runs etcd on the hosts of the lab, so that it has the same network and disk.
+/// Runs etcd on the hosts of the lab, so that it has the same disk. Its clients use TCP instead of a Unix socket, and
+/// its peers use no TLS.
 async fn etcd_rates(lab: &Lab, hosts: &[&str]) -> anyhow::Result<Vec<f64>> {
     let program = std::env::var("SHOAL_ETCD").context("SHOAL_ETCD names no program")?;
     let urls = hosts
