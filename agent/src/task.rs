@@ -68,6 +68,7 @@ pub(crate) async fn run<C: Controller>(
     let mut networks = shared.networks.clone();
     let mut life = first_life(&task, wanted.borrow().desired);
     let mut retry = shared.backoff();
+    let mut is_reported = false;
     loop {
         let now_wanted = *wanted.borrow_and_update();
         life.desired = if now_wanted.forgotten {
@@ -80,12 +81,9 @@ pub(crate) async fn run<C: Controller>(
             return;
         }
         // After the restore of a backup, the cluster knows even less than this actor was told at its start.
-        if now_wanted.believed < life.state {
-            report(&life, &controller, task.id, &shared);
-        }
-
+        let is_unknown = !std::mem::take(&mut is_reported) && now_wanted.believed < life.state;
         let operation = life.next();
-        if life.begin(operation) {
+        if life.begin(operation) || is_unknown {
             report(&life, &controller, task.id, &shared);
         }
 
@@ -125,6 +123,7 @@ pub(crate) async fn run<C: Controller>(
         if life.finish(operation, outcome) {
             report(&life, &controller, task.id, &shared);
             log_failure(&task, before, &life);
+            is_reported = !failed;
         }
         if failed && !life.state.is_terminal() {
             tracing::warn!(

@@ -158,7 +158,7 @@ impl Inner {
     async fn wait_for_other_key(&self, key: Option<&UnlockKey>) {
         let text = key.map_or("", UnlockKey::as_str);
         let cell = self.raft.cell();
-        let mut changes = cell.subscribe();
+        let mut changes = cell.subscribe_to_cluster();
         let is_same = || {
             cell.load()
                 .store

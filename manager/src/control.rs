@@ -7,6 +7,7 @@
 //! sent again, and the new leader finds that it was already executed. So every request can be
 //! repeated safely, even one that creates an object.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,7 @@ const NOT_LEADER: &str = "this manager is not the leader";
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
     pub(crate) id: [u8; 16],
-    pub(crate) request: ControlRequest,
+    pub(crate) request: Arc<ControlRequest>,
 }
 
 /// Result of one attempt to execute a request.
@@ -119,11 +120,14 @@ impl Inner {
     /// Executes a request, on this manager or on the current leader.
     pub(crate) async fn control(
         &self,
-        request: ControlRequest,
+        request: impl Into<Arc<ControlRequest>>,
     ) -> Result<ControlResponse, Failure> {
         let mut id = [0; 16];
         self.options.entropy.fill(&mut id);
-        let forwarded = Forwarded { id, request };
+        let forwarded = Forwarded {
+            id,
+            request: request.into(),
+        };
         let mut encoded = None;
         let mut reason = String::new();
         let mut is_unsure = false;
@@ -284,7 +288,7 @@ impl Inner {
             retire_tokens(&state.store, &mut changes);
 
             // Reports can be repeated safely, and there are too many of them to remember their ids.
-            let remembered = !matches!(forwarded.request, ControlRequest::Report(_));
+            let remembered = !matches!(*forwarded.request, ControlRequest::Report(_));
             let request = remembered.then(|| reply_to_mark(id, &reply));
             let body = BatchBody {
                 time: context.now,
@@ -294,7 +298,7 @@ impl Inner {
             };
             match self.raft.propose(body, TRY).await {
                 Ok(Outcome::Applied { .. } | Outcome::Nothing) => {
-                    return Try::Done(reply.resolve(&self.store()));
+                    return Try::Done(reply.resolve(&self.raft.cell().load().store));
                 }
                 Ok(Outcome::Repeated(mark)) => {
                     return Try::Done(mark_to_reply(&mark).resolve(&self.store()));

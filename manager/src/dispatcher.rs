@@ -19,6 +19,7 @@ mod absence;
 mod allowance;
 mod doubt;
 mod flood;
+pub(crate) mod framing;
 pub(crate) mod hub;
 pub(crate) mod logs;
 pub(crate) mod orphans;
@@ -55,12 +56,13 @@ use crate::dispatcher::streams::Streams;
 /// Size of each agent's queue, in messages.
 pub(crate) const OUTBOUND: usize = 64;
 
-pub(crate) type Outbound = mpsc::Sender<Result<ManagerMessage, Status>>;
+/// Even an empty queue has room for 32 items, so they are boxes.
+pub(crate) type Outbound = mpsc::Sender<Result<Box<ManagerMessage>, Status>>;
 
-pub(crate) fn message(message: Message) -> ManagerMessage {
-    ManagerMessage {
+pub(crate) fn message(message: Message) -> Box<ManagerMessage> {
+    Box::new(ManagerMessage {
         message: Some(message),
-    }
+    })
 }
 
 /// An open session, as seen by the rest of the manager.
@@ -135,6 +137,7 @@ pub(crate) struct Dispatcher {
     /// Wakes the sweep.
     absence_changed: Notify,
     overload: Overload,
+    stretch: absence::StretchInUse,
     pub(crate) hub: OnceLock<mpsc::Sender<Command>>,
     pub(crate) reports: OnceLock<Queues>,
     pub(crate) logs: Arc<LogBroker>,

@@ -14,7 +14,7 @@ pub(crate) fn log(before: &Store, now: &Store, time: Timestamp) {
         tracing::warn!("{explanation}");
     }
 
-    for event in changes(before, now) {
+    for_each_change(before, now, |event| {
         if let Some(task) = event.task_that_left_data() {
             tracing::warn!(
                 task = task.name(),
@@ -29,32 +29,15 @@ pub(crate) fn log(before: &Store, now: &Store, time: Timestamp) {
             }
             _ => {}
         }
-    }
+    });
 }
 
-/// Returns the changes between two states. If the store has forgotten some, returns their net result for nodes and
-/// services.
-fn changes(before: &Store, now: &Store) -> Vec<Event> {
-    now.changes_since(before.version()).unwrap_or_else(|| {
-        let event = |before, after| Event {
-            version: now.version(),
-            before,
-            after: Some(after),
-        };
-        let nodes = now.nodes().map(|node| {
-            event(
-                before.node(node.id).cloned().map(Object::Node),
-                Object::Node(node.clone()),
-            )
-        });
-        let services = now.services().map(|service| {
-            event(
-                before.service(service.id).cloned().map(Object::Service),
-                Object::Service(service.clone()),
-            )
-        });
-        nodes.chain(services).collect()
-    })
+/// Visits the changes between two states, or their net result if the store has forgotten some.
+fn for_each_change(before: &Store, now: &Store, visit: impl FnMut(&Event)) {
+    match now.changes_since(before.version()) {
+        Some(events) => events.into_iter().for_each(visit),
+        None => now.difference_from(before).iter().for_each(visit),
+    }
 }
 
 fn log_node(earlier: &Node, node: &Node, store: &Store) {
@@ -145,13 +128,12 @@ mod tests {
             before.get_or_insert_with(|| store.clone());
         }
 
-        let states: Vec<_> = changes(&before.unwrap(), &store)
-            .into_iter()
-            .filter_map(|event| match event.after? {
-                Object::Node(node) => Some(node.status.state),
-                _ => None,
-            })
-            .collect();
+        let mut states = Vec::new();
+        for_each_change(&before.unwrap(), &store, |event| {
+            if let Some(Object::Node(node)) = &event.after {
+                states.push(node.status.state);
+            }
+        });
         assert_eq!(states, [NodeState::Down, NodeState::Ready]);
     }
 }

@@ -37,7 +37,7 @@ use crate::dispatcher::Dispatcher;
 use crate::level::RewriteFiles;
 use crate::logins::FindLogin;
 use crate::peers::{Lane, PeerClient, Peers};
-use crate::raft::database::{OpenDatabase, open_file};
+use crate::raft::database::{Disk, system_disk};
 use crate::raft::node::RaftNode;
 use crate::raft::pace::Timing;
 use crate::spread::Spread;
@@ -62,8 +62,8 @@ pub struct ManagerOptions {
     pub entropy: Entropy,
     /// Time limits of the raft group.
     pub timing: Timing,
-    /// Opens the database file of the log.
-    pub open_database: OpenDatabase,
+    /// Opens the files of the log.
+    pub disk: Arc<dyn Disk>,
     /// Knows new credentials for private images.
     pub logins: Option<Arc<dyn FindLogin>>,
     /// Knows the images of the node.
@@ -74,6 +74,8 @@ pub struct ManagerOptions {
     pub level: u32,
     /// Runs after the format of `data_dir` has risen, before the cluster relies on the new format.
     pub rewrite_files: RewriteFiles,
+    /// Returns the free memory of the process to the system. May block.
+    pub release_memory: fn(),
 }
 
 impl std::fmt::Debug for ManagerOptions {
@@ -104,12 +106,13 @@ impl ManagerOptions {
             clock,
             entropy: Entropy::from_system(),
             timing: Timing::default(),
-            open_database: open_file(),
+            disk: system_disk(),
             logins: None,
             advisories: None,
             tags: None,
             level: LEVEL,
             rewrite_files: |_| Ok(()),
+            release_memory: || (),
         }
     }
 
@@ -214,7 +217,7 @@ impl Inner {
 
     /// Waits until `find` finds a value in the cluster. Returns `None` if the manager has stopped.
     pub(crate) async fn until_cluster<T>(&self, find: fn(&Cluster) -> Option<T>) -> Option<T> {
-        let mut states = self.raft.cell().subscribe();
+        let mut states = self.raft.cell().subscribe_to_cluster();
         loop {
             if let Some(found) = self
                 .raft
@@ -350,7 +353,7 @@ impl Inner {
 
         let node = subject.node_id;
         let role = subject.role;
-        let store = self.store();
+        let store = &self.raft.cell().load().store;
         if store
             .cluster()
             .is_some_and(|cluster| cluster.has_removed(node))

@@ -28,11 +28,12 @@ use crate::inner::Inner;
 use crate::lost_nodes;
 use crate::raft::node::ProposeError;
 use crate::raft::types::{BatchBody, Outcome};
+use crate::work_thread::WorkThread;
 
 /// Shortest pause after a pass. All changes during the pause are planned together.
 const GAP: Duration = Duration::from_millis(2);
 /// Longest pause after a pass. Between `GAP` and this limit, the pause is as long as the planning
-/// took.
+/// took. The time for writing the plan counts as a part of it.
 const GAP_LIMIT: Duration = Duration::from_millis(50);
 /// Interval between passes over everything, in case a change was overlooked.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -157,6 +158,7 @@ impl Inner {
 
         let mut states = self.raft.cell().subscribe();
         let mut planner = Planner::new();
+        let mut thread = WorkThread::default();
         let leading_since = Instant::now();
         // An earlier leader may have had a wrong clock.
         let mut planned_at = Timestamp::MAX;
@@ -184,7 +186,7 @@ impl Inner {
             planner.set_tenure(leading_since.elapsed());
             let store = self.store();
             let mut ids = self.entropy();
-            let planned = blocking::run(move || {
+            let planned = thread.run(move || {
                 let began = Instant::now();
                 let plan = planner.plan(&store, now, &mut ids);
                 (planner, plan, began.elapsed())
@@ -201,6 +203,7 @@ impl Inner {
                 );
                 logged.clone_from(&plan.invalid);
             }
+            let next_pass = Instant::now() + took.clamp(GAP, GAP_LIMIT);
             match self.write_plan(plan, term).await {
                 Ok(true) => {}
                 Ok(false) => planner.reset(),
@@ -211,7 +214,7 @@ impl Inner {
             self.health
                 .send_if_modified(|health| health.reconcile.take().is_some());
             // The next pass plans all changes that happen during this pause.
-            tokio::time::sleep(GAP.max(took).min(GAP_LIMIT)).await;
+            tokio::time::sleep_until(next_pass).await;
             let due = planner
                 .wake_at()
                 .map(|at| at.since(self.options.clock.now()));

@@ -30,6 +30,7 @@ mod lost_nodes;
 mod manager;
 mod member_file;
 mod membership;
+mod memory;
 mod peer_service;
 mod peers;
 pub mod raft;
@@ -39,6 +40,7 @@ mod spread;
 mod stream_relay;
 mod tags;
 mod watch;
+mod work_thread;
 
 pub use advisories::MatchSoftware;
 pub use handle::{JoinInfo, ManagerHandle, MemberStatus};

@@ -18,7 +18,6 @@ use shoal_proto::error::{Failure, chain};
 use shoal_proto::object::{Cluster, ManagerMember, Node, RootCa};
 use shoal_proto::spec::{AddressPools, Availability, ClusterSpec, NodeRole, NodeSpec};
 use shoal_proto::wire::ca_server::CaServer;
-use shoal_proto::wire::dispatcher_server::DispatcherServer;
 use shoal_proto::wire::manager_peer_server::ManagerPeerServer;
 use shoal_proto::wire::{JoinRaftRequest, JoinRaftResponse};
 use tokio::task::JoinSet;
@@ -26,6 +25,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::ca::service::CaService;
+use crate::dispatcher::framing::DispatcherRoutes;
 use crate::dispatcher::service::DispatcherService;
 use crate::dispatcher::{hub, reporter, sweep};
 use crate::docker_swarm::RefuseDocker;
@@ -203,7 +203,7 @@ impl Manager {
 
         let directory = options.raft_dir();
         let file_directory = directory.clone();
-        let open = Arc::clone(&options.open_database);
+        let disk = Arc::clone(&options.disk);
         let key_files = options.key_files();
         let member = MemberFile {
             raft_id,
@@ -235,7 +235,7 @@ impl Manager {
             let keyring =
                 Keyring::open(&file_directory, &key_files).map_err(|error| internal(&error))?;
             if fresh {
-                database::create(&file_directory, &open).map_err(|error| internal(&error))?;
+                database::create(&file_directory, &disk).map_err(|error| internal(&error))?;
             }
             Ok(keyring)
         });
@@ -245,7 +245,7 @@ impl Manager {
             directory,
             keyring,
             timing: options.timing.clone(),
-            open_database: Arc::clone(&options.open_database),
+            disk: Arc::clone(&options.disk),
             entropy: options.entropy.clone(),
         };
         let (listener, listen_addr) = listen(&options)?;
@@ -359,6 +359,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     tasks.spawn(Arc::clone(inner).run_copies());
     tasks.spawn(Arc::clone(inner).run_own_certificate());
     tasks.spawn(Arc::clone(inner).run_autolock());
+    tasks.spawn(crate::memory::run(Arc::clone(inner)));
     tasks.spawn(sweep::run(Arc::clone(inner)));
     tasks.spawn(fence::run(Arc::clone(inner)));
     tasks.spawn(dropped::run(Arc::clone(inner)));
@@ -372,9 +373,7 @@ async fn serve(inner: Arc<Inner>, listener: Listener) {
     let peer = ManagerPeerServer::new(PeerService(Arc::clone(&inner)))
         .max_decoding_message_size(MESSAGE_LIMIT)
         .max_encoding_message_size(MESSAGE_LIMIT);
-    let dispatcher = DispatcherServer::new(DispatcherService(Arc::clone(&inner)))
-        .max_decoding_message_size(16 << 20)
-        .max_encoding_message_size(MESSAGE_LIMIT);
+    let dispatcher = DispatcherRoutes::new(DispatcherService(Arc::clone(&inner)));
     let level = inner.options.level;
     let ca = CaServer::new(CaService(inner)).max_decoding_message_size(64 << 10);
     let server = tonic::transport::Server::builder()

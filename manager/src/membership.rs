@@ -21,7 +21,8 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver as _;
 use shoal_kit::backoff::Backoff;
 use shoal_kit::reason::describe;
-use shoal_manager_core::change::{Change, Expect, NodePatch};
+use shoal_manager_core::change::{Change, Expect, NodePatch, Object};
+use shoal_manager_core::store::Event;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
 use shoal_proto::object::Node;
@@ -521,15 +522,10 @@ async fn node_changed(states: &mut tokio::sync::watch::Receiver<u64>, inner: &In
     let mut seen = inner.store().version();
     while states.changed().await.is_ok() {
         states.borrow_and_update();
-        let store = inner.store();
+        let store = &inner.raft.cell().load().store;
         let events = store.changes_since(seen);
         seen = store.version();
-        let concerns = |event: &shoal_manager_core::store::Event| {
-            matches!(
-                event.key(),
-                Some(shoal_manager_core::change::ObjectKey::Node(_))
-            )
-        };
+        let concerns = |event: &&Event| matches!(event.object(), Some(Object::Node(_)));
         if events.is_none_or(|events| events.iter().any(concerns)) {
             return;
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
 };
@@ -186,6 +187,26 @@ impl ManagerPeer for PeerService {
         Ok(self.answer(&result, arrival))
     }
 
+    type StreamEntriesStream = BoxStream<'static, Result<RaftMessage, Status>>;
+
+    async fn stream_entries(
+        &self,
+        request: Request<Streaming<RaftMessage>>,
+    ) -> Result<Response<Self::StreamEntriesStream>, Status> {
+        self.member_caller(&request)?;
+        let service = self.clone();
+        let (metadata, extensions, messages) = request.into_parts();
+        let answers = messages
+            .take_until(self.0.stop.clone().cancelled_owned())
+            .and_then(move |message| {
+                // The caller may lose its rights while the stream is open, so each message passes all checks.
+                let request = Request::from_parts(metadata.clone(), extensions.clone(), message);
+                let service = service.clone();
+                async move { Ok(service.append_entries(request).await?.into_inner()) }
+            });
+        Ok(Response::new(answers.boxed()))
+    }
+
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let arrival = Instant::now();
         let (node, raft, message) = self.raft_message(request)?;
@@ -358,6 +379,7 @@ impl ManagerPeer for PeerService {
         request: Request<ControlMessage>,
     ) -> Result<Response<ControlMessage>, Status> {
         self.current_manager(&request)?;
+        self.0.peers.notices.hurry();
         let forwarded = decode(&request.into_inner().body)?;
         let answer = self.0.control_for_peer(forwarded).await;
         Ok(Response::new(ControlMessage {
@@ -374,6 +396,7 @@ impl ManagerPeer for PeerService {
             return Err(Status::unavailable("this manager is not the leader"));
         }
 
+        self.0.peers.notices.hurry();
         let read = self.0.raft.read_index(Duration::from_secs(5)).await;
         let index = read.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(ReadIndexResponse { index }))

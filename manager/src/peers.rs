@@ -11,10 +11,12 @@ use shoal_kit::call_format::{CallFormat, FormatChannel};
 use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialError, DialOptions};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::FIRST_LEVEL;
 use shoal_proto::wire::manager_peer_client::ManagerPeerClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use crate::raft::notices::Notices;
 use crate::raft::state::StateCell;
 
 /// Largest message between managers in bytes. A raft entry can contain a large batch of changes, or
@@ -136,6 +138,7 @@ pub(crate) struct Peers {
     level: u32,
     /// The store, with the names of the nodes and the level of the cluster.
     state: OnceLock<Arc<StateCell>>,
+    pub(crate) notices: Arc<Notices>,
 }
 
 impl Peers {
@@ -148,12 +151,19 @@ impl Peers {
             moves: Mutex::default(),
             level,
             state: OnceLock::new(),
+            notices: Arc::default(),
         }
     }
 
     /// Sets the store from which the log takes the names of nodes, and calls take their format.
     pub(crate) fn use_state(&self, state: &Arc<StateCell>) {
         self.state.get_or_init(|| Arc::clone(state));
+    }
+
+    pub(crate) fn cluster_level(&self) -> u32 {
+        self.state
+            .get()
+            .map_or(FIRST_LEVEL, |state| state.load().store.level())
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -232,9 +242,7 @@ impl Peers {
         };
         drop(channels);
         let mut format = CallFormat::first(self.level);
-        if let Some(state) = self.state.get() {
-            format.format = state.load().store.level();
-        }
+        format.format = self.cluster_level();
         Ok(client_over(channel, format))
     }
 

@@ -2,10 +2,14 @@
 
 pub mod database;
 mod elections;
+mod entry_stream;
+mod journal;
 mod lag;
+pub(crate) mod log_files;
 pub mod log_store;
 pub mod network;
 pub mod node;
+pub(crate) mod notices;
 pub mod pace;
 pub(crate) mod pulse;
 mod record;

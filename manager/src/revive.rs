@@ -45,6 +45,7 @@ use crate::inner::ManagerOptions;
 use crate::manager::Manager;
 use crate::member_file::MemberFile;
 use crate::raft::database;
+use crate::raft::log_files::OnDamage;
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::{State, StateCell};
@@ -56,7 +57,7 @@ use crate::seal::Keyring;
 const ELECTION: Duration = Duration::from_secs(10);
 /// Number of attempts to open the log, which the thread of a stopped manager may still use.
 const OPENINGS: u32 = 20;
-/// Name of the file with which the operator accepts a recovery without the log.
+/// Name of the file with which the operator accepts a recovery without the log, or without its end.
 const CONSENT: &str = "recover-without-log";
 /// Largest error of the clock that made a backup. A hardware clock in local time is up to 14 hours ahead.
 const CLOCK_ERROR: Duration = Duration::from_hours(24);
@@ -240,8 +241,24 @@ async fn read_without_log(options: &ManagerOptions) -> Result<State, Failure> {
 fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
     let keyring = open_keyring(options)?;
     let path = options.raft_dir().join("log");
-    let log = LogStore::open(&path, Arc::clone(&keyring), &options.open_database);
-    let log = log.map_err(|error| internal(&error))?;
+    let open =
+        |on_damage| LogStore::open_with(&path, Arc::clone(&keyring), &options.disk, on_damage);
+    let consent = options.raft_dir().join(CONSENT);
+    let log = match open(OnDamage::Fail) {
+        Ok(log) => log,
+        Err(error) => match open(OnDamage::Salvage) {
+            Ok(log) if consent.exists() => log,
+            Ok(_) => {
+                return Err(Failure::unavailable(format!(
+                    "{}. Recover the cluster on another manager, or from a backup. To continue without the \
+                     latest changes, create the file {} and try again",
+                    chain(&error),
+                    consent.display()
+                )));
+            }
+            Err(_) => return Err(internal(&error)),
+        },
+    };
     Ok((log, open_snapshot(options, keyring)?))
 }
 
@@ -364,7 +381,7 @@ fn write_files(
     folder
         .write(&meta, records)
         .map_err(|error| internal(&error))?;
-    database::create(directory, &options.open_database).map_err(|error| internal(&error))?;
+    database::create(directory, &options.disk).map_err(|error| internal(&error))?;
     member.store(directory).map_err(|error| internal(&error))
 }
 

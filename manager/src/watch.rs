@@ -48,7 +48,7 @@ impl Watch {
             let store = self.cell.store();
             if store.version() != self.version {
                 let watched = match store.changes_since(self.version) {
-                    Some(events) => Watched::Events(events),
+                    Some(events) => Watched::Events(events.into_iter().cloned().collect()),
                     None => Watched::Resync,
                 };
                 self.version = store.version();

@@ -6,7 +6,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::sparse::SerializeSparse;
 
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const WIDTH: usize = 25;
@@ -74,10 +78,32 @@ fn decode(text: &str) -> Result<u128, InvalidId> {
     })
 }
 
+/// Reads an id from an array of numbers, or from the bytes of its sparse form.
+struct Bits;
+
+impl<'de> Visitor<'de> for Bits {
+    type Value = u128;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an id of 16 bytes")
+    }
+
+    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<u128, E> {
+        let bits = bytes.try_into().map(u128::from_be_bytes);
+        bits.map_err(|_| E::invalid_length(bytes.len(), &self))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, numbers: A) -> Result<u128, A::Error> {
+        Deserialize::deserialize(SeqAccessDeserializer::new(numbers)).map(u128::from_be_bytes)
+    }
+}
+
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        // The alignment of a `u128` would pad tasks and the entries of indexes.
+        #[repr(Rust, packed(8))]
         pub struct $name(u128);
 
         impl $name {
@@ -129,14 +155,19 @@ macro_rules! ids {
             }
         }
 
+        impl SerializeSparse for $name {
+            fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_bytes(&self.0.to_be_bytes())
+            }
+        }
+
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 if deserializer.is_human_readable() {
                     let text = String::deserialize(deserializer)?;
                     text.parse().map_err(serde::de::Error::custom)
                 } else {
-                    let bytes = <[u8; 16]>::deserialize(deserializer)?;
-                    Ok(Self(u128::from_be_bytes(bytes)))
+                    deserializer.deserialize_bytes(Bits).map(Self)
                 }
             }
         }

@@ -73,6 +73,10 @@ pub enum Feature {
     Scans,
     /// The cluster stores a policy for images, and nodes apply it to plain containers.
     ImagePolicy,
+    /// The raft log has a journal.
+    Journal,
+    /// Managers accept a stream of entries.
+    EntryStreams,
 }
 
 impl Feature {
@@ -109,6 +113,8 @@ impl Feature {
             | Self::MetricsDiscovery
             | Self::Scans
             | Self::ImagePolicy
+            | Self::Journal
+            | Self::EntryStreams
             | Self::Rollouts => 3,
         }
     }

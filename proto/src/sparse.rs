@@ -1,33 +1,65 @@
-//! Encodes tasks for their way between managers and agents, without the fields that have their default.
+//! Encodes tasks for sessions, raft entries and snapshots, without the fields that have their default.
 //!
 //! ## Design notes
 //! Most fields of a task are empty, and their names would make up most of a message. Every release fills missing fields
 //! of these types with their defaults, so the receiver decodes them as usual. The defaults must therefore never change.
+//! Every release also reads an id from a string of bytes, which is faster than its usual array.
 
-use std::sync::LazyLock;
+use std::sync::Arc;
 
-use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::assignment::{AssignmentItem, AssignmentSet};
-use crate::object::{Task, TaskStatus};
+use crate::object::{ContainerStatus, Task, TaskStatus};
 use crate::spec::{ContainerSpec, TaskSpec};
 
-#[derive(Debug)]
-pub struct Sparse<'a, T: ?Sized>(pub &'a T);
+pub trait SerializeSparse {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
+}
 
-/// Takes all fields of a type; a missing one does not compile. `field => Type` makes the value sparse, too.
-macro_rules! sparse {
-    ($name:ident: $($field:ident $(=> $inner:ty)?),*) => {
-        impl Serialize for Sparse<'_, $name> {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+#[derive(Debug)]
+pub struct Sparse<'a, T>(pub &'a T);
+
+impl<T: SerializeSparse> Serialize for Sparse<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize_sparse(serializer)
+    }
+}
+
+impl<T: SerializeSparse> SerializeSparse for Option<T> {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.as_ref().map(Sparse).serialize(serializer)
+    }
+}
+
+impl<T: SerializeSparse> SerializeSparse for Vec<T> {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter().map(Sparse))
+    }
+}
+
+impl<T: SerializeSparse> SerializeSparse for Arc<T> {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        T::serialize_sparse(self, serializer)
+    }
+}
+
+/// Takes all fields of a type; a missing one does not compile. `field => Sparse` makes the value sparse, too.
+#[macro_export]
+macro_rules! sparse_fields {
+    ($name:ident: $($field:ident $(=> $wrapper:ident)?),*) => {
+        impl $crate::sparse::SerializeSparse for $name {
+            fn serialize_sparse<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                use serde::ser::SerializeMap;
+                use std::sync::LazyLock;
+
                 static DEFAULT: LazyLock<$name> = LazyLock::new($name::default);
 
-                let $name { $($field),* } = self.0;
+                let $name { $($field),* } = self;
                 $(let $field = (*$field != DEFAULT.$field).then_some($field);)*
                 let mut map = serializer.serialize_map(Some(0 $(+ usize::from($field.is_some()))*))?;
                 $(if let Some(value) = $field {
-                    $(let value = &Sparse::<$inner>(value);)?
+                    $(let value = &$wrapper(value);)?
                     map.serialize_entry(stringify!($field), value)?;
                 })*
                 map.end()
@@ -36,27 +68,33 @@ macro_rules! sparse {
     };
 }
 
-sparse! {
+sparse_fields! {
     AssignmentSet:
-    complete, sequence, version, put => [AssignmentItem], remove
+    complete, sequence, version, put => Sparse, remove
 }
-sparse! {
+sparse_fields! {
     Task:
-    id, meta, service_id, service_name, slot, node_id, spec => TaskSpec, spec_version,
-    desired_state, status => TaskStatus, networks, ports, not_before, restart, endpoint_mode,
+    id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse,
+    spec => Sparse, spec_version,
+    desired_state, status => Sparse, networks, ports, not_before, restart, endpoint_mode,
     by_update, running_since, ended_at, default_log_driver, service_labels, data_left_on, by_move,
     named_resources
 }
-sparse! {
+sparse_fields! {
     TaskStatus:
-    state, timestamp, message, error, container, ports, cause, cause_since, has_shared_volumes
+    state, timestamp, message, error, container => Sparse, ports, cause, cause_since,
+    has_shared_volumes
 }
-sparse! {
+sparse_fields! {
+    ContainerStatus:
+    container_id, pid, exit_code
+}
+sparse_fields! {
     TaskSpec:
-    container => ContainerSpec, resources, restart, placement, networks, log_driver, force_update,
+    container => Sparse, resources, restart, placement, networks, log_driver, force_update,
     runtime
 }
-sparse! {
+sparse_fields! {
     ContainerSpec:
     image, labels, command, args, hostname, env, dir, user, groups, privileges, init, tty,
     open_stdin, read_only, stop_signal, stop_grace_period, mounts, healthcheck, hosts, dns,
@@ -64,29 +102,36 @@ sparse! {
     registry_auth, host
 }
 
-impl Serialize for Sparse<'_, [AssignmentItem]> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+impl SerializeSparse for AssignmentItem {
+    fn serialize_sparse<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         enum Item<'a> {
             Task(Sparse<'a, Task>),
-            #[serde(untagged)]
-            Other(&'a AssignmentItem),
         }
 
-        serializer.collect_seq(self.0.iter().map(|item| match item {
-            AssignmentItem::Task(task) => Item::Task(Sparse(task)),
-            other => Item::Other(other),
-        }))
+        match self {
+            Self::Task(task) => Item::Task(Sparse(task)).serialize(serializer),
+            other => other.serialize(serializer),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::codec::{decode, encode};
     use crate::spec::RegistryAuth;
+
+    #[test]
+    fn released_programs_read_a_sparse_id_as_their_array() {
+        let id = crate::id::TaskId::from_bits(u128::MAX / 7);
+        let sparse = encode(&Sparse(&id));
+        assert_eq!(
+            decode::<[u8; 16]>(&sparse).unwrap(),
+            id.bits().to_be_bytes()
+        );
+        assert_eq!(id, decode(&sparse).unwrap());
+    }
 
     #[test]
     fn a_sparse_set_is_shorter_and_decodes_to_the_same() {

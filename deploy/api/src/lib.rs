@@ -136,7 +136,10 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
         membership_changed: tokio::sync::Notify::new(),
     });
     let advisories = advisories::maintain(Arc::clone(&context), shutdown.clone());
-    let events = swarm::events::follow(Arc::clone(&context), shutdown.clone());
+    tokio::spawn(swarm::events::follow(
+        Arc::clone(&context),
+        shutdown.clone(),
+    ));
     let recording = usage::services::record(Arc::clone(&context));
     let recording = shutdown.clone().run_until_cancelled_owned(recording);
     let matching = exposure::follow(Arc::clone(&context));
@@ -156,7 +159,6 @@ pub fn serve(options: ApiOptions) -> impl Future<Output = ()> {
             recording,
             managers,
             audit_log.write_during(server::run(server, listeners, shutdown)),
-            events
         );
     }
 }

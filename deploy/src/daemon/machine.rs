@@ -57,6 +57,7 @@ impl Machine for RealMachine {
     fn configure_manager(&self, options: &mut ManagerOptions) {
         options.logins = Some(Arc::new(HelperLogins(self.engine.registry().clone())));
         options.advisories = Some(self.advisories.matcher());
+        options.release_memory = shoal_engine_sys::memory::release_heap;
         options.tags = Some(Arc::new(EngineTags(self.engine.clone())));
     }
 

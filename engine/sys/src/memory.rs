@@ -5,6 +5,15 @@
 use std::ffi::{c_int, c_void};
 use std::io;
 
+/// Releases the free pages inside the heap. By itself, glibc releases only those at its end.
+pub fn release_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes the locks of the heap, and leaves allocated memory as it is.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Releases the memory pages that hold code and constants of the program and its libraries.
 ///
 /// When the process needs a released page again, the kernel takes the page from the page cache. A

@@ -9,6 +9,8 @@
 //! A patch of a deleted task does nothing. Reports may arrive after the task was deleted, and one
 //! late report must not fail a whole batch.
 
+mod sparse;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

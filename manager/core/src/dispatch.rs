@@ -163,6 +163,7 @@ struct Difference {
     /// Changes that all nodes on a network get.
     shared: Vec<Arc<Shared>>,
     own: Items,
+    tasks: Vec<Arc<Task>>,
 }
 
 impl Hub {
@@ -190,6 +191,7 @@ impl Hub {
             .map(|network| self.contents.get(&self.store, network));
         Message {
             own,
+            tasks: Vec::new(),
             shared: contents.collect(),
         }
     }
@@ -217,10 +219,10 @@ impl Hub {
                 .collect();
         }
 
-        let events = store
-            .changes_since(old.version())
-            .unwrap_or_else(|| store.difference_from(&old));
-        let differences = self.differences(&old, &events);
+        let differences = match store.changes_since(old.version()) {
+            Some(events) => self.differences(&old, &events),
+            None => self.differences(&old, &Vec::from_iter(&store.difference_from(&old))),
+        };
         let mut messages = Vec::with_capacity(differences.len());
         for (node, difference) in differences {
             let mut own = AssignmentSet::default();
@@ -233,8 +235,13 @@ impl Hub {
 
             let mut shared = difference.shared;
             shared.retain(|part| !part.is_empty());
-            if !own.put.is_empty() || !own.remove.is_empty() || !shared.is_empty() {
-                messages.push(self.number(node, Message { own, shared }));
+            let tasks = difference.tasks;
+            if !tasks.is_empty()
+                || !own.put.is_empty()
+                || !own.remove.is_empty()
+                || !shared.is_empty()
+            {
+                messages.push(self.number(node, Message { own, tasks, shared }));
             }
         }
 
@@ -254,7 +261,7 @@ impl Hub {
         (node, message)
     }
 
-    fn differences(&mut self, old: &Store, events: &[Event]) -> BTreeMap<NodeId, Difference> {
+    fn differences(&mut self, old: &Store, events: &[&Event]) -> BTreeMap<NodeId, Difference> {
         let new = self.store.clone();
         let mut touched = Touched::default();
         for event in events {
@@ -392,8 +399,8 @@ impl Hub {
             per_node
                 .entry(node)
                 .or_default()
-                .own
-                .insert(key, Some(AssignmentItem::Task(Arc::clone(task))));
+                .tasks
+                .push(Arc::clone(task));
         }
     }
 

@@ -4,6 +4,7 @@
 //! gets its node. These changes are merged into the first one, so a raft entry carries each task
 //! once.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
@@ -25,6 +26,8 @@ pub(crate) struct Draft<'a> {
     /// See `Planner::set_tenure`.
     pub(crate) tenure: Option<Duration>,
     pub(crate) ids: &'a mut dyn IdSource,
+    /// Ids for the next tasks, the lowest last.
+    task_ids: Vec<TaskId>,
     changes: Vec<Change>,
     task_at: ByTask,
     service_at: HashMap<ServiceId, usize>,
@@ -69,6 +72,7 @@ impl<'a> Draft<'a> {
             now,
             tenure: None,
             ids,
+            task_ids: Vec::new(),
             changes: Vec::new(),
             task_at: ByTask::default(),
             service_at: HashMap::new(),
@@ -145,6 +149,19 @@ impl<'a> Draft<'a> {
                 false
             }
         }
+    }
+
+    /// Gives the next tasks their random ids in ascending order. Each raft entry then changes neighbours in the store's
+    /// trees, instead of copying a path for each task.
+    pub(crate) fn expect_tasks(&mut self, count: u64) {
+        self.task_ids = (0..count).map(|_| TaskId::generate(self.ids)).collect();
+        self.task_ids.sort_unstable_by_key(|id| Reverse(*id));
+    }
+
+    pub(crate) fn task_id(&mut self) -> TaskId {
+        self.task_ids
+            .pop()
+            .unwrap_or_else(|| TaskId::generate(self.ids))
     }
 
     pub(crate) fn new_task(&mut self, task: NewTask) {

@@ -7,7 +7,6 @@ mod slots;
 
 use std::sync::Arc;
 
-use shoal_proto::id::TaskId;
 use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -117,7 +116,7 @@ pub(crate) fn fill(
     origin: Origin,
 ) {
     let held = in_the_way(&draft.store, slot).next().is_some();
-    let id = TaskId::generate(draft.ids);
+    let id = draft.task_id();
 
     let mut task = NewTask {
         id,

@@ -474,7 +474,7 @@ impl Store {
     /// Returns the changes after `version`, oldest first. Returns `None` if the change log does not
     /// reach back to this version, or if the store has not reached it yet; callers then have to
     /// check everything.
-    pub fn changes_since(&self, version: u64) -> Option<Vec<Event>> {
+    pub fn changes_since(&self, version: u64) -> Option<Vec<&Event>> {
         if version > self.version {
             return None;
         }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::Report;
 use shoal_proto::flaw::Flaw;
@@ -27,6 +28,8 @@ const LONGEST_SLACK: Duration = Duration::from_secs(10);
 const HEARTBEAT_RATE: u32 = 250;
 /// The kernel closes a connection after 20 seconds without a packet, and a gap of eight must not end a session.
 const LONGEST_PERIOD: Duration = Duration::from_secs(12);
+/// Time for which deadlines keep a former, longer stretch.
+const STRETCH_KEPT: Duration = Duration::from_secs(60);
 /// Distance between the times at which stretched heartbeats arrive.
 const GRID: Duration = Duration::from_millis(500);
 /// Time after an overload in which no node goes down. Agents that were turned away try again within it.
@@ -66,6 +69,18 @@ fn stretch_for(nodes: usize, spec: &ClusterSpec) -> Duration {
     period
         .min(LONGEST_PERIOD)
         .saturating_sub(spec.heartbeat_period)
+}
+
+/// The longest stretch that agents may still use. They learn of a shorter one only with their next heartbeat.
+#[derive(Debug, Default)]
+pub(super) struct StretchInUse(Mutex<Option<(Duration, Instant)>>);
+
+impl StretchInUse {
+    fn observe(&self, present: Duration, now: Instant) -> Duration {
+        let mut last = self.0.lock();
+        last.take_if(|(stretch, seen)| *stretch <= present || now >= *seen + STRETCH_KEPT);
+        last.get_or_insert((present, now)).0
+    }
 }
 
 /// A change of a node's state that a manager has to report.
@@ -108,7 +123,10 @@ impl Limits {
             period: inner.heartbeat_period(),
             down_after: flawed.or(chosen).unwrap_or(DOWN_AFTER),
             slack: slack(store) + inner.raft.pace.slowness() * 2,
-            stretch: stretch(store),
+            stretch: inner
+                .dispatcher
+                .stretch
+                .observe(stretch(store), Instant::now()),
             overloaded_at: inner.dispatcher.overload.last(),
             has_suspects: store.allows(Feature::SuspectNodes),
         }
@@ -197,6 +215,17 @@ pub(super) const DEFAULTS: Limits = Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deadlines_follow_a_longer_stretch_at_once_and_a_shorter_one_later() {
+        let in_use = StretchInUse::default();
+        let start = Instant::now();
+        let seconds = [(0, 3), (1, 11), (9, 11), (68, 0), (69, 0)].map(|(at, stretch)| {
+            let now = start + Duration::from_secs(at);
+            in_use.observe(Duration::from_secs(stretch), now).as_secs()
+        });
+        assert_eq!(seconds, [3, 11, 11, 11, 0]);
+    }
 
     #[test]
     fn alignment_only_brings_a_heartbeat_forward() {

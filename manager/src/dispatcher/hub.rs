@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_kit::blocking;
-use shoal_manager_core::change::{Object, ObjectKey};
+use shoal_manager_core::change::Object;
 use shoal_manager_core::dispatch::{Hub, Message as Assignments};
 use shoal_manager_core::store::Store;
 use shoal_proto::codec;
@@ -25,6 +24,7 @@ use crate::dispatcher::{OUTBOUND, Outbound, flood, message};
 use crate::inner::Inner;
 use crate::raft::node::View;
 use crate::raft::types::RaftMember;
+use crate::work_thread::WorkThread;
 
 /// Size of the hub's queue, in commands.
 const QUEUE: usize = 4096;
@@ -56,7 +56,8 @@ struct Attached {
     outbound: Outbound,
     /// Whether the agent reads packed assignments.
     reads_packed: bool,
-    state: SessionState,
+    /// The session state that the agent knows.
+    state: (Arc<Common>, NodeRole),
 }
 
 struct HubTask {
@@ -64,9 +65,11 @@ struct HubTask {
     hub: Hub,
     store: Store,
     attached: HashMap<NodeId, Attached>,
+    common: Arc<Common>,
 }
 
 /// The part of the session state that is equal for all agents.
+#[derive(Default, PartialEq, Eq)]
 struct Common {
     heartbeat_period_ms: u64,
     managers: Vec<RaftMember>,
@@ -145,9 +148,11 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         hub: Hub::new(store.clone()),
         store,
         attached: HashMap::new(),
+        common: Arc::default(),
     };
     let mut last_members = views.borrow().members();
     let mut allowance = Allowance::default();
+    let mut thread = WorkThread::default();
     loop {
         let mut waiting = Vec::new();
         tokio::select! {
@@ -180,7 +185,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         last_members = members;
 
         // A pass over a large change takes long, and the threads of the runtime have to read heartbeats meanwhile.
-        let pass = blocking::run(move || {
+        let pass = thread.run(move || {
             let messages = task.advance(members_changed);
             waiting.into_iter().for_each(|command| task.obey(command));
             (task, messages)
@@ -240,12 +245,13 @@ impl HubTask {
         }
 
         let sets = self.hub.advance(&self.store);
-        for (node, set) in &sets {
-            self.send_set(*node, set);
+        let messages = sets.len();
+        for (node, set) in sets {
+            self.send_set(node, &set);
         }
 
         self.refresh_changed(&before, members_changed);
-        sets.len()
+        messages
     }
 
     /// Refreshes the session states that may have changed since the version `before`.
@@ -254,9 +260,9 @@ impl HubTask {
         let mut everyone = members_changed || events.is_none();
         let mut nodes = Vec::new();
         for event in events.iter().flatten() {
-            match (event.key(), &event.after) {
-                (Some(ObjectKey::Cluster(_)), _) => everyone = true,
-                (Some(ObjectKey::Node(id)), Some(Object::Node(_)) | None) => nodes.push(id),
+            match event.object() {
+                Some(Object::Cluster(_)) => everyone = true,
+                Some(Object::Node(node)) => nodes.push(node.id),
                 _ => {}
             }
         }
@@ -268,15 +274,24 @@ impl HubTask {
             return;
         }
 
-        let common = Common::of(&self.store, &self.inner.raft.view());
+        let common = self.common();
         for node in nodes {
             self.refresh(node, &common);
         }
     }
 
+    /// Returns the present state, of which the sessions share one copy.
+    fn common(&mut self) -> Arc<Common> {
+        let present = Common::of(&self.store, &self.inner.raft.view());
+        if *self.common != present {
+            self.common = Arc::new(present);
+        }
+        Arc::clone(&self.common)
+    }
+
     /// Sends an agent its new session state if it changed. Closes the session if the node was
     /// removed.
-    fn refresh(&mut self, node: NodeId, common: &Common) {
+    fn refresh(&mut self, node: NodeId, common: &Arc<Common>) {
         let Some(attached) = self.attached.get_mut(&node) else {
             return;
         };
@@ -284,10 +299,12 @@ impl HubTask {
             self.close(node, removed());
             return;
         };
-        let state = common.state(attached.session, due_role(record));
+        let role = due_role(record);
+        let state = (Arc::clone(common), role);
         if state != attached.state {
-            attached.state = state.clone();
-            self.send(node, Message::Session(state));
+            attached.state = state;
+            let message = Message::Session(common.state(attached.session, role));
+            self.send(node, message);
         }
     }
 
@@ -326,14 +343,15 @@ impl HubTask {
                     );
                     return;
                 };
-                let state = Common::of(&self.store, &self.inner.raft.view()).state(session, role);
+                let common = self.common();
+                let state = common.state(session, role);
                 self.attached.insert(
                     node,
                     Attached {
                         session,
                         outbound,
                         reads_packed,
-                        state: state.clone(),
+                        state: (common, role),
                     },
                 );
                 let set = self.hub.attach(node);

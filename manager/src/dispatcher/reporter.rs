@@ -91,11 +91,11 @@ pub(crate) async fn run(inner: Arc<Inner>, mut items: mpsc::Receiver<Item>) {
 /// Repeats the request until a leader has stored the reports. Returns false if they were refused or
 /// the manager is stopping.
 async fn write(inner: &Inner, reports: Vec<Report>, backoff: &mut Backoff) -> bool {
-    let mut request = ControlRequest::Report(reports);
+    let mut request = Arc::new(ControlRequest::Report(reports));
     loop {
         let failure = tokio::select! {
             () = inner.stop.cancelled() => return false,
-            result = inner.control(request.clone()) => match result {
+            result = inner.control(Arc::clone(&request)) => match result {
                 Ok(_) => return true,
                 Err(failure) => failure,
             },
@@ -109,7 +109,7 @@ async fn write(inner: &Inner, reports: Vec<Report>, backoff: &mut Backoff) -> bo
 
         // Drop the reports about lost nodes, because these nodes may connect again before there is
         // a leader. The sweep later checks again which nodes are down.
-        if let ControlRequest::Report(reports) = &mut request {
+        if let ControlRequest::Report(reports) = Arc::make_mut(&mut request) {
             reports.retain(|report| {
                 !matches!(report, Report::NodeGone { .. } | Report::NodeSilent { .. })
             });

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt, stream};
 use shoal_kit::byte_stream;
 use shoal_proto::control::{AttachmentRequest, ControlRequest, ControlResponse};
 use shoal_proto::error::{Failure, chain};
@@ -27,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::ca::service::removed;
 use crate::copies::AssignmentStream;
+use crate::dispatcher::framing::{Inbound, Messages};
 use crate::dispatcher::session::{self, Session};
 use crate::dispatcher::{OUTBOUND, SessionHandle, standing};
 use crate::inner::Inner;
@@ -97,16 +97,8 @@ impl DispatcherService {
         }
         Err(Status::unavailable(reason))
     }
-}
 
-#[tonic::async_trait]
-impl DispatcherRpc for DispatcherService {
-    type SessionStream = BoxStream<'static, Result<ManagerMessage, Status>>;
-
-    async fn session(
-        &self,
-        request: Request<Streaming<AgentMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    pub(super) async fn open_session(&self, request: Request<Inbound>) -> Result<Messages, Status> {
         let (info, node, _) = self.0.caller(&request)?;
         if self.0.stop.is_cancelled() {
             return Err(Status::unavailable("this manager is stopping"));
@@ -157,12 +149,25 @@ impl DispatcherRpc for DispatcherService {
             stretch: Duration::ZERO,
         };
         tokio::spawn(session.run(inbound));
-        let messages = ReceiverStream::new(receiver);
-        Ok(Response::new(if hello.reads_parts {
+        let messages = ReceiverStream::new(receiver).map_ok(|message| *message);
+        Ok(if hello.reads_parts {
             messages.map(in_parts).flat_map(stream::iter).boxed()
         } else {
             messages.boxed()
-        }))
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl DispatcherRpc for DispatcherService {
+    type SessionStream = Messages;
+
+    /// The generated trait demands this method, but `DispatcherRoutes` passes the call to `open_session`.
+    async fn session(
+        &self,
+        _: Request<Streaming<AgentMessage>>,
+    ) -> Result<Response<Messages>, Status> {
+        Err(Status::internal("a session has missed its route"))
     }
 
     async fn publish_logs(

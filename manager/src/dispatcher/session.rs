@@ -23,9 +23,10 @@ use shoal_proto::wire::manager_message::Message as ToAgent;
 use shoal_proto::wire::{AgentMessage, HeartbeatAnswer, StatusBatch};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::dispatcher::absence::{aligned, slack, stretch};
+use crate::dispatcher::framing::Inbound;
 use crate::dispatcher::hub::{Command, millis};
 use crate::dispatcher::reporter::submit;
 use crate::dispatcher::service::decode_description;
@@ -113,7 +114,7 @@ impl Session {
         self.inner.heartbeat_period().mul_f64(MISSED) + self.stretch
     }
 
-    pub(crate) async fn run(mut self, inbound: Streaming<AgentMessage>) {
+    pub(crate) async fn run(mut self, inbound: Inbound) {
         self.answer_heartbeat();
         self.attach().await;
         let mut pending = Pending::new();
@@ -127,7 +128,7 @@ impl Session {
         self.finish(end).await;
     }
 
-    async fn serve(&mut self, mut inbound: Streaming<AgentMessage>, pending: &mut Pending) -> End {
+    async fn serve(&mut self, mut inbound: Inbound, pending: &mut Pending) -> End {
         let mut closing = self.handle.closing.subscribe();
         let mut heard = Silence::begin();
         let mut is_silent = false;

@@ -1,40 +1,77 @@
-//! Opens the database file of the log.
+//! Opens the files of the log.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use redb::{Builder, Database, DatabaseError};
+use redb::backends::FileBackend;
+use redb::{Builder, Database, DatabaseError, StorageBackend};
 use rustix::fs::{Advice, fadvise};
 
 use crate::raft::spare_room::RoomyFile;
 
-/// Function that opens the database file. Tests replace it to simulate a disk.
-pub type OpenDatabase = Arc<dyn Fn(&Path) -> Result<Database, DatabaseError> + Send + Sync>;
+/// Opens files, and creates missing ones. Tests simulate a disk by a function that returns a file.
+pub trait Disk: Send + Sync {
+    fn open_database(&self, path: &Path) -> Result<Database, DatabaseError>;
+
+    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError>;
+}
+
+impl<F, B> Disk for F
+where
+    F: Fn(&Path) -> Result<B, DatabaseError> + Send + Sync,
+    B: StorageBackend,
+{
+    fn open_database(&self, path: &Path) -> Result<Database, DatabaseError> {
+        builder().create_with_backend(self(path)?)
+    }
+
+    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError> {
+        Ok(Box::new(self(path)?))
+    }
+}
 
 /// Returns the settings of the database.
-pub fn builder() -> Builder {
+fn builder() -> Builder {
     let mut builder = Database::builder();
     // Without the check, a damaged page would show only when another manager needs it, or as a panic.
     builder
-        .set_cache_size(16 << 20)
+        .set_cache_size(2 << 20)
         .set_check_integrity_on_open(true);
     builder
 }
 
-pub fn open_file() -> OpenDatabase {
-    Arc::new(|path| {
-        drop_cached_pages(path)?;
-        let mut options = File::options();
-        let file = options.read(true).write(true).create(true).open(path)?;
-        builder().create_with_backend(RoomyFile::new(file)?)
-    })
+struct SystemDisk;
+
+impl Disk for SystemDisk {
+    fn open_database(&self, path: &Path) -> Result<Database, DatabaseError> {
+        builder().create_with_backend(RoomyFile::new(open(path)?)?)
+    }
+
+    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError> {
+        let file = open(path)?;
+        // A power cut could otherwise lose the name of a new file.
+        File::open(path.with_file_name("."))?.sync_all()?;
+        Ok(Box::new(FileBackend::new(file)?))
+    }
+}
+
+pub fn system_disk() -> Arc<dyn Disk> {
+    Arc::new(SystemDisk)
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    drop_cached_pages(path)?;
+    let mut options = File::options();
+    options.read(true).write(true).create(true).open(path)
 }
 
 /// Creates the empty log of a new member in its directory.
-pub(crate) fn create(directory: &Path, open: &OpenDatabase) -> io::Result<()> {
-    open(&directory.join("log")).map(drop).map_err(io_error)
+pub(crate) fn create(directory: &Path, disk: &Arc<dyn Disk>) -> io::Result<()> {
+    disk.open_database(&directory.join("log"))
+        .map(drop)
+        .map_err(io_error)
 }
 
 /// Returns whether the log of a member is missing or empty. The member must not continue with a new one,

@@ -1,14 +1,14 @@
-//! The log, the vote and the commit position on disk: one redb file, written by one thread.
+//! The log, the vote and the commit position in memory, and the thread that writes them to `raft::log_files`.
 //!
 //! ## Design notes
 //! Votes, appends, truncations and purges go through one queue to one thread, which guarantees the
-//! order that raft demands. The thread writes all waiting commands in one transaction and syncs
+//! order that raft demands. The thread writes all waiting commands together and syncs
 //! once (group commit). It reports completion only after the sync. As raft demands, entries can be
 //! read from memory as soon as they are queued; they are removed from memory only after they are
 //! durable.
 //!
-//! After an I/O error, redb refuses all operations until the file is opened again, and so does this
-//! store. The raft core stops with the error. The manager starts it again from disk, with pauses,
+//! After an I/O error, this store refuses all writes until its files are opened
+//! again. The raft core stops with the error. The manager starts it again from disk, with pauses,
 //! until writing works (see `raft::node`).
 
 use std::collections::BTreeMap;
@@ -17,26 +17,25 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_kit::blocking;
 use shoal_manager_core::change::{Change, Object};
 use shoal_proto::error::chain;
 use shoal_proto::flaw::Flaw;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::raft::database::{OpenDatabase, io_error};
+use crate::raft::database::Disk;
+use crate::raft::log_files::{Edits, LogFiles, OnDamage};
 use crate::raft::pace::DiskDelays;
 use crate::raft::record::{self, Stored};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::seal::Keyring;
 
-const ENTRIES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("entries");
-const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
@@ -48,8 +47,8 @@ const GROUP_LIMIT: usize = 512;
 const SIMULATED_GROUP_LIMIT: usize = 8;
 /// Limits for the durable entries that are kept in memory for followers and the state machine:
 /// their number, and their total size in bytes.
-const CACHED_ENTRIES: usize = 8192;
-const CACHED_BYTES: usize = 8 << 20;
+const CACHED_ENTRIES: usize = 2048;
+const CACHED_BYTES: usize = 2 << 20;
 /// Largest size in bytes of one read for replication. A larger entry is read alone.
 const READ_LIMIT: usize = 2 << 20;
 
@@ -164,10 +163,10 @@ impl Memory {
 }
 
 struct Shared {
-    database: Database,
+    files: LogFiles,
     keyring: Arc<Keyring>,
     memory: Mutex<Memory>,
-    delays: Arc<DiskDelays>,
+    allows_journal: AtomicBool,
 }
 
 impl Shared {
@@ -207,21 +206,21 @@ impl Shared {
     }
 
     fn read(&self, from: u64, to: u64, limit: usize) -> io::Result<Vec<Entry>> {
-        let transaction = self.database.begin_read().map_err(io_error)?;
-        let table = transaction.open_table(ENTRIES).map_err(io_error)?;
-        let mut found = Vec::new();
-        let mut size = 0;
-        for item in table.range(from..to).map_err(io_error)? {
-            let (index, sealed) = item.map_err(io_error)?;
-            let entry: Entry = self.unseal(sealed.value(), &entry_place(index.value()))?;
-            size += weight(&entry);
-            found.push(entry);
-            if size >= limit {
-                break;
-            }
-        }
+        let records = self.files.entries(from..to, limit)?.into_iter();
+        records
+            .map(|(index, sealed)| self.unseal(&sealed, &entry_place(index)))
+            .collect()
+    }
 
-        Ok(found)
+    fn read_meta<T: Stored>(&self, key: &str) -> io::Result<Option<T>> {
+        let sealed = self.files.meta(key)?;
+        sealed.map(|sealed| self.unseal(&sealed, key)).transpose()
+    }
+
+    fn put_meta(&self, edits: &mut Edits, key: &str, value: &impl Stored) -> io::Result<()> {
+        let sealed = self.seal(&record::encode(value), key)?;
+        edits.records.meta.insert(key.to_owned(), sealed);
+        Ok(())
     }
 }
 
@@ -247,18 +246,26 @@ impl LogStore {
     pub fn open(
         path: &Path,
         keyring: Arc<Keyring>,
-        open: &OpenDatabase,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<Self, OpenError> {
+        Self::open_with(path, keyring, disk, OnDamage::Fail)
+    }
+
+    pub(crate) fn open_with(
+        path: &Path,
+        keyring: Arc<Keyring>,
+        disk: &Arc<dyn Disk>,
+        on_damage: OnDamage,
     ) -> Result<Self, OpenError> {
         let fail = |source: io::Error| OpenError {
             path: path.to_owned(),
             source,
         };
-        let database = open(path).map_err(|error| fail(io_error(error)))?;
         let shared = Shared {
-            database,
+            files: LogFiles::open(path, disk, on_damage).map_err(fail)?,
             keyring,
             memory: Mutex::default(),
-            delays: Arc::default(),
+            allows_journal: AtomicBool::new(false),
         };
         let memory = recover(&shared).map_err(fail)?;
         *shared.memory() = memory;
@@ -278,7 +285,12 @@ impl LogStore {
 
     /// Returns the measured delays of the disk.
     pub(crate) fn delays(&self) -> Arc<DiskDelays> {
-        Arc::clone(&self.shared.delays)
+        Arc::clone(&self.shared.files.delays)
+    }
+
+    /// Older releases would miss the entries in a journal, so the folder's format must exclude them first.
+    pub(crate) fn allow_journal(&self) {
+        self.shared.allows_journal.store(true, Ordering::Relaxed);
     }
 
     async fn ask(
@@ -337,34 +349,17 @@ impl LogStore {
 }
 
 fn recover(shared: &Shared) -> io::Result<Memory> {
-    let transaction = shared.database.begin_write().map_err(io_error)?;
-    transaction.open_table(ENTRIES).map_err(io_error)?;
-    transaction.open_table(META).map_err(io_error)?;
-    shared
-        .delays
-        .measure(|| transaction.commit())
-        .map_err(io_error)?;
-    let transaction = shared.database.begin_read().map_err(io_error)?;
-    let meta = transaction.open_table(META).map_err(io_error)?;
-    let mut memory = Memory::default();
-    if let Some(sealed) = meta.get(VOTE).map_err(io_error)? {
-        memory.vote = Some(shared.unseal(sealed.value(), VOTE)?);
-    }
-    if let Some(sealed) = meta.get(COMMITTED).map_err(io_error)? {
-        memory.committed = Some(shared.unseal(sealed.value(), COMMITTED)?);
-        memory.committed_on_disk = memory.committed;
-    }
-    if let Some(sealed) = meta.get(PURGED).map_err(io_error)? {
-        memory.purged = Some(shared.unseal(sealed.value(), PURGED)?);
-    }
-
-    let entries = transaction.open_table(ENTRIES).map_err(io_error)?;
-    memory.last = match entries.last().map_err(io_error)? {
+    let committed = shared.read_meta(COMMITTED)?;
+    let mut memory = Memory {
+        vote: shared.read_meta(VOTE)?,
+        committed,
+        committed_on_disk: committed,
+        purged: shared.read_meta(PURGED)?,
+        ..Memory::default()
+    };
+    memory.last = match shared.files.last_index()? {
         None => memory.purged,
-        Some((index, sealed)) => {
-            let entry: Entry = shared.unseal(sealed.value(), &entry_place(index.value()))?;
-            Some(entry.log_id())
-        }
+        Some(index) => shared.read(index, u64::MAX, 1)?.first().map(Entry::log_id),
     };
     memory.durable_next = memory.last.map_or(0, |last| last.index + 1);
 
@@ -387,6 +382,7 @@ struct Writer {
     shared: Arc<Shared>,
     queue: mpsc::Receiver<Command>,
     result: Written,
+    has_tried_journal: bool,
 }
 
 impl Writer {
@@ -395,6 +391,7 @@ impl Writer {
             shared,
             queue,
             result: Ok(()),
+            has_tried_journal: false,
         }
     }
 
@@ -430,13 +427,24 @@ impl Writer {
         }
 
         if self.result.is_ok() {
-            self.result = write_group(&self.shared, &group).map_err(|error| {
+            let written = self
+                .start_journal()
+                .and_then(|()| write_group(&self.shared, &group));
+            self.result = written.map_err(|error| {
                 tracing::error!(%error, "cannot write the raft log");
                 (error.kind(), error.to_string())
             });
         }
 
         group
+    }
+
+    fn start_journal(&mut self) -> io::Result<()> {
+        if self.has_tried_journal || !self.shared.allows_journal.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.has_tried_journal = true;
+        self.shared.files.start_journal()
     }
 
     fn finish(&self, group: Vec<Command>) {
@@ -481,53 +489,34 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
         return Ok(());
     }
 
-    let mut transaction = shared.database.begin_write().map_err(io_error)?;
-    if Flaw::UnsyncedLog.is_planted() {
-        transaction
-            .set_durability(redb::Durability::None)
-            .map_err(io_error)?;
+    let mut edits = Edits::default();
+    if let Some(committed) = &committed {
+        shared.put_meta(&mut edits, COMMITTED, committed)?;
     }
-    let mut appended_to = None;
-    {
-        let mut entries = transaction.open_table(ENTRIES).map_err(io_error)?;
-        let mut meta = transaction.open_table(META).map_err(io_error)?;
-        let mut put_meta = |key: &'static str, bytes: Vec<u8>| -> io::Result<()> {
-            let sealed = shared.seal(&bytes, key)?;
-            meta.insert(key, sealed.as_slice())
-                .map_err(io_error)
-                .map(|_| ())
-        };
-        if let Some(committed) = &committed {
-            put_meta(COMMITTED, record::encode(committed))?;
-        }
 
-        for command in group {
-            match command {
-                Command::Append { entries: new, .. } => {
-                    for entry in new {
-                        let index = entry.log_id().index;
-                        let sealed = shared.seal_entry(entry)?;
-                        entries.insert(index, sealed.as_slice()).map_err(io_error)?;
-                        appended_to = Some(index);
-                    }
+    let mut appended_to = None;
+    for command in group {
+        match command {
+            Command::Append { entries, .. } => {
+                for entry in entries {
+                    let index = entry.log_id().index;
+                    edits
+                        .records
+                        .entries
+                        .insert(index, shared.seal_entry(entry)?);
+                    appended_to = Some(index);
                 }
-                Command::SaveVote { vote, .. } => put_meta(VOTE, record::encode(vote))?,
-                Command::Truncate { from, .. } => {
-                    entries.retain_in(*from.., |_, _| false).map_err(io_error)?;
-                }
-                Command::Purge { upto, .. } => {
-                    put_meta(PURGED, record::encode(upto))?;
-                    entries
-                        .retain_in(..=upto.index, |_, _| false)
-                        .map_err(io_error)?;
-                }
+            }
+            Command::SaveVote { vote, .. } => shared.put_meta(&mut edits, VOTE, vote)?,
+            Command::Truncate { from, .. } => edits.delete(*from..=u64::MAX),
+            Command::Purge { upto, .. } => {
+                shared.put_meta(&mut edits, PURGED, upto)?;
+                edits.delete(0..=upto.index);
             }
         }
     }
-    shared
-        .delays
-        .measure(|| transaction.commit())
-        .map_err(io_error)?;
+    shared.files.write(edits)?;
+
     let mut memory = shared.memory();
     if committed.is_some() {
         memory.committed_on_disk = committed;

@@ -4,13 +4,15 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, Stream};
 use openraft::error::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
@@ -18,6 +20,7 @@ use serde::de::DeserializeOwned;
 use shoal_kit::blocking;
 use shoal_kit::reason::describe;
 use shoal_proto::codec;
+use shoal_proto::level::Feature;
 use shoal_proto::wire::RaftMessage;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -26,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status};
 
 use crate::peers::{Lane, Peers};
+use crate::raft::entry_stream::EntryStream;
 use crate::raft::pace::{Pace, transfer_time};
 use crate::raft::snapshot_file::{OpeningReader, SnapshotFile};
 use crate::raft::types::{RaftMember, TypeConfig, Vote};
@@ -55,6 +59,7 @@ impl Network {
             peers: Arc::clone(&self.peers),
             pace: Arc::clone(&self.pace),
             lane,
+            stream: Arc::default(),
         }
     }
 }
@@ -84,6 +89,7 @@ pub(crate) struct PeerLink {
     peers: Arc<Peers>,
     pace: Arc<Pace>,
     lane: Lane,
+    stream: Arc<EntryStream>,
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -178,8 +184,14 @@ impl PeerLink {
             Method::Vote | Method::PreVote => RPCTypes::Vote,
             Method::TransferLeader => RPCTypes::TransferLeader,
         };
+        let is_streamed =
+            lane == Lane::Entries && Feature::EntryStreams.is_in(self.peers.cluster_level());
+        let stream = Arc::clone(&self.stream);
         let sending = async move {
             match method {
+                Method::Entries | Method::Heartbeat if is_streamed => {
+                    stream.exchange(client, message).await.map(Response::new)
+                }
                 Method::Entries | Method::Heartbeat => client.append_entries(message).await,
                 Method::Vote => client.vote(message).await,
                 Method::PreVote => client.pre_vote(message).await,
@@ -223,6 +235,21 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             (Method::Entries, self.pace.with_sync(ENTRIES_TIMEOUT))
         };
         self.call(method, self.lane, &rpc, timeout).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.lane != Lane::Entries {
+            return stream_append_sequential(self, input, option);
+        }
+        let input = Arc::clone(&self.peers.notices).thin(input, |rpc| rpc.entries.is_empty());
+        stream_append_sequential(self, Box::pin(input), option)
     }
 
     async fn vote(

@@ -28,13 +28,14 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager_core::store::newer;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
+use shoal_proto::level::Feature;
 use shoal_proto::spec::RaftSpec;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::peers::Peers;
-use crate::raft::database::{self, OpenDatabase};
+use crate::raft::database::{self, Disk};
 use crate::raft::lag::DueEntries;
 use crate::raft::log_store::{LogStore, OpenError};
 use crate::raft::network::Network;
@@ -57,8 +58,8 @@ pub struct RaftOptions {
     /// Keys that encrypt the log and the snapshots.
     pub keyring: Arc<Keyring>,
     pub timing: Timing,
-    /// Function that opens the database file of the log.
-    pub open_database: OpenDatabase,
+    /// Opens the files of the log.
+    pub disk: Arc<dyn Disk>,
     /// Source of random delays between restarts.
     pub entropy: Entropy,
 }
@@ -213,6 +214,7 @@ pub enum ProposeError {
 struct Running {
     raft: Arc<Raft>,
     folder: SnapshotFolder,
+    log: LogStore,
 }
 
 /// Runs the raft core of this manager, and starts it again after an error.
@@ -531,7 +533,7 @@ impl RaftNode {
                 return Err(StartError::LostLog(path));
             }
 
-            let log = LogStore::open(&path, Arc::clone(&options.keyring), &options.open_database)?;
+            let log = LogStore::open(&path, Arc::clone(&options.keyring), &options.disk)?;
             let folder =
                 SnapshotFolder::open(&options.directory.join("snapshots"), options.keyring, 0)
                     .map_err(StartError::Snapshots)?;
@@ -554,7 +556,7 @@ impl RaftNode {
             peers: Arc::clone(&self.peers),
             pace: Arc::clone(&self.pace),
         };
-        let starting = Raft::new(self.options.id, config, network, log, machine);
+        let starting = Raft::new(self.options.id, config, network, log.clone(), machine);
         let raft = self
             .pace
             .stretch()
@@ -564,6 +566,7 @@ impl RaftNode {
         Ok(Running {
             raft: Arc::new(raft),
             folder,
+            log,
         })
     }
 
@@ -607,6 +610,9 @@ impl RaftNode {
                         return stop_reason(raft);
                     }
 
+                    if self.cell.load().store.allows(Feature::Journal) {
+                        running.log.allow_journal();
+                    }
                     self.due.note(self.applied_index());
                     compact(running, &self.cell, &self.pace).await;
                 }

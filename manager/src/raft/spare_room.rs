@@ -109,19 +109,19 @@ impl StorageBackend for RoomyFile {
 
 #[cfg(test)]
 mod tests {
-    use crate::raft::database::open_file;
+    use crate::raft::database::system_disk;
 
     #[test]
     fn an_open_log_is_locked() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
-        let first = open_file()(&path).unwrap();
-        let second = open_file()(&path);
+        let first = system_disk().open_database(&path).unwrap();
+        let second = system_disk().open_database(&path);
         assert!(matches!(
             second,
             Err(redb::DatabaseError::DatabaseAlreadyOpen)
         ));
         drop(first);
-        open_file()(&path).unwrap();
+        system_disk().open_database(&path).unwrap();
     }
 }

@@ -105,6 +105,7 @@ impl State {
 pub struct StateCell {
     current: ArcSwap<State>,
     index: watch::Sender<u64>,
+    cluster: watch::Sender<()>,
     /// Size of the applied entries that are not part of a snapshot yet, in bytes.
     unsaved_bytes: AtomicU64,
 }
@@ -114,6 +115,7 @@ impl Default for StateCell {
         Self {
             current: ArcSwap::from_pointee(State::default()),
             index: watch::Sender::new(0),
+            cluster: watch::Sender::default(),
             unsaved_bytes: AtomicU64::new(0),
         }
     }
@@ -132,6 +134,11 @@ impl StateCell {
     /// entry.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
+    }
+
+    /// Returns a receiver that is notified only of changes of the cluster object.
+    pub(crate) fn subscribe_to_cluster(&self) -> watch::Receiver<()> {
+        self.cluster.subscribe()
     }
 
     /// Size of the applied entries that are not part of a snapshot yet, in bytes.
@@ -157,7 +164,10 @@ impl StateCell {
             return;
         }
 
-        self.current.store(Arc::new(state.clone()));
+        let before = self.current.swap(Arc::new(state.clone()));
+        if before.store.cluster().map(Arc::as_ptr) != state.store.cluster().map(Arc::as_ptr) {
+            self.cluster.send_replace(());
+        }
         self.index.send_replace(state.index());
     }
 

@@ -17,6 +17,7 @@ use crate::raft::state::{Requests, State, StateCell};
 use crate::raft::types::{
     Batch, LogId, Outcome, RequestMark, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use crate::work_thread::WorkThread;
 
 type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
@@ -25,6 +26,7 @@ pub struct StateMachine {
     cell: Arc<StateCell>,
     folder: SnapshotFolder,
     snapshot: CurrentSnapshot,
+    thread: WorkThread,
 }
 
 impl std::fmt::Debug for StateMachine {
@@ -51,6 +53,7 @@ impl StateMachine {
                         cell,
                         folder,
                         snapshot,
+                        thread: WorkThread::default(),
                     });
                 }
                 Err(error) => {
@@ -67,6 +70,7 @@ impl StateMachine {
                 cell,
                 folder,
                 snapshot: CurrentSnapshot::default(),
+                thread: WorkThread::default(),
             }),
         }
     }
@@ -114,9 +118,10 @@ impl StateMachine {
 
         let mut state = self.state.clone();
         let batch = batch.clone();
-        let applying =
-            blocking::run(move || (state.apply(term, log_id.index, batch.body()), state));
-        let (outcome, state) = applying.await.map_err(io::Error::other)?;
+        let applying = self
+            .thread
+            .run(move || (state.apply(term, log_id.index, batch.body()), state));
+        let (outcome, state) = applying.await?;
         self.state = state;
         Ok(outcome)
     }

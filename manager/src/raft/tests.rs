@@ -9,7 +9,7 @@ use openraft::{RaftLogReader, StorageError};
 use shoal_kit::entropy::Entropy;
 use tempfile::TempDir;
 
-use crate::raft::database::{OpenDatabase, open_file};
+use crate::raft::database::{Disk, system_disk};
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_file::SnapshotFolder;
 use crate::raft::state::StateCell;
@@ -26,7 +26,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
         let log = LogStore::open(
             &directory.path().join("log"),
             Arc::clone(&keyring),
-            &open_file(),
+            &system_disk(),
         )
         .unwrap();
         let folder = SnapshotFolder::open(&directory.path().join("snapshots"), keyring, 0).unwrap();
@@ -56,11 +56,11 @@ fn entry(index: u64) -> Entry {
 }
 
 fn open(directory: &TempDir, keyring: &Arc<Keyring>) -> LogStore {
-    open_with(directory, keyring, &open_file())
+    open_with(directory, keyring, &system_disk())
 }
 
 /// Opens the log, and waits while the thread of the previous store still has the file open.
-fn open_with(directory: &TempDir, keyring: &Arc<Keyring>, database: &OpenDatabase) -> LogStore {
+fn open_with(directory: &TempDir, keyring: &Arc<Keyring>, database: &Arc<dyn Disk>) -> LogStore {
     for _ in 0..500 {
         match LogStore::open(&directory.path().join("log"), Arc::clone(keyring), database) {
             Ok(store) => return store,
@@ -107,7 +107,7 @@ async fn another_key_does_not_open_the_log() {
     let copy = tempfile::tempdir().unwrap();
     std::fs::copy(directory.path().join("log"), copy.path().join("log")).unwrap();
     let other = Arc::new(Keyring::ephemeral(Entropy::from_seed(3)));
-    assert!(LogStore::open(&copy.path().join("log"), other, &open_file()).is_err());
+    assert!(LogStore::open(&copy.path().join("log"), other, &system_disk()).is_err());
     let plain = std::fs::read(copy.path().join("log")).unwrap();
     assert!(
         !plain.windows(7).any(|window| window == b"changes"),
@@ -121,7 +121,7 @@ mod full_disk {
     use redb::backends::FileBackend;
     use std::io::Error as BackendIoError;
 
-    use redb::{Database, StorageBackend};
+    use redb::StorageBackend;
 
     use super::*;
 
@@ -170,7 +170,7 @@ mod full_disk {
         let keyring = Arc::new(Keyring::ephemeral(Entropy::from_seed(4)));
         let full = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&full);
-        let database: OpenDatabase = Arc::new(move |path| {
+        let database: Arc<dyn Disk> = Arc::new(move |path: &std::path::Path| {
             let file = std::fs::OpenOptions::new()
                 .read(true)
                 .write(true)
@@ -180,7 +180,7 @@ mod full_disk {
             let inner = FileBackend::new(
                 file.map_err(|error| redb::DatabaseError::Storage(error.into()))?,
             )?;
-            Database::builder().create_with_backend(Filling {
+            Ok(Filling {
                 inner,
                 full: Arc::clone(&switch),
             })
@@ -292,7 +292,7 @@ mod killed {
         };
         let syncs = Arc::new((Mutex::new(unlimited), Condvar::new()));
         let switch = Arc::clone(&syncs);
-        let database: OpenDatabase = Arc::new(move |path| {
+        let database: Arc<dyn Disk> = Arc::new(move |path: &std::path::Path| {
             let file = std::fs::OpenOptions::new()
                 .read(true)
                 .write(true)
@@ -300,7 +300,7 @@ mod killed {
                 .truncate(false)
                 .open(path);
             let file = file.map_err(|error| redb::DatabaseError::Storage(error.into()))?;
-            Database::builder().create_with_backend(Stopping {
+            Ok(Stopping {
                 inner: FileBackend::new(file)?,
                 syncs: Arc::clone(&switch),
             })

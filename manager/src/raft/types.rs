@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shoal_manager_core::change::{ApplyError, Change, ObjectKey};
 use shoal_proto::codec;
 use shoal_proto::id::NodeId;
+use shoal_proto::sparse::SerializeSparse;
 use shoal_proto::time::Timestamp;
 
 /// Decoded contents of an entry.
@@ -23,6 +24,7 @@ pub struct BatchBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestMark>,
     /// The changes, applied completely or not at all.
+    #[serde(serialize_with = "SerializeSparse::serialize_sparse")]
     pub changes: Vec<Change>,
 }
 

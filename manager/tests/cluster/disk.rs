@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redb::backends::FileBackend;
-use redb::{Database, DatabaseError, StorageBackend};
+use redb::{DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
-use shoal_manager::raft::database::OpenDatabase;
+use shoal_manager::raft::database::Disk;
 use shoal_proto::control::ControlRequest;
 use shoal_proto::error::ErrorKind;
 use shoal_proto::spec::SecretSpec;
@@ -131,9 +131,9 @@ impl StorageBackend for Filling {
     }
 }
 
-fn filling(full: &Arc<AtomicBool>, room: usize) -> OpenDatabase {
+fn filling(full: &Arc<AtomicBool>, room: usize) -> Arc<dyn Disk> {
     let full = Arc::clone(full);
-    Arc::new(move |path| {
+    Arc::new(move |path: &std::path::Path| {
         let file = std::fs::OpenOptions::new()
             .read(true)
             .write(true)
@@ -141,7 +141,7 @@ fn filling(full: &Arc<AtomicBool>, room: usize) -> OpenDatabase {
             .truncate(false)
             .open(path);
         let inner = FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?;
-        Database::builder().create_with_backend(Filling {
+        Ok(Filling {
             inner,
             full: Arc::clone(&full),
             room,
@@ -153,7 +153,7 @@ fn filling(full: &Arc<AtomicBool>, room: usize) -> OpenDatabase {
 async fn a_full_disk_is_said_clearly_and_survived() {
     let full = Arc::new(AtomicBool::new(false));
     let adjust = |options| ManagerOptions {
-        open_database: filling(&full, 0),
+        disk: filling(&full, 0),
         ..options
     };
     let cluster = Cluster::with(1, test_spec(), adjust).await;
@@ -181,7 +181,7 @@ async fn a_full_disk_is_said_clearly_and_survived() {
 async fn a_leader_with_a_full_disk_is_replaced_and_comes_back() {
     let full = Arc::new(AtomicBool::new(false));
     let adjust = |options| ManagerOptions {
-        open_database: filling(&full, 0),
+        disk: filling(&full, 0),
         ..options
     };
     let cluster = Cluster::with(3, test_spec(), adjust).await;
@@ -217,7 +217,7 @@ async fn a_leader_with_a_full_disk_is_replaced_and_comes_back() {
 async fn a_manager_that_answers_but_cannot_store_is_unreachable() {
     let full = Arc::new(AtomicBool::new(false));
     let adjust = |options| ManagerOptions {
-        open_database: filling(&full, 64 << 10),
+        disk: filling(&full, 64 << 10),
         ..options
     };
     let cluster = Cluster::with(3, test_spec(), adjust).await;

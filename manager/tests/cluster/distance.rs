@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use redb::backends::FileBackend;
-use redb::{Database, DatabaseError, StorageBackend};
+use redb::{DatabaseError, StorageBackend};
 use shoal_manager::ManagerOptions;
 use shoal_proto::object::NodeState;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -212,7 +212,7 @@ impl StorageBackend for Slow {
 fn on_slow_disk(options: ManagerOptions, delay: &Arc<AtomicU64>) -> ManagerOptions {
     let delay = Arc::clone(delay);
     ManagerOptions {
-        open_database: Arc::new(move |path| {
+        disk: Arc::new(move |path: &std::path::Path| {
             let file = std::fs::OpenOptions::new()
                 .read(true)
                 .write(true)
@@ -220,7 +220,7 @@ fn on_slow_disk(options: ManagerOptions, delay: &Arc<AtomicU64>) -> ManagerOptio
                 .truncate(false)
                 .open(path);
             let file = file.map_err(|error| DatabaseError::Storage(error.into()))?;
-            Database::builder().create_with_backend(Slow {
+            Ok(Slow {
                 inner: FileBackend::new(file)?,
                 delay: Arc::clone(&delay),
             })

@@ -198,3 +198,34 @@ async fn a_manager_without_its_log_continues_only_if_the_operator_accepts_the_lo
     assert!(!log.with_file_name("recover-without-log").exists());
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_without_the_journal_needs_consent() {
+    let mut cluster = Cluster::new(1).await;
+    let options = cluster.members[0].options.clone();
+    let journal = options.data_dir.join("raft/journal");
+    let mut written = 0;
+    while !journal.exists() {
+        assert!(written < 300, "no journal appears");
+        write(&cluster.any(), &format!("early-{written}"))
+            .await
+            .unwrap();
+        written += 1;
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    write(&cluster.any(), "late").await.unwrap();
+    cluster.members[0].stop().await;
+
+    std::fs::remove_file(&journal).unwrap();
+    let refused = Manager::recover(&options).await.unwrap_err();
+    assert!(
+        refused.message.contains("without the latest changes"),
+        "{refused:?}"
+    );
+
+    std::fs::write(journal.with_file_name("recover-without-log"), "").unwrap();
+    cluster.revive(0).await;
+    assert!(!has_secret(&cluster.any().read().await.unwrap(), "late"));
+    write(&cluster.any(), "after").await.unwrap();
+    cluster.shutdown().await;
+}

@@ -203,7 +203,7 @@ impl Credentials {
         // the digest in its token.
         let mut server_chain = chain;
         server_chain.extend(trust);
-        let server_key = Arc::new(certified_key(server_chain, &material.key_pem)?);
+        let server_key = Arc::new(CertifiedKey::new(server_chain, Arc::clone(&client_key.key)));
         let server_config = tls::server_config(server_key, Arc::clone(&roots), Arc::clone(clock))
             .map_err(IdentityError::Tls)?;
         Ok(Self {

@@ -1,4 +1,4 @@
-//! Simulated disks, which hold the databases of the raft logs.
+//! Simulated disks, which hold the files of the raft logs.
 //!
 //! ## Design notes
 //! A program always reads what it has written, because the operating system keeps the latest content in
@@ -8,7 +8,7 @@
 //! After a failed sync, Linux considers the written pages clean: the next sync succeeds without writing
 //! them, although programs still read the new content. A power cut then brings the old content back.
 //!
-//! A database consists of an entry in [`State::files`] and a small real file with its number, so that the
+//! A file consists of an entry in [`State::files`] and a small real file with its number, so that the
 //! manager can look for, rename and delete the file as usual. Snapshots and certificates are real files.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,10 +20,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, IteratorRandom};
 use redb::{DatabaseError, StorageBackend};
 use shoal_kit::blocking;
-use shoal_manager::raft::database::{self, OpenDatabase};
+use shoal_manager::raft::database;
 
 use crate::clock;
 
@@ -40,6 +40,7 @@ pub(crate) struct Disk(Arc<Mutex<State>>);
 struct State {
     files: BTreeMap<u64, Content>,
     next_file: u64,
+    syncs: u64,
     /// Number of the process that uses the disk. Databases of earlier processes cannot be used any more.
     process: u64,
     random: StdRng,
@@ -72,6 +73,8 @@ struct Content {
 /// The data of one sync.
 #[derive(Debug)]
 struct Sync {
+    /// Position among the syncs of all files.
+    number: u64,
     done_at: Duration,
     length: usize,
     /// Contents by their position in the file.
@@ -79,7 +82,7 @@ struct Sync {
 }
 
 impl Content {
-    /// Locks the file, and drops its clean pages from the cache, as [`database::open_file`] does.
+    /// Locks the file, and drops its clean pages from the cache, as [`database::system_disk`] does.
     fn open(&mut self) -> Result<(), DatabaseError> {
         if std::mem::replace(&mut self.is_open, true) {
             return Err(DatabaseError::DatabaseAlreadyOpen);
@@ -100,7 +103,7 @@ impl Content {
         Ok(())
     }
 
-    fn begin_sync(&mut self, done_at: Duration) {
+    fn begin_sync(&mut self, number: u64, done_at: Duration) {
         let length = self.seen.len();
         let mut pages = Vec::new();
         for page in std::mem::take(&mut self.unsynced) {
@@ -108,6 +111,7 @@ impl Content {
             pages.push((start, self.seen[start..length.min(start + PAGE)].to_vec()));
         }
         self.syncing.push_back(Sync {
+            number,
             done_at,
             length,
             pages,
@@ -145,8 +149,7 @@ impl Content {
     /// Interrupts the present sync: each of its sectors has reached the disk with this probability. The
     /// program would have waited for this sync, so its later writes never happened.
     fn cut_power(&mut self, random: &mut StdRng, survival: f64) {
-        self.complete_syncs();
-        self.begin_sync(Duration::MAX);
+        self.begin_sync(u64::MAX, Duration::MAX);
         if let Some(torn) = std::mem::take(&mut self.syncing).pop_front() {
             self.store(torn, || random.random_bool(survival));
         }
@@ -159,6 +162,7 @@ impl Disk {
         Self(Arc::new(Mutex::new(State {
             files: BTreeMap::new(),
             next_file: 1,
+            syncs: 0,
             process: 0,
             random,
             sync_time: Duration::ZERO,
@@ -173,20 +177,19 @@ impl Disk {
     }
 
     /// Returns the function with which a manager opens its log on this disk.
-    pub(crate) fn open_database(&self) -> OpenDatabase {
+    pub(crate) fn for_manager(&self) -> Arc<dyn database::Disk> {
         let disk = self.clone();
-        Arc::new(move |path| {
+        Arc::new(move |path: &Path| {
             let file = disk
                 .find_or_create(path)
                 .map_err(|error| DatabaseError::Storage(error.into()))?;
             disk.state().files.entry(file).or_default().open()?;
 
-            let backend = OpenFile {
+            Ok(OpenFile {
                 disk: disk.clone(),
                 file,
                 process: disk.state().process,
-            };
-            database::builder().create_with_backend(backend)
+            })
         })
     }
 
@@ -236,7 +239,17 @@ impl Disk {
         }
         if power {
             let survival = *[0.0, 0.5, 1.0].choose(&mut state.random).unwrap_or(&0.0);
+            state.files.values_mut().for_each(Content::complete_syncs);
+
+            // The program would have waited for the first open sync before it wrote to another file.
+            let open_sync = |content: &Content| content.syncing.front().map(|sync| sync.number);
+            let first = state.files.values().filter_map(open_sync).min();
             for content in state.files.values_mut() {
+                let survival = if open_sync(content) == first {
+                    survival
+                } else {
+                    0.0
+                };
                 content.cut_power(&mut state.random, survival);
             }
         }
@@ -246,7 +259,9 @@ impl Disk {
     pub(crate) fn flip_bit(&self) -> bool {
         let mut guard = self.state();
         let state = &mut *guard;
-        let Some(content) = state.files.values_mut().next_back() else {
+        // The newest files are a database and its journal.
+        let newest = state.files.values_mut().rev().take(2);
+        let Some(content) = newest.choose(&mut state.random) else {
             return false;
         };
 
@@ -342,7 +357,8 @@ impl StorageBackend for OpenFile {
                     .extract_if(.., |_| state.random.random())
                     .collect();
             }
-            content.begin_sync(now());
+            state.syncs += 1;
+            content.begin_sync(state.syncs, now());
             content.complete_syncs();
             if fails {
                 return Err(io::Error::from_raw_os_error(libc::EIO));

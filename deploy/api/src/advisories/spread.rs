@@ -80,8 +80,8 @@ async fn round(advisories: &Advisories) -> Vec<String> {
         return Vec::new();
     };
 
-    let is_peer = |node: &&Arc<Node>| node.manager.is_some() && node.id != manager.node_id();
-    let peers = Vec::from_iter(manager.local().nodes().filter(is_peer).cloned());
+    let is_peer = |node: &&Arc<Node>| node.id != manager.node_id();
+    let peers = Vec::from_iter(manager.local().manager_nodes().filter(is_peer).cloned());
     let mut sending = Vec::new();
     for peer in &peers {
         sending.push(deliver(

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use serde::Serialize;
 use shoal_proto::assignment::{AssignmentItem, AssignmentKey, AssignmentSet};
 use shoal_proto::codec;
+use shoal_proto::object::Task;
 use shoal_proto::packed::{self, Part};
 use shoal_proto::sparse::Sparse;
 use shoal_proto::wire::PackedAssignments;
@@ -71,6 +72,9 @@ impl Shared {
 pub struct Message {
     /// The items that only this node gets, and the number and version of the message.
     pub(super) own: AssignmentSet,
+    /// Further items for `own`. The messages of a large deployment exist all at once, and an item is much larger than a
+    /// pointer.
+    pub(super) tasks: Vec<Arc<Task>>,
     pub(super) shared: Vec<Arc<Shared>>,
 }
 
@@ -106,13 +110,20 @@ impl Message {
     /// Number of items that the node adds or replaces.
     pub fn put_count(&self) -> usize {
         let shared = self.shared.iter().map(|part| part.put.len());
-        shared.sum::<usize>() + self.own.put.len()
+        shared.sum::<usize>() + self.tasks.len() + self.own.put.len()
+    }
+
+    fn with_tasks(&self) -> AssignmentSet {
+        let mut set = self.own.clone();
+        set.put
+            .splice(..0, self.tasks.iter().cloned().map(AssignmentItem::Task));
+        set
     }
 
     /// Returns the short form of the message.
     pub fn pack(&self) -> PackedAssignments {
         PackedAssignments {
-            own: codec::encode(&Sparse(&self.own)).into(),
+            own: codec::encode(&Sparse(&self.with_tasks())).into(),
             parts: self.shared.iter().map(|part| part.packed()).collect(),
         }
     }
@@ -138,7 +149,7 @@ impl Message {
         for (put, _) in &parts {
             out.extend_from_slice(put);
         }
-        for item in &self.own.put {
+        for item in &self.with_tasks().put {
             out.extend(codec::encode(item));
         }
 
@@ -202,6 +213,7 @@ mod tests {
             let put = items[..half].iter().cloned().map(Arc::new).collect();
             let shared = Shared::new(put, keys[..half].to_vec());
             let message = Message {
+                tasks: Vec::new(),
                 own: AssignmentSet {
                     put: items[half..].to_vec(),
                     remove: keys[half..].to_vec(),

@@ -581,7 +581,7 @@ fn a_change_is_encoded_once_for_all_nodes_on_its_network_and_for_no_other() {
     }
     let own: usize = messages
         .iter()
-        .map(|(_, message)| message.own.put.len())
+        .map(|(_, message)| message.own.put.len() + message.tasks.len())
         .sum();
     assert_eq!(own, 1, "only the new task itself");
 }

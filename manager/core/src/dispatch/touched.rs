@@ -18,7 +18,7 @@ use crate::store::{Event, Store};
 /// Objects that changed between two versions of the store.
 #[derive(Default)]
 pub(super) struct Touched<'a> {
-    /// The first and the last version of each changed task.
+    /// The first and the last version of each task whose assignment has changed.
     pub(super) versions: BTreeMap<TaskId, [Option<&'a Arc<Task>>; 2]>,
     /// Tasks whose endpoints may have changed.
     pub(super) tasks: BTreeSet<TaskId>,
@@ -82,7 +82,13 @@ impl<'a> Touched<'a> {
             Some(Object::Task(task)) => Some(task),
             _ => None,
         });
-        self.versions.entry(id).or_insert([before, None])[1] = after;
+        let is_news = before.zip(after).is_none_or(|(old, new)| {
+            record::is_assigned(old) != record::is_assigned(new)
+                || !record::is_same_assignment(old, new)
+        });
+        if is_news || self.versions.contains_key(&id) {
+            self.versions.entry(id).or_insert([before, None])[1] = after;
+        }
 
         let has_same_needs = before.zip(after).is_some_and(|(old, new)| {
             record::is_alive_on_node(old) == record::is_alive_on_node(new)

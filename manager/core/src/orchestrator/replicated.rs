@@ -33,6 +33,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
         return draft.wake(Due::Service(service.id), now);
     }
 
+    draft.expect_tasks(missing);
     let mut empty: BTreeMap<u64, &[Arc<Task>]> = BTreeMap::new();
     for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
         // A task that had to leave its node keeps its number, which may be in the names of its volumes.

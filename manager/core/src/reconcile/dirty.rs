@@ -17,7 +17,7 @@ use crate::{allocator, drain, update};
 
 impl Dirty {
     /// Returns the objects that the planners have to check after these events.
-    pub fn of(store: &Store, events: &[Event]) -> Self {
+    pub fn of(store: &Store, events: &[&Event]) -> Self {
         let mut dirty = Self {
             stacks: stacks_of(store, events),
             ..Self::default()
@@ -257,7 +257,7 @@ impl Dirty {
 }
 
 /// Returns the stacks that have changed, or whose members or tasks have.
-fn stacks_of(store: &Store, events: &[Event]) -> BTreeSet<StackId> {
+fn stacks_of(store: &Store, events: &[&Event]) -> BTreeSet<StackId> {
     let mut stacks = BTreeSet::new();
     if store.stacks().next().is_none() {
         return stacks;

@@ -198,7 +198,9 @@ impl Store {
             }
             Object::Node(node) => return self.set_node(now, Node::clone(node)),
             Object::Service(service) => return self.set_service(now, Service::clone(service)),
-            Object::Task(task) => return self.set_task(now, Task::clone(task)),
+            Object::Task(task) => {
+                return self.set_task(now, self.task(task.id).cloned(), Task::clone(task));
+            }
             Object::Network(network) => {
                 let before = self.networks.get(&network.id).cloned();
                 let mut after = (**network).clone();
@@ -306,8 +308,12 @@ impl Store {
         Ok(true)
     }
 
-    fn set_task(&mut self, now: Timestamp, mut after: Task) -> Result<bool, ApplyError> {
-        let before = self.tasks.get(&after.id).cloned();
+    fn set_task(
+        &mut self,
+        now: Timestamp,
+        before: Option<Arc<Task>>,
+        mut after: Task,
+    ) -> Result<bool, ApplyError> {
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if let Some(service) = self.services.get(&after.service_id) {
             intern(&mut after.spec, &service.spec.task);
@@ -418,7 +424,7 @@ impl Store {
                 .clone_from(&model.default_log_driver);
             task.service_labels.clone_from(&model.service_labels);
         }
-        self.set_task(now, task)
+        self.set_task(now, None, task)
     }
 
     /// Returns the cluster's default log driver if the spec of the service names none. As in Swarm,
@@ -476,7 +482,7 @@ impl Store {
             after.named_resources.clone_from(&patch.named_resources);
         }
 
-        self.set_task(now, after)
+        self.set_task(now, Some(Arc::clone(before)), after)
     }
 
     fn patch_service(

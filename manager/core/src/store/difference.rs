@@ -11,7 +11,7 @@ use crate::change::Object;
 impl Store {
     /// Returns one event for each object that nodes may need, and that differs from `old`. The comparison skips the
     /// branches that both versions share, so its cost grows with the difference.
-    pub(crate) fn difference_from(&self, old: &Self) -> Vec<Event> {
+    pub fn difference_from(&self, old: &Self) -> Vec<Event> {
         self.compare(&old.nodes, &self.nodes)
             .chain(self.compare(&old.services, &self.services))
             .chain(self.compare(&old.tasks, &self.tasks))

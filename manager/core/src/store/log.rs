@@ -29,13 +29,13 @@ impl Event {
         }
     }
 
-    /// Returns the key of the changed object. The result is never `None` in practice, because every
-    /// event contains the object before or after the change.
+    /// Returns the last state of the changed object. The result is never `None` in practice.
+    pub fn object(&self) -> Option<&Object> {
+        self.after.as_ref().or(self.before.as_ref())
+    }
+
     pub fn key(&self) -> Option<ObjectKey> {
-        self.after
-            .as_ref()
-            .or(self.before.as_ref())
-            .map(Object::key)
+        self.object().map(Object::key)
     }
 }
 
@@ -72,7 +72,7 @@ impl ChangeLog {
         self.events.iter().rev()
     }
 
-    pub(crate) fn since(&self, version: u64) -> Option<Vec<Event>> {
+    pub(crate) fn since(&self, version: u64) -> Option<Vec<&Event>> {
         if version < self.floor {
             return None;
         }
@@ -80,7 +80,7 @@ impl ChangeLog {
         let newer = self
             .newest_first()
             .take_while(|event| event.version > version);
-        let mut events = Vec::from_iter(newer.cloned());
+        let mut events = Vec::from_iter(newer);
         events.reverse();
         Some(events)
     }

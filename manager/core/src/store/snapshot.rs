@@ -15,6 +15,8 @@ use shoal_proto::id::{ImageNameId, NetworkId, NodeId, ServiceId, StackId, TaskId
 use shoal_proto::level::{LEVEL, NewerFormat, check_format};
 use shoal_proto::object::{Meta, NetworkAttachment, RestartTrack, Task, TaskStatus};
 use shoal_proto::rollout::Move;
+use shoal_proto::sparse::{SerializeSparse, Sparse};
+use shoal_proto::sparse_fields;
 use shoal_proto::spec::{EndpointMode, Labels, LogDriver, NamedResources, PortConfig, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
@@ -58,11 +60,12 @@ struct Header {
 #[serde(default)]
 struct Tasks {
     specs: Vec<Arc<TaskSpec>>,
+    #[serde(serialize_with = "SerializeSparse::serialize_sparse")]
     tasks: Vec<TaskRecord>,
 }
 
 /// A task whose spec is replaced by its index in `Tasks::specs`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct TaskRecord {
     id: TaskId,
@@ -83,16 +86,19 @@ struct TaskRecord {
     by_update: bool,
     running_since: Timestamp,
     ended_at: Timestamp,
-    #[serde(skip_serializing_if = "Option::is_none")]
     default_log_driver: Option<Arc<LogDriver>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     service_labels: Option<Arc<Labels>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     data_left_on: Option<Arc<str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     by_move: Option<Box<Move>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     named_resources: Option<Arc<NamedResources>>,
+}
+
+sparse_fields! {
+    TaskRecord:
+    id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse, spec,
+    spec_version, desired_state, status => Sparse, networks, ports, not_before, restart,
+    endpoint_mode, by_update, running_since, ended_at, default_log_driver, service_labels,
+    data_left_on, by_move, named_resources
 }
 
 impl TaskRecord {

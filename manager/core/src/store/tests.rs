@@ -665,7 +665,7 @@ impl Model {
                 event.before.as_ref(),
                 "an event begins where the last one ended"
             );
-            match event.after {
+            match event.after.clone() {
                 Some(object) => self.0.insert(key, object),
                 None => self.0.remove(&key),
             };

@@ -70,7 +70,7 @@ fn had_time(store: &Store, node: &Node, task: &Task) -> bool {
         .is_some_and(|drain| (drain.since..drain.end()).contains(&task.meta.updated_at))
         && node.status.state == NodeState::Ready
         && node.meta.version < task.meta.version
-        && recent().is_some_and(|events| !events.iter().any(is_excuse))
+        && recent().is_some_and(|events| !events.into_iter().any(is_excuse))
 }
 
 fn fault(store: &Store, node: &Node, task: &Task) -> Option<&'static str> {

@@ -63,7 +63,7 @@ impl Replicas {
         &mut self,
         host: usize,
         versions: Range<u64>,
-        events: Vec<Event>,
+        events: Vec<&Event>,
     ) -> Result<(), Violation> {
         let position = |version| {
             self.changes
@@ -75,9 +75,9 @@ impl Replicas {
         let mut added = Vec::new();
         for event in events {
             match known.next() {
-                Some(expected) if *expected == event => {}
-                None if event.version > self.newest => added.push(event),
-                expected => return Err(different(host, Some(&event), expected)),
+                Some(expected) if expected == event => {}
+                None if event.version > self.newest => added.push(event.clone()),
+                expected => return Err(different(host, Some(event), expected)),
             }
         }
 

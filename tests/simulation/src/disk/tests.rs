@@ -19,7 +19,9 @@ impl Host {
     }
 
     fn open(&self) -> Result<Database, DatabaseError> {
-        self.disk.open_database()(&self.folder.path().join("log"))
+        self.disk
+            .for_manager()
+            .open_database(&self.folder.path().join("log"))
     }
 }
 

@@ -49,7 +49,7 @@ impl Machine for SimulatedMachine {
     }
 
     fn configure_manager(&self, options: &mut ManagerOptions) {
-        options.open_database = self.disk.open_database();
+        options.disk = self.disk.for_manager();
     }
 
     fn level(&self) -> u32 {
