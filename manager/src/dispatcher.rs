@@ -135,7 +135,7 @@ pub(crate) struct Dispatcher {
     told_of_old_state: AtomicBool,
     standing: Mutex<Standing>,
     /// Wakes the sweep.
-    absence_changed: Notify,
+    session_changed: Notify,
     overload: Overload,
     stretch: absence::StretchInUse,
     pub(crate) hub: OnceLock<mpsc::Sender<Command>>,

@@ -230,7 +230,7 @@ impl Session {
                 Some(absence) => sessions.absent.insert(self.node, absence),
                 None => sessions.absent.remove(&self.node),
             };
-            self.inner.dispatcher.absence_changed.notify_one();
+            self.inner.dispatcher.session_changed.notify_one();
         }
     }
 
@@ -279,6 +279,7 @@ impl Session {
         let mut sessions = self.inner.dispatcher.sessions();
         if let Some(live) = sessions.current(self.node, self.handle.id) {
             *live = self.handle.clone();
+            self.inner.dispatcher.session_changed.notify_one();
         }
     }
 
@@ -369,7 +370,7 @@ impl Session {
                     .absent
                     .entry(self.node)
                     .or_insert(Absence { since, message });
-                self.inner.dispatcher.absence_changed.notify_one();
+                self.inner.dispatcher.session_changed.notify_one();
             }
 
             last

@@ -21,7 +21,7 @@ use crate::dispatcher::standing::{MISSED, RETURN, is_leaving, leaving};
 use crate::dispatcher::{Absence, Sessions};
 use crate::inner::Inner;
 
-/// Longest time between two comparisons while the store and the sessions agree.
+/// Longest time between two checks of the contact while the store and the sessions agree.
 const CALM: Duration = Duration::from_secs(1);
 
 const NOT_BACK: &str = "the node did not connect again after its manager restarted";
@@ -159,15 +159,14 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             () = keep_standing(&inner, period) => {}
         }
         let judging = inner.dispatcher.standing().judging();
-        states.borrow_and_update();
+        let has_news = states.borrow_and_update().has_changed() || !is_regular;
         let now = Instant::now();
         let (limits, mut found) = {
             // A store from before the lock could lack the report of a session that is confirmed by now.
             let mut sessions = inner.dispatcher.sessions();
             let store = inner.store();
             let limits = Limits::observe(&inner, &store);
-            (
-                limits,
+            let found = has_news.then(|| {
                 look(
                     &store,
                     &mut sessions,
@@ -175,8 +174,9 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                     &limits,
                     judging,
                     now,
-                ),
-            )
+                )
+            });
+            (limits, found.unwrap_or_default())
         };
         let is_calm = found.is_calm() && judging.is_some();
         reported.expire(now);
@@ -194,7 +194,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         is_regular = is_calm
             && tokio::select! {
                 () = inner.stop.cancelled() => return,
-                () = inner.dispatcher.absence_changed.notified() => false,
+                () = inner.dispatcher.session_changed.notified() => false,
                 _ = states.changed() => false,
                 () = tokio::time::sleep_until(check) => true,
             };
