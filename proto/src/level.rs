@@ -4,7 +4,7 @@
 /// The level of release 485eb5d. Files and messages without a number have this level.
 pub const FIRST_LEVEL: u32 = 1;
 /// The level of this release.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// Stored fields, messages or rules that older releases lack. Ask `Store::allows` before the managers use a
 /// feature, and `Node::supports` before an agent has to understand it.
@@ -77,6 +77,18 @@ pub enum Feature {
     Journal,
     /// Managers accept a stream of entries.
     EntryStreams,
+    /// Managers compare digests of their stores.
+    Digests,
+    /// Services store their proven spec, and scaling leaves an update alone.
+    ProvenSpecs,
+    /// Tasks report whether they listen, and new tasks wait for that.
+    Listening,
+    /// Tasks can keep running for a while after they have left DNS and the load balancers.
+    StopDelay,
+    /// A task that ends together with its node has not failed.
+    Interruptions,
+    /// A node that was down keeps the tasks whose replacements have not started.
+    ReturningNodes,
 }
 
 impl Feature {
@@ -116,6 +128,12 @@ impl Feature {
             | Self::Journal
             | Self::EntryStreams
             | Self::Rollouts => 3,
+            Self::Digests
+            | Self::ProvenSpecs
+            | Self::Listening
+            | Self::StopDelay
+            | Self::Interruptions
+            | Self::ReturningNodes => 4,
         }
     }
 
