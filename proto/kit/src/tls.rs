@@ -49,15 +49,6 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())))
 }
 
-/// Prefers the suite that is as strong as the cluster's P-256 keys. Unlike SHA-384, its digest runs in hardware.
-fn node_provider() -> Arc<CryptoProvider> {
-    let mut provider = Arc::unwrap_or_clone(provider());
-    provider
-        .cipher_suites
-        .sort_by_key(|one| one.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-    Arc::new(provider)
-}
-
 /// Lets TLS use the injected clock to check expiry times.
 #[derive(Debug)]
 struct ClockTime(Arc<dyn Clock>);
@@ -95,7 +86,7 @@ pub(crate) fn client_config(
     clock: Arc<dyn Clock>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let builder =
-        rustls::ClientConfig::builder_with_details(node_provider(), Arc::new(ClockTime(clock)))
+        rustls::ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier);

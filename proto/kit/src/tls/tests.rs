@@ -77,6 +77,20 @@ async fn both_sides_know_each_other() {
 }
 
 #[tokio::test]
+async fn nodes_agree_on_aes_256() {
+    let manager = node(&TestCa::new(NOW), 1, NodeRole::Manager);
+    let (addr, _stop) = serve(&manager, ListenerOptions::default());
+    let stream = dial(&manager, &addr.to_string(), &DialOptions::default())
+        .await
+        .unwrap();
+    let agreed = stream.get_ref().1.negotiated_cipher_suite().unwrap();
+    assert_eq!(
+        agreed.suite(),
+        rustls::CipherSuite::TLS13_AES_256_GCM_SHA384
+    );
+}
+
+#[tokio::test]
 async fn a_worker_cannot_pose_as_a_manager() {
     let ca = TestCa::new(NOW);
     let (addr, _stop) = serve(&node(&ca, 1, NodeRole::Worker), ListenerOptions::default());
