@@ -22,6 +22,7 @@ use chacha20poly1305::aead::Payload;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
 use sha2::{Digest, Sha256};
 use shoal_kit::entropy::Entropy;
+use shoal_kit::unlock_key::UnlockKey;
 use zeroize::Zeroizing;
 
 use super::{BackupError, Passphrase};
@@ -40,7 +41,7 @@ const LAST: u32 = 1 << 31;
 const MEMORY: u32 = 64 << 10;
 const PASSES: u32 = 3;
 
-fn cipher(passphrase: &Passphrase, salt: &[u8]) -> io::Result<XChaCha20Poly1305> {
+fn cipher(passphrase: &str, salt: &[u8]) -> io::Result<XChaCha20Poly1305> {
     let params = Params::new(MEMORY, PASSES, 1, Some(32)).map_err(io::Error::other)?;
     let derivation = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
     let mut key = Zeroizing::new([0; 32]);
@@ -155,8 +156,8 @@ impl<W: Write> Sealing<W> {
 /// Reads an encrypted file.
 pub(super) struct Opening<R: Read> {
     source: Hashing<R>,
-    /// `None` after the last block.
-    decryptor: Option<DecryptorBE32<XChaCha20Poly1305>>,
+    /// One for each form of the passphrase, until the first block selects one. Empty after the last block.
+    decryptors: Vec<DecryptorBE32<XChaCha20Poly1305>>,
     header: [u8; HEADER],
     /// The present block, and the position up to which it was read.
     block: Vec<u8>,
@@ -202,11 +203,22 @@ impl<R: Read> Opening<R> {
 
         source.take(random).map_err(incomplete)?;
         let (salt, nonce) = random.split_at(SALT);
-        let cipher = cipher(passphrase, salt).map_err(BackupError::Read)?;
         let nonce: [u8; NONCE] = nonce.try_into().map_err(|_| BackupError::Damaged)?;
+
+        // The spaces around a pasted unlock key count only if the backup was written with them.
+        let key = UnlockKey::pasted(passphrase).filter(|key| key.as_str() != passphrase.as_str());
+        let mut decryptors = Vec::new();
+        for form in key
+            .iter()
+            .map(UnlockKey::as_str)
+            .chain([passphrase.as_str()])
+        {
+            let cipher = cipher(form, salt).map_err(BackupError::Read)?;
+            decryptors.push(DecryptorBE32::from_aead(cipher, &nonce.into()));
+        }
         Ok(Self {
             source,
-            decryptor: Some(DecryptorBE32::from_aead(cipher, &nonce.into())),
+            decryptors,
             header,
             block: Vec::new(),
             position: 0,
@@ -256,22 +268,13 @@ impl<R: Read> Opening<R> {
     /// Decrypts the next block if the present one was read. Returns whether there are more data.
     fn fill(&mut self) -> Result<bool, BackupError> {
         while self.position == self.block.len() {
-            let Some(mut decryptor) = self.decryptor.take() else {
+            if self.decryptors.is_empty() {
                 return Ok(false);
-            };
+            }
             let block = self.next_block()?;
-            let payload = Payload {
-                msg: &block.sealed,
-                aad: &self.header,
-            };
-            let opened = if block.is_last {
-                decryptor.decrypt_last(payload)
-            } else {
-                let opened = decryptor.decrypt_next(payload);
-                self.decryptor = Some(decryptor);
-                opened
-            };
-            self.block = opened.map_err(|_| self.explain(block.is_last))?;
+            let mut decryptors = std::mem::take(&mut self.decryptors).into_iter();
+            let opened = decryptors.find_map(|decryptor| self.decrypt(decryptor, &block));
+            self.block = opened.ok_or_else(|| self.explain(block.is_last))?;
             self.position = 0;
             self.is_first = false;
             if block.is_last {
@@ -280,6 +283,25 @@ impl<R: Read> Opening<R> {
         }
 
         Ok(true)
+    }
+
+    /// Decrypts a block, and keeps a decryptor that fits for the next one.
+    fn decrypt(
+        &mut self,
+        mut decryptor: DecryptorBE32<XChaCha20Poly1305>,
+        block: &Block,
+    ) -> Option<Vec<u8>> {
+        let payload = Payload {
+            msg: &block.sealed,
+            aad: &self.header,
+        };
+        if block.is_last {
+            return decryptor.decrypt_last(payload).ok();
+        }
+
+        let opened = decryptor.decrypt_next(payload).ok()?;
+        self.decryptors.push(decryptor);
+        Some(opened)
     }
 
     fn next_block(&mut self) -> Result<Block, BackupError> {

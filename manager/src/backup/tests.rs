@@ -103,3 +103,20 @@ async fn a_backup_passes_through_streams() {
     let error = Backup::receive(passphrase("x"), cut).await.unwrap_err();
     assert!(error.message.contains("incomplete"), "{error:?}");
 }
+
+#[test]
+fn spaces_are_ignored_only_around_an_unlock_key() {
+    for (sealing, opening, opens) in [
+        ("SWMKEY-1-a", "    SWMKEY-1-a\t ", true),
+        (" SWMKEY-1-a", " SWMKEY-1-a", true),
+        ("SWMKEY-1-a", " SWMKEY-1-b", false),
+        ("horse", "horse ", false),
+    ] {
+        let mut file = Vec::new();
+        backup(1 << 18)
+            .write(&passphrase(sealing), &Entropy::from_seed(1), &mut file)
+            .unwrap();
+        let opened = Backup::read(&passphrase(opening), file.as_slice());
+        assert_eq!(opened.is_ok(), opens, "{opening:?}");
+    }
+}

@@ -48,6 +48,11 @@ impl UnlockKey {
         (!text.is_empty()).then(|| Self(Zeroizing::new(text.to_owned())))
     }
 
+    /// Returns the key in a text that a user has pasted, perhaps with spaces around it.
+    pub fn pasted(text: &str) -> Option<Self> {
+        Self::new(text.trim()).filter(|key| key.0.starts_with("SWMKEY-1-"))
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -70,13 +70,13 @@ impl Node {
         }
 
         // Both messages begin as those of dockerd.
-        let key = key.trim();
-        if !key.starts_with("SWMKEY-1-") {
+        let key = UnlockKey::pasted(&key);
+        if key.is_none() {
             return Err(Failure::invalid(
                 "invalid key string: an unlock key begins with SWMKEY-1-",
             ));
         }
-        self.start(UnlockKey::new(key)).await?;
+        self.start(key).await?;
         if matches!(self.membership(), Membership::Locked) {
             return Err(Failure::invalid(
                 "swarm could not be unlocked: invalid key provided. A manager that has missed a rotation \
