@@ -27,7 +27,7 @@ use crate::diagnostic::{Diagnostic, Result};
 use crate::model::Service;
 use crate::{Files, Project};
 
-pub use takeover::changed_variables;
+pub use takeover::{changed_commands, changed_variables};
 
 #[derive(Debug)]
 pub struct Conversion {

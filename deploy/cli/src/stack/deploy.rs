@@ -52,9 +52,9 @@ impl DeployArgs {
 pub(super) struct RequestFlags {
     #[command(flatten)]
     files: FileFlags,
-    /// Take over a stack of "docker stack deploy" even if .env or quotes change its values
-    #[arg(long)]
-    accept_env_changes: bool,
+    /// Take over a stack of "docker stack deploy" even if its variables or commands change
+    #[arg(long, visible_alias = "accept-env-changes")]
+    accept_changes: bool,
     /// Remove the services, networks, secrets and configs that the files no longer have
     #[arg(long)]
     prune: bool,
@@ -92,13 +92,15 @@ impl RequestFlags {
             super::warn(&super::volumes::warnings(context, &request).await?);
         }
         let is_takeover = existing.is_some_and(|stack| stack.state == StackState::Unmanaged);
-        if is_takeover && !self.accept_env_changes {
+        if is_takeover && !self.accept_changes {
             let running = running_specs(context, &self.stack).await?;
-            let changes = stack::changed_variables(&options, &Disk, &project, &request, &running);
+            let mut changes =
+                stack::changed_variables(&options, &Disk, &project, &request, &running);
+            changes.extend(stack::changed_commands(&request, &running));
             ensure!(
                 changes.is_empty(),
-                "cannot take over the stack {}, because 'docker stack deploy' reads variables by \
-                 other rules:\n  {}\nCorrect the files, or add --accept-env-changes to use the new values.",
+                "cannot take over the stack {}, because 'docker stack deploy' reads variables and \
+                 commands by other rules:\n  {}\nCorrect the files, or add --accept-changes to use the new values.",
                 self.stack,
                 changes.join("\n  ")
             );

@@ -1,7 +1,8 @@
-//! Finds the variables whose values would change when Shoal takes over a stack.
+//! Finds the variables and commands that would change when Shoal takes over a stack.
 //!
 //! `docker stack deploy` does not read `.env`, and keeps the quotes in an `env_file`. The same
 //! files can therefore give a database another password or another folder under Compose's rules.
+//! Docker also splits a command by other rules: `#` begins a comment, and `&` or `;` is plain text.
 //!
 //! ## Design notes
 //! - Many people export `.env` first, or deploy the output of `docker compose config`. So a
@@ -56,6 +57,37 @@ pub fn changed_variables(
                 "{name} from .env would change {}",
                 objects.join(", ")
             ));
+        }
+    }
+    sentences
+}
+
+/// Returns a sentence for each command or entrypoint of a running service that `request` would
+/// change. The sentences contain no arguments, because these may be passwords.
+pub fn changed_commands(request: &StackRequest, running: &[ServiceSpec]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for service in running {
+        let name = &service.name;
+        let wanted =
+            find(request, name).and_then(|spec| spec.task_template.container_spec.as_ref());
+        let Some((old, new)) = service.task_template.container_spec.as_ref().zip(wanted) else {
+            continue;
+        };
+
+        for (key, old, new) in [
+            ("entrypoint", &old.command, &new.command),
+            ("command", &old.args, &new.args),
+        ] {
+            if old != new {
+                let word = 1 + old
+                    .iter()
+                    .zip(new)
+                    .take_while(|(old, new)| old == new)
+                    .count();
+                sentences.push(format!(
+                    "the {key} of {name} would change at word {word}; to keep it, write its words as a list"
+                ));
+            }
         }
     }
     sentences
@@ -253,5 +285,31 @@ services:
 secrets: {key: {file: '${KEY:-compose.yaml}'}}";
         let found = check(file, "KEY=db.env", "x", &[]);
         assert_eq!(found, ["KEY from .env would change shop_key"]);
+    }
+
+    #[test]
+    fn a_command_that_would_change_is_named_without_its_words() {
+        let request = |keys: &str| {
+            let file = format!("services: {{db: {{image: db, {keys}}}}}");
+            convert(
+                &options(&[]),
+                &[("/shop/compose.yaml", file.as_str())].as_slice(),
+            )
+            .unwrap()
+        };
+        let running = [request("entrypoint: [run], command: [-p, 'hunter&2']")
+            .services
+            .remove(0)
+            .spec];
+        let quoted = request(r#"entrypoint: run, command: '-p "hunter&2"'"#);
+        assert!(changed_commands(&quoted, &running).is_empty());
+
+        let found = changed_commands(
+            &request("entrypoint: 'run # -x', command: '-p hunter&2'"),
+            &running,
+        );
+        assert!(found[0].starts_with("the entrypoint of shop_db would change at word 2"));
+        assert!(found[1].starts_with("the command of shop_db would change at word 2"));
+        assert!(!found.concat().contains("hunter"));
     }
 }
