@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use shoal_api_types::StackRequest;
 
+use crate::client::status_of;
 use crate::context::Context;
 use crate::look::Look as _;
 
@@ -27,7 +28,11 @@ pub(super) async fn warnings(
     // A volume with options is usually a mount of a file server, which all nodes reach.
     let is_local =
         |one: &&Value| one.text("Driver") == "local" && one.entries("Options").is_empty();
-    let volumes = context.client.get("/volumes").json().await?;
+    let volumes = match context.client.get("/volumes").json().await {
+        // A deployer may not list the volumes of a node.
+        Err(error) if status_of(&error) == Some(403) => return Ok(Vec::new()),
+        answer => answer?,
+    };
     let local = Vec::from_iter(
         volumes
             .items("Volumes")
