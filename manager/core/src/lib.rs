@@ -32,6 +32,7 @@ mod enforcer;
 pub mod hosts;
 pub mod images;
 pub mod job;
+mod lifted;
 pub mod lost_nodes;
 mod orchestrator;
 pub mod plan;

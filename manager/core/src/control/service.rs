@@ -16,7 +16,7 @@ use crate::change::Change;
 use crate::constraint::{platform_fits, platform_names};
 use crate::revision::{self, Rollback};
 use crate::store::{Store, host_ports};
-use crate::{job, validate};
+use crate::{job, lifted, validate};
 
 /// Returns the spec as the level of the cluster can store it, and the warnings for the user. Managers of the
 /// first level would drop registry credentials, and the stores would differ.
@@ -167,7 +167,8 @@ pub(super) fn update(
     let service = find(store, id)?;
     check_version(store, service, version)?;
     validate::service_update(service, spec, store)?;
-    let (spec, warnings) = storable(store, spec);
+    let (spec, mut warnings) = storable(store, spec);
+    warnings.extend(lifted::warnings(&service.spec, &spec));
     revision::check_growth(store, service, &spec)?;
     let updated = revision::update(store, service, spec, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))

@@ -13,10 +13,10 @@ use super::advance::is_at_work;
 use super::difference::{Action, difference, removal};
 use super::leftovers::leftovers;
 use super::{dependencies, history};
-use crate::allocator;
 use crate::change::{Change, Object};
 use crate::draft::Draft;
 use crate::store::Store;
+use crate::{allocator, lifted};
 
 pub(crate) enum Target {
     /// The networks, secrets and configs of `spec` have to exist, and its services need the label of the stack.
@@ -277,6 +277,7 @@ impl Begun {
         let name = &wanted.spec.name;
         let present = self.after.service_by_name(name);
         let was_global = present.is_some_and(|service| service.spec.mode.is_global());
+        let lifted = present.map(|service| lifted::warnings(&service.spec, &wanted.spec));
         let difference = difference(&self.after, stack, wanted, is_forced, now, ids)?;
         difference.apply(&mut self.after, now)?;
         if difference.action == Action::Restart {
@@ -287,6 +288,9 @@ impl Begun {
             self.after = draft.store;
         }
 
+        for warning in lifted.into_iter().flatten() {
+            self.warnings.push(format!("service {name}: {warning}"));
+        }
         if was_global && wanted.spec.follows_volumes() {
             self.warnings.push(format!(
                 "service {name} is no longer global, so its tasks may start on nodes without their volumes: \
