@@ -170,7 +170,7 @@ fn count(groups: &[&[Finding]], severity: Severity) -> String {
 fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
     let mut entries: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for one in group {
-        let key = (&one.object.kind, &one.detail, &one.cure);
+        let key = (&one.object.kind, &one.detail, &one.cure, &one.file_cure);
         entries.entry(key).or_default().push(&one.object.name);
     }
 
@@ -184,7 +184,7 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
         "{}: {message} [{check}]",
         capitalized(severity.as_str())
     )];
-    for ((kind, detail, cure), names) in entries.iter().take(most) {
+    for ((kind, detail, cure, file_cure), names) in entries.iter().take(most) {
         let shown = names.iter().take(most).map(ToString::to_string);
         let objects = format!("{kind} {}", some_of(shown, names.len() as u64));
         let colon = if detail.is_empty() { "" } else { ": " };
@@ -192,7 +192,12 @@ fn group_lines(group: &[Finding], most: usize) -> Vec<String> {
             "  {}{colon}{detail}",
             objects.trim_end_matches(' ')
         ));
-        lines.push(format!("    $ {cure}"));
+        if let Some(piece) = file_cure {
+            lines.push("    # in the stack's file; then deploy it again".to_owned());
+            lines.extend(piece.lines().map(|line| format!("    {line}")));
+        } else {
+            lines.push(format!("    $ {cure}"));
+        }
     }
     if entries.len() > most {
         lines.push(format!(
@@ -222,6 +227,7 @@ mod tests {
             },
             detail: detail.to_owned(),
             cure: r"echo 'it'\''s'".to_owned(),
+            file_cure: None,
         };
         let mut findings = vec![finding("w", ""); 1000];
         findings.extend([finding("\u{1b}[2J\n", "early"), finding("m", "late")]);

@@ -23,6 +23,7 @@ impl Check {
             object: object.clone(),
             detail: detail.into(),
             cure: cure.into(),
+            file_cure: None,
         }
     }
 }

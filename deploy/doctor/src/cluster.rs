@@ -6,6 +6,7 @@ mod managers;
 mod passwords;
 mod paths;
 mod services;
+mod stack_file;
 #[cfg(test)]
 mod tests;
 

@@ -66,6 +66,9 @@ pub struct Finding {
     pub detail: String,
     /// A command for the shell of the node if the object is a node, and otherwise for that of a manager.
     pub cure: String,
+    /// For the service of a stack: the cure as a piece of its file, because a deployment undoes the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_cure: Option<String>,
 }
 
 /// The things that a report covers.

@@ -1,6 +1,7 @@
 //! Tests the commands of `shoal stack`, and their interplay with `docker stack`.
 
 use anyhow::{Context as _, ensure};
+use serde_json::Value;
 use shoal_tests::command::{CommandOutput, command, run_with_input};
 use shoal_tests::lab::{Lab, binary};
 use shoal_tests::wait::until;
@@ -87,6 +88,9 @@ fn a_stack_of_docker_is_taken_over_without_a_new_task() -> anyhow::Result<()> {
 
     shop.write(".env", "WHO=world")?;
     shop.write("web.env", r#"PASSWORD='"hunter2"'"#)?;
+    shop.write("cut.yaml", "services: {web: {command: serve a&b}}")?;
+    let refusal = shop.refused("deploy -c compose.yaml -c cut.yaml shop")?;
+    ensure!(refusal.contains("the command of shop_web"), "{refusal}");
     assert_eq!(shop.shoal("plan --prune shop")?, "No changes.");
     shop.shoal("deploy --prune shop")?;
     assert_eq!(shop.shoal("ls --format {{.State}}")?, "deployed");
@@ -106,6 +110,70 @@ fn a_stack_of_docker_is_taken_over_without_a_new_task() -> anyhow::Result<()> {
         ensure!(stacks.is_empty(), "{stacks}");
         Ok(())
     })?;
+    lab.down()
+}
+
+const RISKY: &str = "
+services:
+  db:
+    image: page:1
+    command: sleep 600
+    stop_signal: SIGKILL
+    environment: {DB_PASSWORD: '${OLD_PASSWORD-hunter2}'}
+    volumes: ['data:/data']
+volumes: {data: }
+";
+
+#[test]
+fn a_deployers_stack_is_cured_in_its_file_and_lifted_settings_are_named() -> anyhow::Result<()> {
+    let lab = Lab::up_for_users("stack-cures", 1, 1)?;
+    let shop = Shop::new(&lab)?;
+    shop.write("compose.yaml", RISKY)?;
+    let deploy = "deploy --detach --resolve-image never";
+    let file = shop.folder.path().join("compose.yaml");
+    let deployer = lab.user("m1", "ci", "--role deployer --stack shop")?;
+    deployer
+        .shoal(&format!("stack {deploy} -c {} shop", file.display()))?
+        .ok()?;
+
+    let await_cures = |count: usize| {
+        let mut pieces = Vec::new();
+        until(60, "the doctor has the expected cures", || {
+            let report: Value =
+                serde_json::from_str(&lab.own_cli("m1", "doctor --format json")?.out)?;
+            let findings = report["Findings"].as_array().context("no list")?.iter();
+            pieces = findings
+                .filter_map(|one| one["FileCure"].as_str().map(str::to_owned))
+                .collect();
+            ensure!(pieces.len() == count, "{report}");
+            Ok(())
+        })?;
+        anyhow::Ok(pieces)
+    };
+    shop.write("cures.yaml", &await_cures(4)?.join("\n---\n"))?;
+    let shown = lab.own_cli("m1", "doctor")?.out;
+    ensure!(
+        shown.contains("\n      db:\n") && !shown.contains("service update"),
+        "{shown}"
+    );
+
+    shop.write(".env", "OLD_PASSWORD=")?;
+    shop.write("db-db-password.txt", "hunter2")?;
+    for client in [binary().as_str(), "docker"] {
+        shop.shoal(&format!("{deploy} -c compose.yaml -c cures.yaml shop"))?;
+        await_cures(0)?;
+        // A planner may change the service between the two requests of Docker's client.
+        until(30, "the deployment names the setting", || {
+            let said = shop
+                .run(client, &format!("{deploy} -c compose.yaml shop"))?
+                .err;
+            ensure!(
+                said.contains("shoal.volume-affinity=required is lifted"),
+                "{client}: {said}"
+            );
+            Ok(())
+        })?;
+    }
     lab.down()
 }
 

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use shoal_proto::extension::VOLUME_AFFINITY;
+use shoal_proto::extension::host::PRIVILEGED;
 use shoal_proto::spec::{LogDriver, MountKind, ServiceMode, VolumeAffinity};
 
 use super::passwords::name_if_password;
+use super::stack_file::{key, nested, removal, service_key, setting};
 use super::{Cluster, Service};
 use crate::check::{
     Check, SERVICE_LIMITS, SERVICE_LOGS, SERVICE_PASSWORD, SERVICE_PRIVILEGED, SERVICE_SOCKET,
@@ -49,17 +52,26 @@ fn without_var(path: &Path) -> PathBuf {
 }
 
 impl Service {
-    /// Returns a finding that `service update` cures with these flags.
-    fn found(&self, check: Check, detail: &str, flags: &str) -> Finding {
+    /// Returns a finding that `service update` cures with `flags`, and a stack's file with `keys` of the service.
+    fn found(&self, check: Check, detail: &str, flags: &str, keys: &str) -> Finding {
         let cure = format!("shoal service update {flags} {}", quote(&self.spec.name));
-        check.found(&Object::new("service", &self.spec.name), detail, cure)
+        Finding {
+            file_cure: service_key(&self.spec).map(|name| nested(&["services", name], keys)),
+            ..check.found(&Object::new("service", &self.spec.name), detail, cure)
+        }
     }
 
     fn check_privileges(&self) -> Vec<Finding> {
         let container = &self.spec.task.container;
         let mut findings = Vec::new();
         if container.host.as_ref().is_some_and(|host| host.privileged) {
-            findings.push(self.found(SERVICE_PRIVILEGED, "privileged", "--privileged=false"));
+            let keys = setting(PRIVILEGED, "false");
+            findings.push(self.found(
+                SERVICE_PRIVILEGED,
+                "privileged",
+                "--privileged=false",
+                &keys,
+            ));
         }
 
         for added in &container.capability_add {
@@ -68,7 +80,9 @@ impl Service {
                 name @ ("SYS_ADMIN" | "SYS_MODULE") => format!("--cap-drop {name}"),
                 _ => continue,
             };
-            findings.push(self.found(SERVICE_PRIVILEGED, &format!("capability {added}"), &flags));
+            let detail = format!("capability {added}");
+            let keys = removal("cap_add", added.trim_start_matches("CAP_"));
+            findings.push(self.found(SERVICE_PRIVILEGED, &detail, &flags, &keys));
         }
         findings
     }
@@ -80,7 +94,8 @@ impl Service {
             let source = without_var(Path::new(&mount.source));
             if sockets.iter().any(|socket| socket.starts_with(&source)) {
                 let flags = format!("--mount-rm {}", quote(&mount.target));
-                findings.push(self.found(SERVICE_SOCKET, &mount.source, &flags));
+                let keys = removal("volumes", &mount.target);
+                findings.push(self.found(SERVICE_SOCKET, &mount.source, &flags, &keys));
             }
         }
         findings
@@ -90,18 +105,47 @@ impl Service {
         let variables = self.spec.task.container.env.iter();
         let mut findings = Vec::new();
         for name in variables.filter_map(|variable| name_if_password(variable)) {
-            let secret = secret_name(&self.spec.name, name);
+            let secret = secret_name(&self.spec.name, name, LONGEST_SECRET_NAME);
             let file = quote(&format!("{name}_FILE=/run/secrets/{secret}"));
             let flags = format!(
                 "--secret-add {secret} --env-rm={} --env-add={file}",
                 quote(name)
             );
 
-            let mut finding = self.found(SERVICE_PASSWORD, name, &flags);
+            let mut finding = self.found(SERVICE_PASSWORD, name, &flags, "");
+            finding.file_cure = self.secret_in_file(name);
             finding.cure = format!("shoal secret create {secret} - && {}", finding.cure);
             findings.push(finding);
         }
         findings
+    }
+
+    /// Returns the piece of a stack's file that replaces a variable by a secret.
+    fn secret_in_file(&self, variable: &str) -> Option<String> {
+        let service = service_key(&self.spec)?;
+        // The stack gives the secret the same prefix as the service.
+        let prefix = self.spec.name.len() - service.len();
+        let secret = secret_name(
+            service,
+            variable,
+            LONGEST_SECRET_NAME.saturating_sub(prefix),
+        );
+
+        let path = format!(
+            "{}: /run/secrets/{secret}",
+            key(&format!("{variable}_FILE"))
+        );
+        let keys = [
+            removal("environment or env_file", variable),
+            nested(&["environment"], &path),
+            format!("secrets: [{secret}]"),
+        ];
+        let source = format!("file: ./{secret}.txt # put the value there");
+        let parts = [
+            nested(&["services", service], &keys.join("\n")),
+            nested(&["secrets", &secret], &source),
+        ];
+        Some(parts.join("\n"))
     }
 
     fn check_volumes(&self) -> Option<Finding> {
@@ -111,7 +155,8 @@ impl Service {
             && self.spec.volume_affinity != Some(VolumeAffinity::Required);
 
         let detail = format!("volume {}", volume.source);
-        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, "--volume-affinity required"))
+        let keys = setting(VOLUME_AFFINITY, "required");
+        may_leave.then(|| self.found(SERVICE_VOLUME, &detail, "--volume-affinity required", &keys))
     }
 
     /// The suggested limits are never below the reservations.
@@ -127,16 +172,26 @@ impl Service {
             .nano_cpus
             .unsigned_abs()
             .div_ceil(1_000_000_000);
-        let memory = format!("--limit-memory {}M", reserved_mib.max(SUGGESTED_MEMORY_MIB));
-        let cpu = format!("--limit-cpu {}", reserved_cpus.max(1));
+        let mib = reserved_mib.max(SUGGESTED_MEMORY_MIB);
+        let cpus = reserved_cpus.max(1);
 
-        let (missing, flags) = match (resources.limits.memory_bytes, resources.limits.nano_cpus) {
-            (0, 0) => ("memory and CPU", format!("{memory} {cpu}")),
-            (0, _) => ("memory", memory),
-            (_, 0) => ("CPU", cpu),
-            _ => return None,
-        };
-        Some(self.found(SERVICE_LIMITS, &format!("no limit for {missing}"), &flags))
+        let mut missing = Vec::new();
+        let mut flags = Vec::new();
+        let mut limits = Vec::new();
+        if resources.limits.memory_bytes == 0 {
+            missing.push("memory");
+            flags.push(format!("--limit-memory {mib}M"));
+            limits.push(format!("memory: {mib}M"));
+        }
+        if resources.limits.nano_cpus == 0 {
+            missing.push("CPU");
+            flags.push(format!("--limit-cpu {cpus}"));
+            limits.push(format!("cpus: \"{cpus}\""));
+        }
+
+        let detail = format!("no limit for {}", missing.join(" and "));
+        let keys = nested(&["deploy", "resources", "limits"], &limits.join("\n"));
+        (!missing.is_empty()).then(|| self.found(SERVICE_LIMITS, &detail, &flags.join(" "), &keys))
     }
 
     fn check_logs(&self, cluster: &Cluster, defaults: &[LogDriver]) -> Option<Finding> {
@@ -147,21 +202,21 @@ impl Service {
         }
 
         // The flag `--log-driver` would drop the other options of the service's own driver.
-        let driver = if own.is_some() {
-            ""
-        } else {
-            "--log-driver json-file "
-        };
-        let flags = format!("{driver}--log-opt max-size=20m --log-opt max-file=5");
-        Some(self.found(SERVICE_LOGS, "", &flags))
+        let mut flags = "--log-opt max-size=20m --log-opt max-file=5".to_owned();
+        let mut keys = nested(&["options"], "max-size: 20m\nmax-file: \"5\"");
+        if own.is_none() {
+            flags.insert_str(0, "--log-driver json-file ");
+            keys.insert_str(0, "driver: json-file\n");
+        }
+        Some(self.found(SERVICE_LOGS, "", &flags, &nested(&["logging"], &keys)))
     }
 }
 
 /// Returns a valid name for the secret that replaces a variable.
-fn secret_name(service: &str, variable: &str) -> String {
+fn secret_name(service: &str, variable: &str, longest: usize) -> String {
     let name = format!("{service}-{variable}").to_ascii_lowercase();
     let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-    name[name.len().saturating_sub(LONGEST_SECRET_NAME)..]
+    name[name.len().saturating_sub(longest)..]
         .trim_matches('-')
         .to_owned()
 }

@@ -384,3 +384,22 @@ fn missing_limits_are_found() {
     let found = after(|cluster| cluster.answer(4).default_log = LogDriver::default());
     assert_only(&found, "service-logs", "max-size=20m");
 }
+
+#[test]
+fn only_a_service_from_a_file_is_cured_in_the_file() {
+    let piece = |name: &str| {
+        let mut found = after(|cluster| {
+            cluster.mount(MountKind::Bind, "/run");
+            let spec = &mut cluster.services[0].spec;
+            spec.name = name.to_owned();
+            spec.labels
+                .insert(shoal_proto::stack::NAMESPACE_LABEL.into(), "shop".into());
+        });
+        assert_only(&found, "service-socket", "service update");
+        found.remove(0).file_cure
+    };
+
+    let expected = "services:\n  \"1\":\n    # remove the entry for '/a b' from volumes";
+    assert_eq!(piece("shop_1").unwrap(), expected);
+    assert_eq!(piece("shopping"), None);
+}

@@ -1,0 +1,41 @@
+//! Pieces of a stack's file that cure findings.
+
+use shoal_proto::spec::ServiceSpec;
+use shoal_proto::stack::NAMESPACE_LABEL;
+
+use crate::shell::quote;
+
+/// Returns the key of a service in its stack's file; `None` if no file can define the service.
+pub(super) fn service_key(spec: &ServiceSpec) -> Option<&str> {
+    let stack = spec.labels.get(NAMESPACE_LABEL)?;
+    spec.name.strip_prefix(stack.as_str())?.strip_prefix('_')
+}
+
+/// Puts lines below a path of keys.
+pub(super) fn nested(path: &[&str], lines: &str) -> String {
+    let below =
+        |lines: String, name: &&str| format!("{}:\n  {}", key(name), lines.replace('\n', "\n  "));
+    path.iter().rfold(lines.to_owned(), below)
+}
+
+/// Quotes a key unless it is a plain word.
+pub(super) fn key(name: &str) -> String {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_plain {
+        name.to_owned()
+    } else {
+        serde_json::Value::from(name).to_string()
+    }
+}
+
+pub(super) fn setting(label: &str, value: &str) -> String {
+    nested(&["deploy", "labels"], &format!("{label}: \"{value}\""))
+}
+
+/// Returns a comment, because no addition to a file takes an entry away.
+pub(super) fn removal(key: &str, entry: &str) -> String {
+    format!("# remove the entry for {} from {key}", quote(entry))
+}
