@@ -11,6 +11,8 @@
 //! Without the second step, a manager could return to its old release after its answer, and then apply
 //! entries that it does not understand. A new manager adopts the level before it receives an entry.
 //!
+//! The second step ends the way back, so the leader checks the setting `shoal.hold-level` just before it.
+//!
 //! A manager changes its level only by a restart, and announces itself after each start
 //! ([`crate::announce`]). So the leader does not poll a manager that has answered.
 
@@ -26,6 +28,7 @@ use shoal_kit::reason::describe;
 use shoal_kit::{blocking, folder_format};
 use shoal_manager_core::store::newer;
 use shoal_proto::error::Failure;
+use shoal_proto::extension::HOLD_LEVEL;
 use shoal_proto::level::{FIRST_LEVEL, check_manager};
 use shoal_proto::wire::LevelRequest;
 use tonic::{Code, Request, Status};
@@ -142,6 +145,7 @@ impl Inner {
         let mut problem = String::new();
         // A new cluster has no objects yet. It starts with the level of its first manager.
         while self.store().cluster().is_some() && self.store().level() < self.options.level {
+            self.wait_while_held().await;
             let view = views.borrow_and_update().clone();
             let raised = self.raise_level(&view, term).await;
             if let Err(failure) = &raised
@@ -160,11 +164,23 @@ impl Inner {
         }
     }
 
+    async fn wait_while_held(&self) {
+        let mut states = self.raft.cell().subscribe();
+        let is_held = || self.raft.cell().load().store.holds_level();
+        if is_held() {
+            tracing::info!("{HOLD_LEVEL} keeps the level of the cluster from rising");
+        }
+        while is_held() && states.changed().await.is_ok() {}
+    }
+
     /// Raises the level of the cluster as far as the members in `view` allow.
     async fn raise_level(&self, view: &View, term: u64) -> Result<(), Failure> {
         let level = self.common_level(view, None).await?;
         if level <= self.store().level() {
             return Ok(());
+        }
+        if self.store().holds_level() {
+            return Err(Failure::conflict(format!("{HOLD_LEVEL} is set")));
         }
 
         // From here on, this leader admits no older manager. One that it has admitted before appears in

@@ -13,17 +13,18 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::bandwidth::Bandwidth;
-use crate::duration;
 use crate::error::Failure;
 use crate::job::{Missed, Overlap};
 use crate::rollout::Drain;
 use crate::spec::{ClusterSpec, Labels, ServiceSpec, VolumeAffinity};
+use crate::{boolean, duration};
 
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 pub const ENCRYPT_NETWORKS: &str = "shoal.encrypt-networks";
 pub const ENCRYPTION_KEY_GENERATION: &str = "shoal.encryption-key-generation";
 pub const ENCRYPTION_PORT: &str = "shoal.encryption-port";
 pub const HEARTBEAT_RATE: &str = "shoal.heartbeat-rate";
+pub const HOLD_LEVEL: &str = "shoal.hold-level";
 pub const NODE_DOWN_AFTER: &str = "shoal.node-down-after";
 pub const NODE_REMOVE_AFTER: &str = "shoal.node-remove-after";
 pub const SCHEDULE: &str = "shoal.schedule";
@@ -189,12 +190,28 @@ impl Extended for ServiceSpec {
     }
 }
 
+impl ClusterSpec {
+    /// Returns whether the level of the cluster must not rise.
+    ///
+    /// The setting has no typed field, because older releases have to store it. They accept any value, and a rise
+    /// cannot be undone, so an invalid value holds the level, too.
+    pub fn holds_level(&self) -> bool {
+        let value = self.labels.get(HOLD_LEVEL);
+        value.is_some_and(|text| boolean::parse(text.trim()) != Some(false))
+    }
+}
+
 impl Extended for ClusterSpec {
     const EXTENSIONS: &'static [Extension<Self>] = &[
         Extension {
             label: HEARTBEAT_RATE,
             values: "a number of at least 10",
             set: set_heartbeat_rate,
+        },
+        Extension {
+            label: HOLD_LEVEL,
+            values: "true or false",
+            set: |_, text| boolean::parse(text).map(drop),
         },
         Extension {
             label: NODE_DOWN_AFTER,
@@ -380,6 +397,15 @@ mod tests {
             let refusal = cluster(NODE_DOWN_AFTER, bad).with_extensions().unwrap_err();
             assert!(refusal.message.contains(NODE_DOWN_AFTER), "{refusal}");
         }
+    }
+
+    #[test]
+    fn only_a_clear_no_releases_the_level() {
+        let holds =
+            ["true", "yes please", "false"].map(|text| cluster(HOLD_LEVEL, text).holds_level());
+        assert_eq!(holds, [true, true, false]);
+        assert!(!ClusterSpec::default().holds_level());
+        assert!(cluster(HOLD_LEVEL, "yes please").with_extensions().is_err());
     }
 
     #[test]

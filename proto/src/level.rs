@@ -6,6 +6,18 @@ pub const FIRST_LEVEL: u32 = 1;
 /// The level of this release.
 pub const LEVEL: u32 = 4;
 
+/// Returns the release of a node that supports the levels up to `level`; `None` for a later release than this one.
+/// Nodes report no release, and a held level could not store one.
+pub const fn release_of(level: u64) -> Option<&'static str> {
+    match level {
+        1 => Some("0.1"),
+        2 => Some("0.2"),
+        3 => Some("0.3"),
+        4 => Some("0.4"),
+        _ => None,
+    }
+}
+
 /// Stored fields, messages or rules that older releases lack. Ask `Store::allows` before the managers use a
 /// feature, and `Node::supports` before an agent has to understand it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

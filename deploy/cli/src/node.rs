@@ -5,6 +5,7 @@ mod stats;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use shoal_proto::level::release_of;
 
 use super::client::{Filters, escape};
 use super::context::Context;
@@ -27,6 +28,7 @@ const LISTING: Listing = Listing {
         ("ManagerStatus", "MANAGER STATUS"),
         ("EngineVersion", "ENGINE VERSION"),
         ("TLSStatus", "TLS STATUS"),
+        ("Release", "RELEASE"),
         ("Level", "LEVEL"),
         ("Suspect", "SUSPECT"),
         ("Problems", "PROBLEMS"),
@@ -100,7 +102,8 @@ struct InspectArgs {
 /// List nodes in the swarm
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  shoal node ls --filter role=manager")]
+  shoal node ls --filter role=manager
+  shoal node ls --format '{{.Hostname}} {{.Release}}'")]
 struct ListArgs {
     /// Filter output (e.g., role=manager)
     #[arg(short, long, value_name = "NAME=VALUE")]
@@ -309,7 +312,8 @@ fn node_row(node: &Value, info: &Value) -> Row {
         _ => "Needs Rotation",
     };
 
-    let level = node.at("Level").as_u64().map(|level| level.to_string());
+    let level = node.at("Level").as_u64();
+    let release = level.map(|level| release_of(level).unwrap_or("newer"));
     let mut row = row([
         ("ID", node.text("ID").to_owned()),
         ("Hostname", node.text("Description.Hostname").to_owned()),
@@ -321,7 +325,11 @@ fn node_row(node: &Value, info: &Value) -> Row {
             node.text("Description.Engine.EngineVersion").to_owned(),
         ),
         ("TLSStatus", tls.to_owned()),
-        ("Level", level.unwrap_or_default()),
+        ("Release", release.unwrap_or_default().to_owned()),
+        (
+            "Level",
+            level.map(|level| level.to_string()).unwrap_or_default(),
+        ),
         ("Problems", problems(node).join("; ")),
     ]);
     let is_suspect = node
@@ -502,5 +510,17 @@ mod tests {
              aaaaaaaaaaaaaaaaaaaaaaaaa *   m1         Ready     Active         Leader           28.5.2\n\
              bbbbbbbbbbbbbbbbbbbbbbbbb     w1         Ready     Active                          28.5.2\n"
         );
+    }
+
+    #[test]
+    fn the_level_of_a_node_tells_its_release() {
+        let (own, _) = env!("CARGO_PKG_VERSION").rsplit_once('.').unwrap();
+        let levels = [None, Some(3), Some(shoal_proto::level::LEVEL), Some(99)];
+        for (level, release) in levels.into_iter().zip(["", "0.3", own, "newer"]) {
+            assert_eq!(
+                node_row(&json!({"Level": level}), &Value::Null)["Release"],
+                release
+            );
+        }
     }
 }

@@ -81,7 +81,9 @@ async fn find(context: &Context, name: &str, seen: Option<&str>) -> anyhow::Resu
 async fn list(context: &Context) -> anyhow::Result<Vec<Stack>> {
     match context.client.get(STACKS).decode().await {
         Err(error) if is_not_found(&error) => {
-            anyhow::bail!("this daemon does not manage stacks: use Shoal 0.3, or 'docker stack'")
+            anyhow::bail!(
+                "this daemon does not manage stacks: use Shoal 0.3 or later, or 'docker stack'"
+            )
         }
         answer => answer,
     }

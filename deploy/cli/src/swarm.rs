@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use shoal_proto::extension::host::SERVICE_PRIVILEGES;
 use shoal_proto::extension::{
     DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, HEARTBEAT_RATE,
-    NODE_DOWN_AFTER, NODE_REMOVE_AFTER,
+    HOLD_LEVEL, NODE_DOWN_AFTER, NODE_REMOVE_AFTER,
 };
 
 use super::context::Context;
@@ -90,6 +90,9 @@ struct SpecFlags {
     /// protocol=cfssl,url=https://…)
     #[arg(long, value_name = "SPEC")]
     external_ca: Vec<String>,
+    /// Keep the cluster's level after an upgrade, so that nodes can return to their former release
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    hold_level: Option<bool>,
     #[command(flatten)]
     policy: policy::PolicyFlags,
     /// Number of additional Raft snapshots to retain
@@ -132,6 +135,11 @@ impl SpecFlags {
             self.drain_deadline.map(duration::show),
         );
         crate::look::set_label(spec, HEARTBEAT_RATE, self.heartbeat_rate.clone());
+        crate::look::set_label(
+            spec,
+            HOLD_LEVEL,
+            self.hold_level.map(|is_on| is_on.to_string()),
+        );
         crate::look::set_label(spec, SERVICE_PRIVILEGES, self.service_privileges.clone());
         crate::look::set_label(
             spec,

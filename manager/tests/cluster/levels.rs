@@ -9,8 +9,10 @@ use shoal_kit::identity::NodeIdentity;
 use shoal_kit::tls::{self, DialOptions};
 use shoal_manager::backup::{Backup, Passphrase};
 use shoal_manager::{Manager, ManagerOptions};
+use shoal_proto::control::ControlRequest;
 use shoal_proto::error::chain;
-use shoal_proto::level::{FIRST_LEVEL, LEVEL};
+use shoal_proto::extension::HOLD_LEVEL;
+use shoal_proto::level::{FIRST_LEVEL, Feature, LEVEL};
 use shoal_proto::object::NodeState;
 use shoal_proto::spec::{Availability, NodeRole};
 use shoal_proto::wire::ca_client::CaClient;
@@ -64,6 +66,25 @@ async fn almost_upgraded() -> Cluster {
     cluster
 }
 
+async fn hold_level(cluster: &Cluster, value: &str) {
+    eventually("the new setting", async || {
+        let store = cluster.any().read().await.ok()?;
+        let stored = store.cluster()?;
+        let mut spec = Box::new(stored.spec.clone());
+        spec.labels.insert(HOLD_LEVEL.into(), value.into());
+        let update = ControlRequest::UpdateCluster {
+            version: stored.meta.version,
+            spec,
+            rotate_worker_token: false,
+            rotate_manager_token: false,
+            rotate_unlock_key: false,
+            root: None,
+        };
+        cluster.any().control(update).await.ok()
+    })
+    .await;
+}
+
 #[track_caller]
 fn assert_says(text: &str, words: &str) {
     assert!(text.contains(words), "{text}");
@@ -96,6 +117,24 @@ async fn the_level_rises_with_the_last_manager_and_ends_downgrades() {
 
     install(member, LEVEL).await;
     write(&member.handle(), "upgraded").await.unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_level_keeps_the_way_back_until_it_is_released() {
+    let mut cluster = cluster_of(1, 3).await;
+    hold_level(&cluster, "true").await;
+    for (name, level) in [("new", LEVEL), ("back", 3), ("again", LEVEL)] {
+        install(&mut cluster.members[0], level).await;
+        cluster.leader().await;
+        write(&cluster.any(), name).await.unwrap();
+        wait_level(&cluster, 3).await;
+    }
+    let refused = cluster.any().local().require(Feature::StopDelay, "a delay");
+    assert_says(&refused.unwrap_err().message, HOLD_LEVEL);
+
+    hold_level(&cluster, "false").await;
+    wait_level(&cluster, LEVEL).await;
     cluster.shutdown().await;
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use serde_json::Value;
+use shoal_proto::level::LEVEL;
 use shoal_tests::command::{CommandOutput, command, run, run_with_input};
 use shoal_tests::image;
 use shoal_tests::lab::{Lab, binary};
@@ -21,8 +22,6 @@ use shoal_tests::wait::{pause, until};
 use crate::service::{PAGE, converged};
 use crate::survive::leader;
 
-/// The level of this release.
-const LEVEL: u32 = 3;
 const HOSTS: [&str; 5] = ["m1", "m2", "m3", "w1", "w2"];
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 /// Time limit for the answer of a published port. It allows for a busy machine.
@@ -59,6 +58,19 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// Starts a cluster of the old release.
+    fn up(name: &str) -> anyhow::Result<Self> {
+        let released = released()?;
+        let lab = Lab::up_with(name, 3, 2, &["--program", &released])?;
+        lab.load_image(&HOSTS)?;
+        Ok(Self {
+            lab,
+            released,
+            away: Mutex::default(),
+            is_over: AtomicBool::new(false),
+        })
+    }
+
     fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }
@@ -302,15 +314,8 @@ fn steady(cluster: &Cluster) -> Vec<(String, String)> {
 
 #[test]
 fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
-    let released = released()?;
-    let cluster = Cluster {
-        lab: Lab::up_with("upgrade", 3, 2, &["--program", &released])?,
-        released,
-        away: Mutex::default(),
-        is_over: AtomicBool::new(false),
-    };
+    let cluster = Cluster::up("upgrade")?;
     let lab = &cluster.lab;
-    lab.load_image(&HOSTS)?;
     lab.ok("m1", "network create -d overlay app")?;
     cluster.request("m1", "secret create kept -")?.ok()?;
     let web = "--replicas 4 -p 8080:80 --network app --secret kept";
@@ -362,6 +367,70 @@ fn a_rolling_upgrade_under_load_loses_nothing() -> anyhow::Result<()> {
             ensure!(found == file.1, "{} of {name}: {found}", file.0);
         }
     }
+    cluster.lab.down()
+}
+
+/// Returns the id and the start time of each running container.
+fn starts(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
+    let mut starts = BTreeSet::new();
+    for host in HOSTS {
+        for (name, id) in cluster.tasks(host) {
+            let found = cluster.lab.get(host, &format!("/containers/{id}/json"))?;
+            starts.insert(format!("{name} {id} {}", found["State"]["StartedAt"]));
+        }
+    }
+    Ok(starts)
+}
+
+#[test]
+fn while_the_level_is_held_all_nodes_can_return_with_their_containers() -> anyhow::Result<()> {
+    let cluster = Cluster::up("held")?;
+    let lab = &cluster.lab;
+    let install = |hosts: &[&str], program: &str| {
+        hosts
+            .iter()
+            .try_for_each(|host| cluster.install(host, program))
+    };
+    let serve = |name: &str| {
+        lab.service(
+            "m1",
+            name,
+            "--mode global --network app",
+            &["sh", "-c", PAGE],
+        )?;
+        converged(lab, "m1", name, "5/5")
+    };
+    let old_level = level_of(lab)?;
+    lab.ok("m1", "network create -d overlay app")?;
+    serve("old")?;
+    lab.own_cli("m1", "swarm update --hold-level")?.ok()?;
+
+    install(&HOSTS, &binary())?;
+    serve("new")?;
+    lab.ok("w1", &format!("run -d --init {} sleep 1000", image::NAME))?;
+    has_levels(lab, "m1", old_level, &MANAGERS.map(|host| (host, LEVEL)))?;
+    ensure!(
+        lab.own_cli("m1", "info")?
+            .ok()?
+            .contains("Hold Level: true")
+    );
+    let before = starts(&cluster)?;
+    ensure!(before.len() == 11, "{before:?}");
+
+    install(&HOSTS, &cluster.released)?;
+    serve("back")?;
+    let after = starts(&cluster)?;
+    ensure!(after.is_superset(&before), "{before:?} became {after:?}");
+    for host in HOSTS {
+        for (_, id) in cluster.tasks(host) {
+            lab.ok(host, &format!("exec {id} true"))?;
+        }
+    }
+
+    install(&MANAGERS, &binary())?;
+    lab.own_cli("m2", "swarm update --hold-level=false")?.ok()?;
+    has_levels(lab, "m1", LEVEL, &[("m1", LEVEL), ("w1", old_level)])?;
+    assert_eq!(starts(&cluster)?, after);
     cluster.lab.down()
 }
 
@@ -431,6 +500,9 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
     let folder = format!("{}/m1/data/cluster", lab.dir());
     let before = checksums(&folder)?;
     start(&released)?;
+    if old_level == LEVEL {
+        return stays_a_manager(lab);
+    }
     let said = lab.ok("m1", "info --format {{.Swarm.Error}}")?;
     ensure!(said.contains("a newer release"), "{said}");
     lab.docker("m1", &["swarm", "init"])?.refused()?;
@@ -467,6 +539,18 @@ fn after_an_upgrade_the_old_release_can_only_be_a_worker() -> anyhow::Result<()>
         &["sleep", "1000"],
     )?;
     converged(&lab, "m1", "s", "1/1")?;
+    lab.down()
+}
+
+/// An old release of the same level opens the manager's folder, and can be promoted.
+fn stays_a_manager(lab: Lab) -> anyhow::Result<()> {
+    until(30, "w1 is promoted", || {
+        lab.ok("m1", "node promote w1").map(drop)
+    })?;
+    until(60, "w1 has the store", || {
+        ensure!(lab.ok("w1", "config ls --format {{.Name}}")? == "kept");
+        Ok(())
+    })?;
     lab.down()
 }
 

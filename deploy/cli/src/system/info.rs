@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use shoal_proto::extension::HOLD_LEVEL;
 
 use crate::context::Context;
 use crate::exit::fail;
@@ -172,6 +173,9 @@ fn swarm(lines: &mut Lines, swarm: &Value) {
         lines.put(2, "Level", level);
     }
     let cluster = swarm.at("Cluster");
+    if let Some(value) = cluster.at("Spec.Labels")[HOLD_LEVEL].as_str() {
+        lines.put(2, "Hold Level", value);
+    }
     if swarm.truth("ControlAvailable") && !cluster.is_null() {
         lines.put_text(2, "ClusterID", cluster.text("ID"));
         lines.put(2, "Managers", swarm.number("Managers"));

@@ -160,6 +160,30 @@ fn older_managers_and_workers_get_no_new_option() {
 }
 
 #[test]
+fn a_rise_from_level_3_repeats_no_migration() {
+    let mut world = World::with_level(1, 3);
+    allow(&mut world, "all").unwrap();
+    let web = world.create(labelled(PRIVILEGED, "true"));
+    world.run();
+    let state = |world: &World| {
+        let tasks = Vec::from_iter(
+            world
+                .store
+                .tasks()
+                .map(|task| (task.id, task.desired_state)),
+        );
+        (cluster(world).spec, world.service(web).spec.clone(), tasks)
+    };
+    let before = state(&world);
+
+    let changes = raise(&world.store, LEVEL);
+    assert!(!changes.iter().any(|one| matches!(one, Change::Node { .. })));
+    world.apply(&changes);
+    world.run();
+    assert_eq!(state(&world), before);
+}
+
+#[test]
 fn labels_from_an_older_release_never_take_effect() {
     let mut world = World::with_level(1, 2);
     let web = world.create(replicated("web", 1));

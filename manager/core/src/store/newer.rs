@@ -9,7 +9,7 @@
 //!
 //! Builds between release 485eb5d and the second level stored the fields of that level in any case. Their logs have to
 //! give the same store as before, so the fields decide neither whether a change is accepted nor which
-//! version an object gets. The entry that raises the level writes them again, so that all stores are equal.
+//! version an object gets. The entry that leaves the first level writes them again, so that all stores are equal.
 
 mod fields;
 mod inert;
@@ -17,7 +17,7 @@ mod inert;
 use std::sync::Arc;
 
 use shoal_proto::error::Failure;
-use shoal_proto::extension::Extended;
+use shoal_proto::extension::{Extended, HOLD_LEVEL};
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, Service};
@@ -68,15 +68,25 @@ impl Store {
         feature.is_in(self.level())
     }
 
+    /// Returns whether the user keeps the level from rising.
+    pub fn holds_level(&self) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.spec.holds_level())
+    }
+
     /// Fails unless the cluster [allows](Self::allows) a feature. `wish` names the user's request.
     pub fn require(&self, feature: Feature, wish: &str) -> Result<(), Failure> {
         if self.allows(feature) {
             return Ok(());
         }
-        Err(Failure::conflict(format!(
-            "{wish} needs level {} of the cluster: upgrade all managers",
-            feature.level()
-        )))
+
+        let level = feature.level();
+        let mut message =
+            format!("{wish} needs level {level} of the cluster: upgrade all managers");
+        if self.holds_level() {
+            message = format!("{message}, and set {HOLD_LEVEL}=false");
+        }
+        Err(Failure::conflict(message))
     }
 
     /// Returns whether a container has a template that nodes of the first level refuse, in its settings or
@@ -131,7 +141,8 @@ fn raise_service(stored: &Service, level: u32) -> Option<Change> {
         previous_spec: service.previous_spec.as_deref().map(extended).map(Arc::new),
         ..service.clone()
     };
-    (has_newer_fields(service) || raised != *stored).then(|| Change::update(raised))
+    let may_differ = level == FIRST_LEVEL && has_newer_fields(service);
+    (may_differ || raised != *stored).then(|| Change::update(raised))
 }
 
 /// Returns the changes that raise the level of the cluster. They have to be applied in one entry.
@@ -146,8 +157,11 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
         ..Cluster::clone(cluster)
     };
 
+    let may_differ = store.level() == FIRST_LEVEL;
     // The expected version protects a description that an upgraded node sends at this moment.
-    let nodes = store.nodes().filter(|node| node.description.is_some());
+    let nodes = store
+        .nodes()
+        .filter(|node| may_differ && node.description.is_some());
     let nodes = nodes.map(|node| Change::Node {
         id: node.id,
         patch: Box::new(NodePatch {

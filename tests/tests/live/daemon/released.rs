@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use shoal_proto::level::LEVEL;
 use shoal_tests::command::run;
 use shoal_tests::image;
 use shoal_tests::lab::binary;
@@ -10,7 +11,7 @@ use shoal_tests::wait::until;
 use super::host::{Daemon, Host};
 use crate::upgrade::checksums;
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/485eb5d");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 const BASE_LAYER: &str = "aa3ad94fdc7cdc45867d2d9bb0ff5ad746e8e96dff77e8c6819bed7dce159250";
 
 /// Gives the daemon `a` the files of a sample, and the host the address in these files.
@@ -65,7 +66,7 @@ fn finish(daemon: Daemon<'_>, host: &Host) -> anyhow::Result<()> {
 #[test]
 fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
     let host = Host::new("released")?;
-    unpack(&host, "data-root")?;
+    unpack(&host, "485eb5d/data-root")?;
     let program = format!("a/data/image/layers/{BASE_LAYER}/files/bin/busybox");
     std::fs::copy("/bin/busybox", host.path(&program))?;
 
@@ -78,8 +79,8 @@ fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
         ("container inspect c3 -f {{.State.ExitCode}}", "3"),
         ("logs c3", "out"),
         ("exec c1 cat /data/f", "kept"),
-        ("info", "Level: 3"),
-        ("node ls --format {{.Level}}", "3"),
+        ("info", &format!("Level: {LEVEL}")),
+        ("node ls --format {{.Level}}", &LEVEL.to_string()),
         ("service scale -d web=4", "web"),
         ("ps --format {{.Names}}", "web.4"),
     ] {
@@ -93,7 +94,7 @@ fn a_data_root_of_the_first_release_opens_and_runs() -> anyhow::Result<()> {
 
 #[test]
 fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
-    for sample in ["manager-log-only", "manager-with-snapshot"] {
+    for sample in ["485eb5d/manager-log-only", "485eb5d/manager-with-snapshot"] {
         let host = Host::new("stored")?;
         let daemon = host.start("a", &[])?;
         daemon.load_image()?;
@@ -103,7 +104,7 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
         let before: Value = serde_json::from_slice(&std::fs::read(host.path("a/api.json"))?)?;
 
         let daemon = host.start("a", &[])?;
-        shows(&daemon, "info", "Level: 3")?;
+        shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
         let cluster = get(&host, "/swarm")?;
         for field in ["ID", "Spec", "JoinTokens"] {
             ensure!(cluster[field] == before["/swarm"][field], "{cluster}");
@@ -128,12 +129,40 @@ fn managers_of_the_first_release_keep_their_objects() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_manager_of_the_third_release_keeps_its_journal_and_its_settings() -> anyhow::Result<()> {
+    let host = Host::new("third")?;
+    unpack(&host, "a0e6682/manager-with-journal")?;
+
+    let daemon = host.start("a", &[])?;
+    shows(&daemon, "info", &format!("Level: {LEVEL}"))?;
+    for (path, field, expected) in [
+        ("/swarm", "/Spec/Labels/shoal.image-policy", "refuse"),
+        (
+            "/services/ledger",
+            "/Spec/Labels/shoal.volume-affinity",
+            "required",
+        ),
+        (
+            "/services/versions",
+            "/Spec/TaskTemplate/ContainerSpec/Env/0",
+            "V=3",
+        ),
+    ] {
+        let found = get(&host, path)?;
+        ensure!(found.pointer(field) == Some(&expected.into()), "{found}");
+    }
+    shows(&daemon, "stack history shop", "shop_prepare")?;
+    shows(&daemon, "user ls", "deployer")?;
+    finish(daemon, &host)
+}
+
+#[test]
 fn folders_of_a_later_release_are_refused_and_stay_unchanged() -> anyhow::Result<()> {
     let host = Host::new("later")?;
     let refusal = "a newer release of Shoal wrote it in format 99";
 
     // The engine runs without the cluster.
-    unpack(&host, "manager-log-only")?;
+    unpack(&host, "485eb5d/manager-log-only")?;
     host.write("a/data/cluster/format", "99")?;
     let before = checksums(&host.path("a/data/cluster"))?;
     let daemon = host.start("a", &[])?;

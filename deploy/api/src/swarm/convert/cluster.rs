@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use shoal_node::control::{InitRequest, JoinRequest};
 use shoal_proto::extension::{
-    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended, images,
+    ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, Extended, HOLD_LEVEL, images,
 };
 use shoal_proto::object::Cluster;
 use shoal_proto::spec::{AddressPools, ClusterSpec, Labels, LogDriver, RaftSpec};
@@ -92,13 +92,17 @@ pub(crate) fn cluster_spec(
 }
 
 /// Returns the labels after an update. SDKs send only the labels that their caller names, which must not switch
-/// encryption or the image policy off.
+/// encryption or the image policy off, nor let the level rise.
 fn labels(mut given: Labels, base: &Labels) -> Labels {
     if given.is_empty() {
         return base.clone();
     }
     let encryption = [ENCRYPT_NETWORKS, ENCRYPTION_PORT, ENCRYPTION_KEY_GENERATION];
-    for label in encryption.into_iter().chain(images::LABELS) {
+    for label in encryption
+        .into_iter()
+        .chain(images::LABELS)
+        .chain([HOLD_LEVEL])
+    {
         if let Some(value) = base.get(label) {
             given
                 .entry(label.to_owned())
@@ -284,13 +288,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_its_own_label_switches_encryption_off() {
+    fn only_its_own_label_switches_a_protection_off() {
         let one = |label: &str, value: &str| Labels::from([(label.to_owned(), value.to_owned())]);
-        let base = one(ENCRYPT_NETWORKS, "true");
-        assert_eq!(labels(one("env", "prod"), &base)[ENCRYPT_NETWORKS], "true");
-        assert_eq!(
-            labels(one(ENCRYPT_NETWORKS, "false"), &base)[ENCRYPT_NETWORKS],
-            "false"
-        );
+        for label in [ENCRYPT_NETWORKS, HOLD_LEVEL] {
+            let base = one(label, "true");
+            assert_eq!(labels(one("env", "prod"), &base)[label], "true");
+            assert_eq!(labels(one(label, "false"), &base)[label], "false");
+        }
     }
 }
