@@ -71,20 +71,23 @@ impl Manager {
     /// manager. Services, networks, secrets and the CA stay; the other managers are no members any more.
     /// [`Manager::start`] then starts the cluster.
     ///
+    /// Returns a description of the loss for the operator; `None` if the files were complete.
     /// Fails if the files cannot be read or contain no cluster. They stay as they are then.
-    pub async fn recover(options: &ManagerOptions) -> Result<(), Failure> {
+    pub async fn recover(options: &ManagerOptions) -> Result<Option<String>, Failure> {
         if !Self::exists(options)? {
             return Err(Failure::not_found(
                 "this node is not a manager: it has no data of the cluster",
             ));
         }
 
-        let state = if database::is_lost(&options.raft_dir().join("log")) {
-            read_without_log(options).await?
+        let (state, is_complete) = if database::is_lost(&options.raft_dir().join("log")) {
+            (read_without_log(options).await?, false)
         } else {
             read_state(options).await?
         };
-        replace_group(options, state, None, None).await
+        let loss = (!is_complete).then(|| recovery::describe_loss(&state.store));
+        replace_group(options, state, None, None).await?;
+        Ok(loss.inspect(|loss| tracing::warn!("{loss}")))
     }
 
     /// Makes this node the only manager of a cluster, with the state in a backup. The node may be new.
@@ -157,15 +160,15 @@ async fn replace_group(
     writing.await.map_err(|error| internal(&error))?
 }
 
-/// Reads the state from the newest snapshot and the log of a stopped manager.
-async fn read_state(options: &ManagerOptions) -> Result<State, Failure> {
+/// Reads the state from the newest snapshot and the log of a stopped manager. Also returns whether the log is complete.
+async fn read_state(options: &ManagerOptions) -> Result<(State, bool), Failure> {
     let mut backoff = Backoff::new(
         Duration::from_millis(10),
         Duration::from_millis(500),
         options.entropy.clone(),
     );
     let mut attempts = 0;
-    let (mut log, mut state) = loop {
+    let (mut log, mut state, is_complete) = loop {
         let source = options.clone();
         let opening = shoal_kit::blocking::run(move || open(&source));
         match opening.await.map_err(|error| internal(&error))? {
@@ -189,7 +192,7 @@ async fn read_state(options: &ManagerOptions) -> Result<State, Failure> {
     loop {
         let next = state.applied.map_or(0, |id| id.index + 1);
         if next >= end {
-            return Ok(state);
+            return Ok((state, is_complete));
         }
 
         let entries = log.limited_get_log_entries(next, end).await;
@@ -238,16 +241,16 @@ async fn read_without_log(options: &ManagerOptions) -> Result<State, Failure> {
     Ok(state)
 }
 
-fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
+fn open(options: &ManagerOptions) -> Result<(LogStore, State, bool), Failure> {
     let keyring = open_keyring(options)?;
     let path = options.raft_dir().join("log");
     let open =
         |on_damage| LogStore::open_with(&path, Arc::clone(&keyring), &options.disk, on_damage);
     let consent = options.raft_dir().join(CONSENT);
-    let log = match open(OnDamage::Fail) {
-        Ok(log) => log,
+    let (log, is_complete) = match open(OnDamage::Fail) {
+        Ok(log) => (log, true),
         Err(error) => match open(OnDamage::Salvage) {
-            Ok(log) if consent.exists() => log,
+            Ok(log) if consent.exists() => (log, false),
             Ok(_) => {
                 return Err(Failure::unavailable(format!(
                     "{}. Recover the cluster on another manager, or from a backup. To continue without the \
@@ -259,7 +262,7 @@ fn open(options: &ManagerOptions) -> Result<(LogStore, State), Failure> {
             Err(_) => return Err(internal(&error)),
         },
     };
-    Ok((log, open_snapshot(options, keyring)?))
+    Ok((log, open_snapshot(options, keyring)?, is_complete))
 }
 
 fn open_keyring(options: &ManagerOptions) -> Result<Arc<Keyring>, Failure> {

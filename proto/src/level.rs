@@ -85,8 +85,6 @@ pub enum Feature {
     Scans,
     /// The cluster stores a policy for images, and nodes apply it to plain containers.
     ImagePolicy,
-    /// The raft log has a journal.
-    Journal,
     /// Managers accept a stream of entries.
     EntryStreams,
     /// Managers compare digests of their stores.
@@ -137,7 +135,6 @@ impl Feature {
             | Self::MetricsDiscovery
             | Self::Scans
             | Self::ImagePolicy
-            | Self::Journal
             | Self::EntryStreams
             | Self::Rollouts => 3,
             Self::Digests

@@ -234,6 +234,12 @@ impl InitArgs {
             .body(self.body()?)
             .json()
             .await?;
+        if self.force_new_cluster {
+            let info = context.client.fetch("/info").await?;
+            let warnings = info.items("Swarm.Warnings").iter();
+            warnings.filter_map(Value::as_str).for_each(output::note);
+        }
+
         let node = answer.as_str().unwrap_or_default();
         output::line(format!(
             "Swarm initialized: current node ({node}) is now a manager.\n"

@@ -67,6 +67,8 @@ pub struct LocalNodeStatus {
     /// Level of the cluster; `None` until a manager has told it.
     pub level: Option<u32>,
     pub remote_managers: Vec<RemoteManager>,
+    /// The loss of the recovery that started this membership; `None` without one, and after a restart.
+    pub recovery_loss: Option<String>,
 }
 
 /// A request to create a cluster (`swarm init`). Addresses are as the user gave them: an IP address

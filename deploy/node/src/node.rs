@@ -106,6 +106,7 @@ struct Shared {
     membership: RwLock<Membership>,
     /// Held by the operation that is changing the membership.
     operation: Mutex<()>,
+    recovery_loss: RwLock<Option<String>>,
 }
 
 impl Node {
@@ -116,6 +117,7 @@ impl Node {
                 options,
                 membership: RwLock::default(),
                 operation: Mutex::new(()),
+                recovery_loss: RwLock::default(),
             }),
         };
         if let Err(failure) = node.start(None).await {
@@ -240,6 +242,7 @@ impl Node {
 
     fn set(&self, membership: Membership) {
         *self.shared.membership.write() = membership;
+        *self.shared.recovery_loss.write() = None;
     }
 
     fn member(&self) -> Option<Arc<Member>> {
@@ -519,7 +522,9 @@ impl NodeControl for Node {
                 error,
                 ..LocalNodeStatus::default()
             },
-            Membership::Member(member) => member_status(&member),
+            Membership::Member(member) => {
+                member_status(&member, self.shared.recovery_loss.read().clone())
+            }
         }
     }
 
@@ -592,7 +597,7 @@ impl NodeControl for Node {
     }
 }
 
-fn member_status(member: &Member) -> LocalNodeStatus {
+fn member_status(member: &Member, recovery_loss: Option<String>) -> LocalNodeStatus {
     let session = member.session();
     let manager = member.manager();
     let managers = match &manager {
@@ -636,5 +641,6 @@ fn member_status(member: &Member) -> LocalNodeStatus {
         control_available: manager.is_some(),
         level,
         remote_managers: managers,
+        recovery_loss,
     }
 }

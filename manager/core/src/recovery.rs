@@ -16,7 +16,7 @@ use shoal_proto::object::{Cluster, ManagerMember, Node, NodeState, NodeStatus, R
 use shoal_proto::spec::{NodeRole, NodeSpec};
 use shoal_proto::time::Timestamp;
 
-use crate::change::{Change, Expect, NodePatch};
+use crate::change::{Change, Expect, NodePatch, Object};
 use crate::store::Store;
 
 /// Versions that a recovery reserves for each second since 1970. No cluster writes this many entries
@@ -49,6 +49,25 @@ pub fn next_version(store: &Store, now: Timestamp) -> u64 {
     seconds
         .saturating_mul(VERSIONS_PER_SECOND)
         .max(store.version().saturating_add(LEAP))
+}
+
+/// Describes the loss of all changes after this state. The changes themselves cannot be read any more.
+pub fn describe_loss(store: &Store) -> String {
+    let objects = store.small_objects();
+    let tasks = store.tasks().map(|task| &task.meta);
+    let metas = objects.iter().map(Object::meta).chain(tasks);
+    let newest = metas.max_by_key(|meta| meta.version);
+    format!(
+        "the recovery has lost all changes after {} (version {}), because the raft log was damaged. It has kept \
+         nodes: {}, services: {}, networks: {}, secrets: {}, configs: {}",
+        newest.map_or(Timestamp::ZERO, |meta| meta.updated_at),
+        store.version(),
+        store.nodes().len(),
+        store.services().len(),
+        store.networks().len(),
+        store.secrets().len(),
+        store.configs().len(),
+    )
 }
 
 /// Returns the changes that make the survivor the only manager. The other managers become workers.

@@ -1,11 +1,10 @@
-//! Opens the files of the log.
+//! Opens the database of the log.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use redb::backends::FileBackend;
 use redb::{Builder, Database, DatabaseError, StorageBackend};
 use rustix::fs::{Advice, fadvise};
 
@@ -14,8 +13,6 @@ use crate::raft::spare_room::RoomyFile;
 /// Opens files, and creates missing ones. Tests simulate a disk by a function that returns a file.
 pub trait Disk: Send + Sync {
     fn open_database(&self, path: &Path) -> Result<Database, DatabaseError>;
-
-    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError>;
 }
 
 impl<F, B> Disk for F
@@ -25,10 +22,6 @@ where
 {
     fn open_database(&self, path: &Path) -> Result<Database, DatabaseError> {
         builder().create_with_backend(self(path)?)
-    }
-
-    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError> {
-        Ok(Box::new(self(path)?))
     }
 }
 
@@ -48,13 +41,6 @@ impl Disk for SystemDisk {
     fn open_database(&self, path: &Path) -> Result<Database, DatabaseError> {
         builder().create_with_backend(RoomyFile::new(open(path)?)?)
     }
-
-    fn open_file(&self, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError> {
-        let file = open(path)?;
-        // A power cut could otherwise lose the name of a new file.
-        File::open(path.with_file_name("."))?.sync_all()?;
-        Ok(Box::new(FileBackend::new(file)?))
-    }
 }
 
 pub fn system_disk() -> Arc<dyn Disk> {
@@ -70,8 +56,9 @@ fn open(path: &Path) -> io::Result<File> {
 /// Creates the empty log of a new member in its directory.
 pub(crate) fn create(directory: &Path, disk: &Arc<dyn Disk>) -> io::Result<()> {
     disk.open_database(&directory.join("log"))
-        .map(drop)
-        .map_err(io_error)
+        .map_err(io_error)?;
+    // A power cut could otherwise lose the name of the new file.
+    File::open(directory)?.sync_all()
 }
 
 /// Returns whether the log of a member is missing or empty. The member must not continue with a new one,

@@ -17,7 +17,6 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -166,7 +165,6 @@ struct Shared {
     files: LogFiles,
     keyring: Arc<Keyring>,
     memory: Mutex<Memory>,
-    allows_journal: AtomicBool,
 }
 
 impl Shared {
@@ -265,7 +263,6 @@ impl LogStore {
             files: LogFiles::open(path, disk, on_damage).map_err(fail)?,
             keyring,
             memory: Mutex::default(),
-            allows_journal: AtomicBool::new(false),
         };
         let memory = recover(&shared).map_err(fail)?;
         *shared.memory() = memory;
@@ -286,11 +283,6 @@ impl LogStore {
     /// Returns the measured delays of the disk.
     pub(crate) fn delays(&self) -> Arc<DiskDelays> {
         Arc::clone(&self.shared.files.delays)
-    }
-
-    /// Older releases would miss the entries in a journal, so the folder's format must exclude them first.
-    pub(crate) fn allow_journal(&self) {
-        self.shared.allows_journal.store(true, Ordering::Relaxed);
     }
 
     async fn ask(
@@ -382,7 +374,6 @@ struct Writer {
     shared: Arc<Shared>,
     queue: mpsc::Receiver<Command>,
     result: Written,
-    has_tried_journal: bool,
 }
 
 impl Writer {
@@ -391,7 +382,6 @@ impl Writer {
             shared,
             queue,
             result: Ok(()),
-            has_tried_journal: false,
         }
     }
 
@@ -427,9 +417,7 @@ impl Writer {
         }
 
         if self.result.is_ok() {
-            let written = self
-                .start_journal()
-                .and_then(|()| write_group(&self.shared, &group));
+            let written = write_group(&self.shared, &group);
             self.result = written.map_err(|error| {
                 tracing::error!(%error, "cannot write the raft log");
                 (error.kind(), error.to_string())
@@ -437,14 +425,6 @@ impl Writer {
         }
 
         group
-    }
-
-    fn start_journal(&mut self) -> io::Result<()> {
-        if self.has_tried_journal || !self.shared.allows_journal.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        self.has_tried_journal = true;
-        self.shared.files.start_journal()
     }
 
     fn finish(&self, group: Vec<Command>) {
@@ -515,7 +495,7 @@ fn write_group(shared: &Shared, group: &[Command]) -> io::Result<()> {
             }
         }
     }
-    shared.files.write(edits)?;
+    shared.files.write(&edits)?;
 
     let mut memory = shared.memory();
     if committed.is_some() {

@@ -28,7 +28,6 @@ use shoal_kit::entropy::Entropy;
 use shoal_manager_core::store::newer;
 use shoal_proto::error::{Failure, chain};
 use shoal_proto::id::NodeId;
-use shoal_proto::level::Feature;
 use shoal_proto::spec::RaftSpec;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -214,7 +213,6 @@ pub enum ProposeError {
 struct Running {
     raft: Arc<Raft>,
     folder: SnapshotFolder,
-    log: LogStore,
 }
 
 /// Runs the raft core of this manager, and starts it again after an error.
@@ -556,7 +554,7 @@ impl RaftNode {
             peers: Arc::clone(&self.peers),
             pace: Arc::clone(&self.pace),
         };
-        let starting = Raft::new(self.options.id, config, network, log.clone(), machine);
+        let starting = Raft::new(self.options.id, config, network, log, machine);
         let raft = self
             .pace
             .stretch()
@@ -566,7 +564,6 @@ impl RaftNode {
         Ok(Running {
             raft: Arc::new(raft),
             folder,
-            log,
         })
     }
 
@@ -610,9 +607,6 @@ impl RaftNode {
                         return stop_reason(raft);
                     }
 
-                    if self.cell.load().store.allows(Feature::Journal) {
-                        running.log.allow_journal();
-                    }
                     self.due.note(self.applied_index());
                     compact(running, &self.cell, &self.pace).await;
                 }

@@ -12,12 +12,13 @@ use crate::harness::{
 };
 
 impl Cluster {
-    /// Makes a stopped member the only manager of the cluster.
-    async fn revive(&mut self, index: usize) {
+    /// Makes a stopped member the only manager of the cluster. Returns the loss.
+    async fn revive(&mut self, index: usize) -> Option<String> {
         let member = &mut self.members[index];
-        Manager::recover(&member.options).await.expect("a recovery");
+        let loss = Manager::recover(&member.options).await.expect("a recovery");
         member.start().await;
         member.handle().wait_leading().await.expect("a leader");
+        loss
     }
 }
 
@@ -192,7 +193,11 @@ async fn a_manager_without_its_log_continues_only_if_the_operator_accepts_the_lo
     );
 
     std::fs::write(log.with_file_name("recover-without-log"), "").unwrap();
-    cluster.revive(0).await;
+    let loss = cluster.revive(0).await.unwrap();
+    assert!(
+        loss.contains("lost all changes after 20") && loss.contains("secrets: 1,"),
+        "{loss}"
+    );
     let store = cluster.any().read().await.unwrap();
     assert!(has_secret(&store, "early") && !has_secret(&store, "late"));
     assert!(!log.with_file_name("recover-without-log").exists());
@@ -200,32 +205,13 @@ async fn a_manager_without_its_log_continues_only_if_the_operator_accepts_the_lo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_without_the_journal_needs_consent() {
+async fn a_recovery_needs_no_journal() {
     let mut cluster = Cluster::new(1).await;
-    let options = cluster.members[0].options.clone();
-    let journal = options.data_dir.join("raft/journal");
-    let mut written = 0;
-    while !journal.exists() {
-        assert!(written < 300, "no journal appears");
-        write(&cluster.any(), &format!("early-{written}"))
-            .await
-            .unwrap();
-        written += 1;
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
     write(&cluster.any(), "late").await.unwrap();
-    cluster.members[0].stop().await;
+    cluster.members[0].kill().await;
 
-    std::fs::remove_file(&journal).unwrap();
-    let refused = Manager::recover(&options).await.unwrap_err();
-    assert!(
-        refused.message.contains("without the latest changes"),
-        "{refused:?}"
-    );
-
-    std::fs::write(journal.with_file_name("recover-without-log"), "").unwrap();
-    cluster.revive(0).await;
-    assert!(!has_secret(&cluster.any().read().await.unwrap(), "late"));
-    write(&cluster.any(), "after").await.unwrap();
+    std::fs::remove_file(cluster.members[0].root.join("cluster/raft/journal")).unwrap();
+    assert_eq!(cluster.revive(0).await, None);
+    assert!(has_secret(&cluster.any().read().await.unwrap(), "late"));
     cluster.shutdown().await;
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::seq::IndexedRandom;
 use redb::{DatabaseError, StorageBackend};
 use shoal_kit::blocking;
 use shoal_manager::raft::database;
@@ -257,30 +257,38 @@ impl Disk {
 
     /// Changes one bit of the stored data. Returns whether there is any data.
     pub(crate) fn flip_bit(&self) -> bool {
+        let position = self.state().random.random_range(0..SECTOR);
+        let bit = 1 << self.state().random.random_range(0..8);
+        self.damage(SECTOR, |sector| sector[position % sector.len()] ^= bit)
+    }
+
+    /// Makes one page of the stored data read as zeros.
+    pub(crate) fn lose_page(&self) {
+        self.damage(PAGE, |page| page.fill(0));
+    }
+
+    /// Changes one block of `size` bytes in the newest file. Returns whether there is any data.
+    fn damage(&self, size: usize, change: impl Fn(&mut [u8])) -> bool {
         let mut guard = self.state();
         let state = &mut *guard;
-        // The newest files are a database and its journal.
-        let newest = state.files.values_mut().rev().take(2);
-        let Some(content) = newest.choose(&mut state.random) else {
+        let Some(content) = state.files.values_mut().next_back() else {
             return false;
         };
 
         // Only pages with data are interesting. Most of a new database is empty.
         let written: Vec<usize> = (0..content.stored.len())
-            .step_by(SECTOR)
+            .step_by(size)
             .filter(|start| {
-                let end = content.stored.len().min(start + SECTOR);
+                let end = content.stored.len().min(start + size);
                 content.stored[*start..end].iter().any(|byte| *byte != 0)
             })
             .collect();
-        let Some(sector) = written.choose(&mut state.random) else {
+        let Some(&start) = written.choose(&mut state.random) else {
             return false;
         };
-        let position = sector + state.random.random_range(0..SECTOR);
-        let bit = 1 << state.random.random_range(0..8);
         for bytes in [&mut content.stored, &mut content.seen] {
-            if let Some(byte) = bytes.get_mut(position) {
-                *byte ^= bit;
+            if let Some(block) = bytes.chunks_mut(size).nth(start / size) {
+                change(block);
             }
         }
 

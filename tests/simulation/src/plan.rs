@@ -80,6 +80,8 @@ enum Disaster {
     MissingFile(&'static str),
     /// Bits change in the log or the snapshots of a manager, or its log disappears.
     FlippedBits,
+    /// The journals of all managers, and pages in the log of one, read as zeros.
+    LostPages,
     /// A host never comes back.
     LostHost,
     /// One manager continues without the others (`--force-new-cluster`).
@@ -280,7 +282,12 @@ impl Disaster {
         );
         let mut disasters = vec![Self::Absence, Self::MissingFile(file), Self::Restore];
         if managers > 1 {
-            disasters.extend([Self::FlippedBits, Self::LostHost, Self::LostMajority]);
+            disasters.extend([
+                Self::FlippedBits,
+                Self::LostPages,
+                Self::LostHost,
+                Self::LostMajority,
+            ]);
         }
         random.random_bool(0.6).then(|| pick(random, &disasters))
     }
@@ -305,6 +312,6 @@ mod tests {
             disasters.extend(plan.disaster.as_ref().map(discriminant));
         }
 
-        assert_eq!((faults.len(), disasters.len()), (21, 6));
+        assert_eq!((faults.len(), disasters.len()), (21, 7));
     }
 }

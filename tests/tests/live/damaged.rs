@@ -151,3 +151,20 @@ fn with_plugins_the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Re
     ensure!(build(copy)? == "right");
     lab.down()
 }
+
+#[test]
+fn a_recovery_prints_its_loss() -> anyhow::Result<()> {
+    let lab = Lab::up("loss", 1, 0)?;
+    // A recovery writes a snapshot.
+    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.stderr;
+    ensure!(said.is_empty(), "{said}");
+
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    for name in ["log", "recover-without-log"] {
+        fs::write(format!("{}/m1/data/cluster/raft/{name}", lab.dir()), "")?;
+    }
+    lab.shoal(&["start", "m1"])?.ok()?;
+    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.stderr;
+    ensure!(said.contains("has lost all changes after"), "{said}");
+    lab.down()
+}

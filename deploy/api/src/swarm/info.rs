@@ -15,6 +15,9 @@ pub(crate) async fn info(context: &Context, caller: &Caller) -> Value {
     if let Some(level) = status.level {
         info["Level"] = json!(level);
     }
+    if let Some(loss) = &status.recovery_loss {
+        info["Warnings"] = json!([format!("WARNING: {loss}")]);
+    }
     if !status.control_available {
         return info;
     }

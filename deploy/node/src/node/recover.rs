@@ -186,11 +186,14 @@ impl Node {
 
         let recovered = match backup {
             None => Manager::recover(&manager).await,
-            Some(backup) => Manager::restore(&manager, backup, present).await,
+            Some(backup) => Manager::restore(&manager, backup, present)
+                .await
+                .map(|()| None),
         };
-        let recovered = recovered.and_then(|()| file.write(&options.data_dir));
+        let recovered = recovered.and_then(|loss| file.write(&options.data_dir).map(|()| loss));
         let started = self.restart_member(&manager.identity).await;
-        recovered.and(started)
+        *self.shared.recovery_loss.write() = recovered?;
+        started
     }
 
     /// Returns the addresses of the node after the recovery: those that the user names, or the old ones.

@@ -235,7 +235,7 @@ impl Store {
 
     /// Returns all objects except tasks, ordered so that each follows the objects that it refers
     /// to.
-    fn small_objects(&self) -> Vec<Object> {
+    pub(crate) fn small_objects(&self) -> Vec<Object> {
         let mut objects: Vec<Object> = self.cluster.iter().cloned().map(Object::Cluster).collect();
         objects.extend(self.networks.values().cloned().map(Object::Network));
         objects.extend(self.nodes.values().cloned().map(Object::Node));

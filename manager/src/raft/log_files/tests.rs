@@ -1,3 +1,4 @@
+use sha2::{Digest, Sha256};
 use shoal_kit::entropy::Entropy;
 use tempfile::TempDir;
 
@@ -10,20 +11,30 @@ fn open(folder: &TempDir) -> io::Result<LogFiles> {
     LogFiles::open(&folder.path().join("log"), &system_disk(), OnDamage::Fail)
 }
 
-fn append(files: &LogFiles, indexes: Range<u64>) {
-    for index in indexes {
-        let mut edits = Edits::default();
-        edits.records.entries.insert(index, vec![7; 100]);
-        files.write(edits).unwrap();
-    }
+/// Returns the page that release 0.3 wrote for an entry of 100 bytes.
+fn frame(epoch: u64, index: u8) -> Vec<u8> {
+    let mut covered = [epoch, 106].map(u64::to_le_bytes).concat();
+    covered.extend([10, 104, 8, index, 18, 100]);
+    covered.extend([7; 100]);
+    let mut page = [&Sha256::digest(&covered)[..], &covered].concat();
+    page.resize(PAGE, 0);
+    page
 }
 
-/// Returns the folder of a killed manager, with the entries 0 to 2 in its journal.
-fn killed() -> TempDir {
+/// Returns a folder of release 0.3. Its journal has the entries 1 to 3, and a frame of the epoch before.
+fn released() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let files = open(&folder).unwrap();
-    files.start_journal().unwrap();
-    append(&files, 0..3);
+    let mut edits = Edits::default();
+    edits
+        .records
+        .meta
+        .insert(EPOCH.to_owned(), 2_u64.to_le_bytes().to_vec());
+    open(&folder).unwrap().write(&edits).unwrap();
+
+    change_journal(&folder, |bytes| {
+        *bytes = [frame(2, 1), frame(2, 2), frame(2, 3), frame(1, 9)].concat();
+        bytes.resize(256 * PAGE, 0);
+    });
     folder
 }
 
@@ -63,12 +74,12 @@ fn random_writes_deletions_and_restarts_agree_with_a_map() {
             }
         }
         edits.records.meta.insert("vote".to_owned(), vec![round]);
-        files.write(edits).unwrap();
+        files.write(&edits).unwrap();
 
         if below(10) == 0 {
             drop(files);
+            change_journal(&folder, |bytes| assert_eq!(*bytes, [0; PAGE]));
             files = open(&folder).unwrap();
-            files.start_journal().unwrap();
         }
 
         assert!(
@@ -83,32 +94,42 @@ fn random_writes_deletions_and_restarts_agree_with_a_map() {
 }
 
 #[test]
-fn a_full_journal_begins_again_and_refuses_the_earlier_database() {
-    let folder = killed();
-    let log = folder.path().join("log");
-    let earlier = std::fs::read(&log).unwrap();
-    append(&open(&folder).unwrap(), 3..300);
+fn the_first_start_moves_the_journal_to_the_database() {
+    let folder = released();
+    assert_eq!(open(&folder).unwrap().meta(EPOCH).unwrap(), None);
+    change_journal(&folder, |bytes| assert_eq!(*bytes, [0; PAGE]));
 
-    let all = open(&folder).unwrap().entries(0..999, usize::MAX).unwrap();
-    assert!(all.into_keys().eq(0..300));
+    std::fs::remove_file(folder.path().join("journal")).unwrap();
+    let all = open(&folder).unwrap().entries(0..99, usize::MAX).unwrap();
+    assert!(all.into_keys().eq(1..=3));
+}
 
-    std::fs::write(log, earlier).unwrap();
+#[test]
+fn a_journal_refuses_an_earlier_database() {
+    let folder = released();
+    change_journal(&folder, |bytes| bytes[..PAGE].copy_from_slice(&frame(3, 4)));
     assert_refused(&folder, "a later state");
 }
 
 #[test]
-fn a_torn_last_write_is_dropped_and_overwritten() {
-    let folder = killed();
+fn a_torn_last_write_is_dropped() {
+    let folder = released();
     change_journal(&folder, |bytes| bytes[2 * PAGE + 100..].fill(0));
-    assert_eq!(open(&folder).unwrap().last_index().unwrap(), Some(1));
+    assert_eq!(open(&folder).unwrap().last_index().unwrap(), Some(2));
+}
 
-    append(&open(&folder).unwrap(), 2..4);
-    assert_eq!(open(&folder).unwrap().last_index().unwrap(), Some(3));
+#[test]
+fn zeroed_frames_are_damage() {
+    for (from, to) in [(0, 256), (0, 1), (1, 2), (1, 3), (2, 3)] {
+        let folder = released();
+        change_journal(&folder, |bytes| bytes[from * PAGE..to * PAGE].fill(0));
+        assert_refused(&folder, "is damaged");
+    }
 }
 
 #[test]
 fn a_damaged_short_or_missing_journal_is_refused() {
-    let folder = killed();
+    let folder = released();
     for position in [0, 32, 40, 47, 100, PAGE + 100] {
         change_journal(&folder, |bytes| bytes[position] ^= 1);
         assert_refused(&folder, "is damaged");
@@ -122,23 +143,14 @@ fn a_damaged_short_or_missing_journal_is_refused() {
 }
 
 #[test]
-fn a_salvaged_log_ends_before_the_damage_and_changes_nothing() {
-    let folder = killed();
+fn a_salvaged_log_ends_before_the_damage_and_stays_damaged() {
+    let folder = released();
     change_journal(&folder, |bytes| bytes[PAGE] ^= 1);
     let salvaged = LogFiles::open(
         &folder.path().join("log"),
         &system_disk(),
         OnDamage::Salvage,
     );
-    assert_eq!(salvaged.unwrap().last_index().unwrap(), Some(0));
+    assert_eq!(salvaged.unwrap().last_index().unwrap(), Some(1));
     assert_refused(&folder, "is damaged");
-}
-
-#[test]
-fn the_bytes_of_a_frame_never_change() {
-    let bytes = std::fs::read(killed().path().join("journal")).unwrap();
-    let frame = &bytes[PAGE + 32..];
-    assert_eq!(frame[..8], 1_u64.to_le_bytes());
-    assert_eq!(frame[8..16], 106_u64.to_le_bytes());
-    assert_eq!(frame[16..23], [10, 104, 8, 1, 18, 100, 7]);
 }

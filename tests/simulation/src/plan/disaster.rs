@@ -78,26 +78,49 @@ impl Run {
                 restored.map_err(|error| format!("cannot put {name} back: {error}"))?;
             }
             Disaster::FlippedBits => {
-                // The database opens its file in another way after a crash.
-                if random.random() {
-                    host.stop().await;
-                }
-                host.cut_power();
-
-                // Damage to the last write looks like an interrupted write. If the manager came back at
-                // once, it could elect a leader that lacks this write, too.
-                let others = self.other_managers(host);
-                self.expect("serve without it", FAILOVER, || self.probe(&others))
-                    .await?;
+                self.take_out(host, random).await?;
                 let flipped = flip_bits(host, random);
                 flipped.map_err(|error| format!("cannot damage a snapshot: {error}"))?;
             }
+            Disaster::LostPages => self.lose_pages(host, random).await?,
             Disaster::LostHost => host.cut_power(),
             Disaster::LostMajority | Disaster::Restore => {
                 self.other_managers(host).iter().for_each(Host::cut_power);
             }
         }
 
+        Ok(())
+    }
+
+    /// Switches a manager off, so that its log can be damaged.
+    async fn take_out(&self, host: &Host, random: &mut StdRng) -> Result<(), String> {
+        // The database opens its file in another way after a crash.
+        if random.random() {
+            host.stop().await;
+        }
+        host.cut_power();
+
+        // Damage to the last write looks like an interrupted write. If the manager came back at
+        // once, it could elect a leader that lacks this write, too.
+        let others = self.other_managers(host);
+        self.expect("serve without it", FAILOVER, || self.probe(&others))
+            .await
+    }
+
+    async fn lose_pages(&self, host: &Host, random: &mut StdRng) -> Result<(), String> {
+        self.take_out(host, random).await?;
+        for _ in 0..pick(random, &[0, 1, 5]) {
+            host.disk().lose_page();
+        }
+
+        for manager in &self.world.hosts()[..self.plan.managers] {
+            manager.cut_power();
+            let path = manager.data_dir().join("raft/journal");
+            let zeroed =
+                std::fs::read(&path).and_then(|old| std::fs::write(&path, vec![0; old.len()]));
+            zeroed.map_err(|error| format!("cannot damage a journal: {error}"))?;
+            manager.start();
+        }
         Ok(())
     }
 
