@@ -62,6 +62,7 @@ impl Store {
 
         let mut next = self.clone();
         next.version = version;
+        next.log.expire(version, now);
         let mut applied = Applied::default();
         for change in batch {
             if next.apply_one(now, change)? {

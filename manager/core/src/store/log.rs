@@ -1,12 +1,19 @@
 //! The latest changes, for components that follow the store.
 
+use std::time::Duration;
+
 use imbl::Vector;
 use shoal_proto::object::Task;
+use shoal_proto::time::Timestamp;
 
 use crate::change::{Object, ObjectKey};
 
-/// Number of events in the log. A component that is further behind has to check everything again.
+/// Largest number of events in the log. A component that is further behind has to check everything again.
 const CAPACITY: usize = 65_536;
+/// Number of events that stay however old they are. Each keeps a former state of an object in memory.
+const LASTING: usize = 2_048;
+/// Shortest time for which further events stay.
+const LIFETIME: Duration = Duration::from_secs(60);
 
 /// The change of one object.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,20 +51,39 @@ pub(crate) struct ChangeLog {
     events: Vector<Event>,
     /// The log contains all events after this version.
     floor: u64,
+    /// Time of the last expiry, and the version before which the next one drops events.
+    expiry: (Timestamp, u64),
 }
 
 impl ChangeLog {
     /// Creates an empty log that starts after `version`.
     pub(crate) fn starting_at(version: u64) -> Self {
         Self {
-            events: Vector::new(),
             floor: version,
+            ..Self::default()
         }
     }
 
     pub(crate) fn push(&mut self, event: Event) {
         self.events.push_back(event);
         if self.events.len() > CAPACITY
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.floor = oldest.version;
+        }
+    }
+
+    /// Drops old events before the batch `version` is applied at `now`.
+    pub(crate) fn expire(&mut self, version: u64, now: Timestamp) {
+        let (last, before) = self.expiry;
+        // The clock may have stepped back.
+        if now.since(last).max(last.since(now)) < LIFETIME {
+            return;
+        }
+
+        self.expiry = (now, version);
+        while self.events.len() > LASTING
+            && self.events[0].version < before
             && let Some(oldest) = self.events.pop_front()
         {
             self.floor = oldest.version;
@@ -115,6 +141,25 @@ mod tests {
         assert_eq!(versions(&log, 2), Some(vec![5]));
         assert_eq!(versions(&log, 4), Some(vec![5]));
         assert_eq!(versions(&log, 5), Some(vec![]));
+    }
+
+    #[test]
+    fn steady_changes_level_off_and_a_burst_stays_for_a_minute() {
+        let mut log = ChangeLog::default();
+        for second in 1..3600_u32 {
+            log.expire(second.into(), Timestamp::from_seconds(second.into()));
+            let count = if second == 1000 { 30_000 } else { 10 };
+            (0..count).for_each(|_| log.push(event(second.into())));
+
+            match second {
+                1060 => assert!(log.since(999).is_some()),
+                300..1000 | 1120.. => {
+                    assert!((LASTING..=LASTING + 600).contains(&log.events.len()))
+                }
+                _ => {}
+            }
+        }
+        assert_eq!(log.since(999), None);
     }
 
     #[test]
