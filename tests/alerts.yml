@@ -25,6 +25,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'shoal_manager_diverged{node="w1",node_id="n1"}', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShoalManagerDiverged, eval_time: 30m}
+      - alertname: ShoalManagerDiverged
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: w1}
+            exp_annotations: {summary: 'Manager w1 has another state than the leader'}
+
+  - interval: 1m
+    input_series:
       - {series: 'shoal_node_ready{node="w1",node_id="n1"}', values: 1x30 0x60}
       - {series: 'shoal_node_active{node="w1",node_id="n1"}', values: 1x90}
       - {series: 'shoal_node_ready{node="drained"}', values: 0x90}

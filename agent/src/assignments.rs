@@ -86,6 +86,8 @@ pub struct Assignments {
     /// Everything but the endpoints.
     items: BTreeMap<AssignmentKey, AssignmentItem>,
     endpoints: EndpointsByNetwork,
+    /// Whether a complete set only adds and changes items, because the manager may have lost some.
+    pub(crate) keeps_missing: bool,
 }
 
 impl Assignments {
@@ -122,7 +124,7 @@ impl Assignments {
             removed = self
                 .items
                 .keys()
-                .filter(|key| !kept.contains(key))
+                .filter(|key| !self.keeps_missing && !kept.contains(key))
                 .copied()
                 .collect();
             if !Flaw::StaleEndpoints.is_planted() {

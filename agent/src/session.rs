@@ -183,6 +183,7 @@ pub(crate) async fn run<E: Executor>(
                     }
                     Some(FromManager::Session(state)) => {
                         heartbeats.follow(&state);
+                        follow_differences(context.worker, &sender, state.managers_differ).await?;
                         context.log_return();
                         context.info.send_replace(SessionInfo::from_state(state));
                     }
@@ -240,6 +241,18 @@ async fn apply<E: Executor>(
             send(sender, ToManager::Resend(wire::ResendAssignments {})).await
         }
     }
+}
+
+/// Keeps unknown tasks while the managers differ. Afterwards, a complete set removes them.
+async fn follow_differences<E: Executor>(
+    worker: &Worker<E>,
+    sender: &mpsc::Sender<wire::AgentMessage>,
+    managers_differ: bool,
+) -> Result<(), SessionError> {
+    if worker.keep_missing(managers_differ) && !managers_differ {
+        send(sender, ToManager::Resend(wire::ResendAssignments {})).await?;
+    }
+    Ok(())
 }
 
 /// Tells the manager that the session ends on purpose. The message says whether the daemon is

@@ -95,6 +95,11 @@ impl<E: Executor> Worker<E> {
         self.assignments.lock().version()
     }
 
+    /// Sets whether the tasks that a complete set lacks keep running. Returns whether they did until now.
+    pub(crate) fn keep_missing(&self, keeps: bool) -> bool {
+        std::mem::replace(&mut self.assignments.lock().keeps_missing, keeps)
+    }
+
     /// Applies an assignment message: first the networks, then the tasks that may need them. Does
     /// not wait for the engine.
     pub(crate) fn apply(&mut self, message: AssignmentSet) -> Result<(), Unusable> {
@@ -123,7 +128,9 @@ impl<E: Executor> Worker<E> {
 
         if changed.complete {
             self.repeat_statuses(&changed);
-            self.sweep();
+            if !self.assignments.lock().keeps_missing {
+                self.sweep();
+            }
         }
 
         Ok(())
@@ -175,6 +182,7 @@ impl<E: Executor> Worker<E> {
                 "this node was removed from the cluster: stopping its tasks"
             );
         }
+        self.keep_missing(false);
         let nothing = AssignmentSet {
             complete: true,
             ..AssignmentSet::default()

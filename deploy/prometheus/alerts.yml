@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: Manager {{ $labels.node }} does not answer the leader
 
+      - alert: ShoalManagerDiverged
+        expr: max by (node) (shoal_manager_diverged) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: Manager {{ $labels.node }} has another state than the leader
+
       - alert: ShoalNodeDown
         expr: max by (node) (shoal_node_ready and shoal_node_active == 1) == 0
         for: 2m

@@ -22,6 +22,7 @@ use shoal_proto::spec::NodeRole;
 use shoal_proto::wire::ControlMessage;
 use tokio::time::Instant;
 
+use crate::agreement::OUTVOTED;
 use crate::ca::tokens::retire_tokens;
 use crate::inner::Inner;
 use crate::peers::Lane;
@@ -149,7 +150,7 @@ impl Inner {
             if self.stop.is_cancelled() {
                 return Err(no_manager());
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline || reason == OUTVOTED {
                 let mut failure = no_leader(&reason);
                 if is_unsure {
                     failure.message +=
@@ -341,7 +342,7 @@ impl Inner {
             if self.stop.is_cancelled() {
                 return Err(no_manager());
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline || reason == OUTVOTED {
                 return Err(no_leader(&reason));
             }
 
@@ -407,6 +408,9 @@ fn more_useful(earlier: String, latest: String) -> String {
 /// Returns the error for a cluster without a leader. The text follows Swarm's message, which users
 /// search for.
 pub(crate) fn no_leader(reason: &str) -> Failure {
+    if reason == OUTVOTED {
+        return Failure::unavailable(reason);
+    }
     if reason.starts_with(FULL_DISK) {
         return Failure::unavailable(format!("this manager cannot store changes: {reason}"));
     }

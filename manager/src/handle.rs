@@ -35,6 +35,8 @@ pub struct MemberStatus {
     pub reachable: bool,
     /// Whether the manager is new and has no vote yet, so that it cannot replace another one.
     pub joining: bool,
+    /// Whether the manager has another state than the leader.
+    pub diverged: bool,
     /// Highest level that the manager supports; `None` if it was not asked or did not answer.
     pub level: Option<u32>,
 }
@@ -129,6 +131,7 @@ impl ManagerHandle {
                 leader: member.leader,
                 reachable: member.reachable,
                 joining: member.joining,
+                diverged: member.diverged,
                 level: None,
             })
         });
@@ -162,6 +165,7 @@ impl ManagerHandle {
             leader: true,
             reachable: true,
             joining: false,
+            diverged: false,
             level: None,
         })
     }
@@ -201,6 +205,11 @@ impl ManagerHandle {
     /// disk; `None` if it can.
     pub fn failure(&self) -> Option<String> {
         self.inner.raft.view().failure
+    }
+
+    /// Returns whether this manager knows of another one with a different state.
+    pub fn has_differences(&self) -> bool {
+        self.inner.raft.view().has_differences()
     }
 
     /// Waits until this manager has stopped because it is no member of the raft group any more. Returns the

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use crate::advisories::MatchSoftware;
+use crate::agreement::Comparisons;
 use crate::autolock::LockState;
 use crate::ca::Signer;
 use crate::ca::service::removed;
@@ -152,6 +153,7 @@ pub(crate) struct Inner {
     /// at a time.
     pub(crate) changing_members: tokio::sync::Mutex<()>,
     pub(crate) confirmations: Confirmations,
+    pub(crate) comparisons: Comparisons,
     /// Notified when another manager announces itself, as each one does after its start.
     pub(crate) announced: Notify,
 }
@@ -176,6 +178,7 @@ impl Inner {
             last_time: Mutex::new(Timestamp::ZERO),
             changing_members: tokio::sync::Mutex::default(),
             confirmations: Confirmations::default(),
+            comparisons: Comparisons::default(),
             announced: Notify::new(),
         }
     }

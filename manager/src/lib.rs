@@ -10,6 +10,7 @@
 //! this crate; they connect to the cluster port.
 
 mod advisories;
+mod agreement;
 mod announce;
 mod autolock;
 pub mod backup;

@@ -255,6 +255,8 @@ impl Manager {
             options.level,
         ));
         let raft = Arc::new(RaftNode::new(raft_options, Arc::clone(&peers)));
+        let differing = crate::agreement::load(&options.raft_dir());
+        raft.update_agreement(|known| known.differing = differing);
         peers.use_state(raft.cell());
         let inner = Arc::new(Inner::new(options, raft, peers));
         let tasks = spawn_all(&inner, listener);
@@ -356,6 +358,7 @@ fn spawn_all(inner: &Arc<Inner>, listener: Listener) -> JoinSet<()> {
     }
     tasks.spawn(Arc::clone(inner).run_confirmations());
     tasks.spawn(Arc::clone(inner).run_announcements());
+    tasks.spawn(Arc::clone(inner).run_comparisons());
     tasks.spawn(Arc::clone(inner).run_copies());
     tasks.spawn(Arc::clone(inner).run_own_certificate());
     tasks.spawn(Arc::clone(inner).run_autolock());

@@ -126,13 +126,14 @@ impl PeerService {
 
     /// Checks that the member named as the sender belongs to the node in the caller's certificate.
     /// An unknown member is accepted, because a new manager does not know the other members yet.
+    /// Also refuses a sender on the other side of a difference.
     fn check_sender(&self, node: NodeId, vote: &Vote) -> Result<(), Status> {
         match self.0.raft.view().member(vote.leader_id.voted_for) {
             Some(member) if member.node_id != node => Err(Status::permission_denied(format!(
                 "node {node} sent a message as member {}, which is node {}",
                 vote.leader_id.voted_for, member.node_id
             ))),
-            _ => Ok(()),
+            _ => self.0.admit_sender(vote.leader_id.voted_for),
         }
     }
 
@@ -159,7 +160,7 @@ impl ManagerPeer for PeerService {
     ) -> Result<Response<RaftMessage>, Status> {
         let arrival = Instant::now();
         let (node, raft, message) = self.raft_message(request)?;
-        let rpc: AppendEntriesRequest<TypeConfig> = decode(&message.body)?;
+        let mut rpc: AppendEntriesRequest<TypeConfig> = decode(&message.body)?;
         self.check_sender(node, &rpc.vote)?;
         let vote = rpc.vote;
 
@@ -173,6 +174,7 @@ impl ManagerPeer for PeerService {
             self.0.raft.postpone_election();
         }
 
+        self.0.admit_entries(&mut rpc).await?;
         let result = raft
             .append_entries(rpc)
             .await
@@ -292,6 +294,7 @@ impl ManagerPeer for PeerService {
 
         let (vote, meta): (Vote, SnapshotMeta) = decode(&head.body)?;
         self.check_sender(node, &vote)?;
+        self.0.admit_snapshot(vote.leader_id.voted_for).await?;
         let raft = self
             .0
             .raft
@@ -537,6 +540,21 @@ impl ManagerPeer for PeerService {
         Ok(Response::new(LevelResponse { supported }))
     }
 
+    async fn digest(
+        &self,
+        request: Request<wire::DigestRequest>,
+    ) -> Result<Response<wire::DigestResponse>, Status> {
+        let node = self.member_caller(&request)?;
+        let request = request.into_inner();
+        if request.to != self.0.raft.id() || self.0.nodes_of(&[request.from]) != [node] {
+            return Err(Status::failed_precondition(
+                "the managers are not in the same raft group",
+            ));
+        }
+
+        Ok(Response::new(self.0.answer_digest(request)))
+    }
+
     async fn compare_groups(
         &self,
         request: Request<RaftGroup>,
@@ -604,6 +622,11 @@ impl Inner {
             leader: view.leader == Some(id),
             reachable: reachable.contains(&id) && !self.raft.lags(id),
             joining: !view.has_committed_vote(id),
+            diverged: if view.agreement.is_outvoted() {
+                id == self.raft.id()
+            } else {
+                view.agreement.differs_from(id)
+            },
         });
         list.collect()
     }

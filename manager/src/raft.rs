@@ -1,6 +1,7 @@
 //! The replicated log of the store.
 
 pub mod database;
+mod digests;
 mod elections;
 mod entry_stream;
 mod journal;

@@ -349,6 +349,33 @@ async fn after_a_restart_what_runs_is_adopted_and_what_is_unknown_goes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unknown_tasks_stay_while_the_managers_differ() {
+    let mut bench = Bench::new();
+    let earlier = TaskId::from_bits(77);
+    bench
+        .engine
+        .set(earlier, Observed::Running(ContainerStatus::default()));
+    bench.worker.keep_missing(true);
+    bench.send(
+        true,
+        vec![task(TaskState::Assigned, TaskState::Running)],
+        vec![],
+    );
+
+    for differ in [true, false] {
+        bench.worker.keep_missing(differ);
+        bench.send(true, vec![], vec![]);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        for id in [ONE, earlier] {
+            assert_eq!(
+                matches!(bench.engine.holds(id), Some(Observed::Running(_))),
+                differ
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_manager_that_is_behind_is_told_again() {
     let mut bench = Bench::new();
     bench.send(

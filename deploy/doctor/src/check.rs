@@ -99,6 +99,9 @@ checks! {
         "the node was not checked";
     MANAGER_UNREACHABLE = "manager-unreachable", Warning,
         "a manager cannot be reached";
+    MANAGER_DIVERGED = "manager-diverged", Error,
+        "the states of the managers differ, and either side may be right: read \"Managers that \
+         differ\" in the manual, and use this command only to give up the state of this manager";
     FEW_NODES = "few-nodes", Note,
         "the cluster has one manager, and too few nodes for three";
     MANAGER_COUNT = "manager-count", Warning,

@@ -63,6 +63,7 @@ pub struct Manager {
     pub addr: SocketAddr,
     pub is_leader: bool,
     pub is_reachable: bool,
+    pub has_diverged: bool,
 }
 
 /// The result of asking a node to check its host.

@@ -17,6 +17,7 @@ mod apply;
 mod availability;
 mod counts;
 mod difference;
+mod digest;
 mod former_homes;
 mod homes;
 mod images;
@@ -84,6 +85,7 @@ pub struct Store {
     stack_members: OrdSet<(StackId, ObjectKey)>,
     index: Index,
     log: ChangeLog,
+    digest: u64,
 }
 
 impl Store {

@@ -78,6 +78,7 @@ struct Common {
     certificate_expiry_ms: u64,
     image_policy: Vec<u8>,
     level: u32,
+    managers_differ: bool,
 }
 
 pub(super) fn millis(duration: Duration) -> u64 {
@@ -95,11 +96,13 @@ impl Common {
                 renewal_spread_ms: 0,
                 certificate_expiry_ms: 0,
                 image_policy: Vec::new(),
+                managers_differ: false,
                 level: store.level(),
             },
             Some(cluster) => Self {
                 heartbeat_period_ms: millis(cluster.spec.heartbeat_period),
                 managers,
+                managers_differ: view.has_differences(),
                 root_pem: cluster.root_ca.trust_pem(),
                 renewal_spread_ms: match cluster.root_ca.rotation {
                     Some(_) => RENEWAL_GAP_MS * store.nodes().len() as u64,
@@ -128,6 +131,7 @@ impl Common {
             certificate_expiry_ms: self.certificate_expiry_ms,
             image_policy: self.image_policy.clone().into(),
             level: self.level,
+            managers_differ: self.managers_differ,
             answers_heartbeats: true,
         }
     }
@@ -150,7 +154,8 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
         attached: HashMap::new(),
         common: Arc::default(),
     };
-    let mut last_members = views.borrow().members();
+    let members_in = |view: &View| (view.members(), view.has_differences());
+    let mut last_members = members_in(&views.borrow());
     let mut allowance = Allowance::default();
     let mut thread = WorkThread::default();
     loop {
@@ -180,7 +185,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut commands: mpsc::Receiver<Command>
 
         let began = Instant::now();
         states.borrow_and_update();
-        let members = views.borrow_and_update().members();
+        let members = members_in(&views.borrow_and_update());
         let members_changed = members != last_members;
         last_members = members;
 

@@ -72,6 +72,11 @@ impl DispatcherService {
             .map_err(|failure| Status::unavailable(failure.message))?;
         if self.0.store().node(id).is_some() {
             Ok(())
+        } else if inner.raft.view().has_differences() {
+            // A removed node stops its tasks, but another manager may know this one.
+            Err(Status::unavailable(
+                "the managers differ, and this one does not know the node",
+            ))
         } else {
             Err(removed())
         }

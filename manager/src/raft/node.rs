@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::agreement::{Agreement, OUTVOTED};
 use crate::peers::Peers;
 use crate::raft::database::{self, Disk};
 use crate::raft::lag::DueEntries;
@@ -90,6 +91,7 @@ pub struct View {
     pub failure: Option<String>,
     /// Whether the core could not start because of the contents of its files.
     pub is_damaged: bool,
+    pub(crate) agreement: Agreement,
 }
 
 impl View {
@@ -126,6 +128,14 @@ impl View {
         // During a change, the first set has the former voters.
         let voters = self.committed.membership().get_joint_config().first();
         voters.is_some_and(|voters| voters.contains(&id))
+    }
+
+    /// Returns whether a member has another state than this manager.
+    pub(crate) fn has_differences(&self) -> bool {
+        self.agreement
+            .differing
+            .keys()
+            .any(|id| self.member(*id).is_some())
     }
 
     pub fn member(&self, id: u64) -> Option<&RaftMember> {
@@ -281,6 +291,24 @@ impl RaftNode {
     /// Returns a receiver that is notified when the view changes.
     pub fn views(&self) -> watch::Receiver<View> {
         self.view.subscribe()
+    }
+
+    /// Changes the result of the comparisons. The core does not run while this manager is outvoted.
+    pub(crate) fn update_agreement(&self, change: impl FnOnce(&mut Agreement)) {
+        self.view.send_if_modified(|view| {
+            let before = view.agreement.clone();
+            change(&mut view.agreement);
+            view.agreement != before
+        });
+    }
+
+    async fn until_outvoted_is(&self, wanted: bool) {
+        let mut views = self.views();
+        drop(
+            views
+                .wait_for(|view| view.agreement.is_outvoted() == wanted)
+                .await,
+        );
     }
 
     /// Returns the term if this manager is the leader and has applied all entries of earlier
@@ -491,6 +519,12 @@ impl RaftNode {
             if stop.is_cancelled() {
                 break;
             }
+            if self.view().agreement.is_outvoted() {
+                tracing::error!("{OUTVOTED}");
+                stop.run_until_cancelled(self.until_outvoted_is(false))
+                    .await;
+                continue;
+            }
 
             if reason != logged {
                 tracing::error!(
@@ -583,8 +617,7 @@ impl RaftNode {
                     follows: matches!(now.state, ServerState::Follower | ServerState::Candidate),
                     membership: Arc::clone(&now.membership_config),
                     committed: Arc::clone(&now.committed_membership_config),
-                    failure: None,
-                    is_damaged: false,
+                    ..View::default()
                 };
 
                 // Notify the subscribers of the view only when the raft group has changed.
@@ -592,7 +625,10 @@ impl RaftNode {
                     let changed = !view.is_same(&seen);
                     if changed {
                         self.follow_changes(view, &seen);
-                        *view = seen;
+                        *view = View {
+                            agreement: std::mem::take(&mut view.agreement),
+                            ..seen
+                        };
                     }
 
                     changed
@@ -600,6 +636,7 @@ impl RaftNode {
             }
             tokio::select! {
                 () = stop.cancelled() => return "this manager was stopped".to_owned(),
+                () = self.until_outvoted_is(true) => return OUTVOTED.to_owned(),
                 changed = server.changed() => if changed.is_err() { return stop_reason(raft) },
                 () = tokio::time::sleep_until(compaction_at) => {
                     compaction_at = self.pace.next(COMPACTION);

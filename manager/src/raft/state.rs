@@ -8,6 +8,7 @@ use imbl::{OrdMap, Vector};
 use shoal_manager_core::store::Store;
 use tokio::sync::watch;
 
+use crate::raft::digests::Digests;
 use crate::raft::types::{BatchBody, LogId, Outcome, RequestMark, StoredMembership};
 
 /// Number of requests to remember. This is more than can be in progress at the same time, so every
@@ -108,6 +109,7 @@ pub struct StateCell {
     cluster: watch::Sender<()>,
     /// Size of the applied entries that are not part of a snapshot yet, in bytes.
     unsaved_bytes: AtomicU64,
+    pub(crate) digests: Digests,
 }
 
 impl Default for StateCell {
@@ -117,6 +119,7 @@ impl Default for StateCell {
             index: watch::Sender::new(0),
             cluster: watch::Sender::default(),
             unsaved_bytes: AtomicU64::new(0),
+            digests: Digests::default(),
         }
     }
 }
@@ -164,6 +167,7 @@ impl StateCell {
             return;
         }
 
+        self.digests.note(state);
         let before = self.current.swap(Arc::new(state.clone()));
         if before.store.cluster().map(Arc::as_ptr) != state.store.cluster().map(Arc::as_ptr) {
             self.cluster.send_replace(());

@@ -208,6 +208,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
             };
             self.state.applied = Some(log_id);
+            self.cell.digests.note(&self.state);
             if let Some(responder) = responder {
                 answers.push((responder, outcome));
             }

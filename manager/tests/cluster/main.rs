@@ -11,6 +11,7 @@
 mod absence;
 mod addresses;
 mod agents;
+mod agreement;
 mod attachments;
 mod autolock;
 mod certificates;

@@ -13,7 +13,7 @@ use crate::harness::{
 
 impl Cluster {
     /// Makes a stopped member the only manager of the cluster. Returns the loss.
-    async fn revive(&mut self, index: usize) -> Option<String> {
+    pub(crate) async fn revive(&mut self, index: usize) -> Option<String> {
         let member = &mut self.members[index];
         let loss = Manager::recover(&member.options).await.expect("a recovery");
         member.start().await;

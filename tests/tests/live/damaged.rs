@@ -156,7 +156,7 @@ fn with_plugins_the_build_cache_keeps_nothing_of_a_damaged_layer() -> anyhow::Re
 fn a_recovery_prints_its_loss() -> anyhow::Result<()> {
     let lab = Lab::up("loss", 1, 0)?;
     // A recovery writes a snapshot.
-    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.stderr;
+    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.err;
     ensure!(said.is_empty(), "{said}");
 
     lab.shoal(&["kill", "m1", "-9"])?.ok()?;
@@ -164,7 +164,77 @@ fn a_recovery_prints_its_loss() -> anyhow::Result<()> {
         fs::write(format!("{}/m1/data/cluster/raft/{name}", lab.dir()), "")?;
     }
     lab.shoal(&["start", "m1"])?.ok()?;
-    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.stderr;
+    let said = lab.own_cli("m1", "swarm init --force-new-cluster")?.err;
     ensure!(said.contains("has lost all changes after"), "{said}");
+    lab.down()
+}
+
+/// Makes `m2` and `m3` forget the service `lost`, whose task runs on `m1`. Returns its container.
+fn fork_managers(lab: &Lab) -> anyhow::Result<String> {
+    let folder = format!("{}/m3/data/cluster", lab.dir());
+    let earlier = format!("{}/earlier", lab.dir());
+    lab.load_image(&["m1"])?;
+    lab.shoal(&["kill", "m3", "-9"])?.ok()?;
+    run("cp", &["-a", &folder, &earlier])?.ok()?;
+    lab.shoal(&["start", "m3"])?.ok()?;
+    lab.shoal(&["kill", "m2", "-9"])?.ok()?;
+    lab.service(
+        "m1",
+        "lost",
+        "--init --constraint node.hostname==m1",
+        &["sleep", "1000"],
+    )?;
+    converged(lab, "m1", "lost", "1/1")?;
+    let container = lab.ok("m1", "ps -q")?;
+
+    for host in ["m1", "m3"] {
+        lab.shoal(&["kill", host, "-9"])?.ok()?;
+    }
+    fs::remove_dir_all(&folder)?;
+    fs::rename(earlier, folder)?;
+    for host in ["m2", "m3"] {
+        lab.shoal(&["start", host])?.ok()?;
+    }
+    lab.ok("m2", "network create -d overlay later")?;
+    lab.shoal(&["start", "m1"])?.ok()?;
+    Ok(container)
+}
+
+#[test]
+fn a_diverged_manager_is_shown_and_keeps_its_tasks_until_it_is_demoted() -> anyhow::Result<()> {
+    let lab = Lab::up_with(
+        "diverged",
+        3,
+        0,
+        &["--daemon-argument=--metrics-addr=127.0.0.1:9323"],
+    )?;
+    let container = fork_managers(&lab)?;
+    let shows = |host: &str, line: &str, wanted: &str| {
+        until(30, line, || {
+            let said = lab.ok(host, line)?;
+            ensure!(said == wanted, "{said}");
+            Ok(())
+        })
+    };
+    let status = "node ls -f name=m1 --format {{.Status}},{{.ManagerStatus}}";
+    shows("m2", status, "Ready,Diverged")?;
+    for host in ["m1", "m2"] {
+        let said = lab.own_cli(host, "doctor")?.out;
+        ensure!(said.contains("shoal node demote m1"), "{said}");
+    }
+    let url = "http://127.0.0.1:9323/metrics";
+    let metrics = fetch(&lab, "m2", url)? + &fetch(&lab, "m3", url)?;
+    let alarms = metrics
+        .lines()
+        .filter(|line| line.starts_with("shoal_manager_diverged") && line.ends_with(" 1"));
+    ensure!(alarms.count() == 1, "{metrics}");
+    shows("m1", "info --format {{.Swarm.Error}}", "")?;
+    ensure!(lab.ok("m1", "ps -q")? == container);
+
+    lab.ok("m2", "node demote m1")?;
+    shows("m1", "ps -q", "")?;
+    lab.ok("m2", "node promote m1")?;
+    shows("m1", status, "Ready,Reachable")?;
+    lab.ok("m1", "network inspect later")?;
     lab.down()
 }

@@ -89,6 +89,7 @@ impl View {
                 addr: one.addr,
                 is_leader: one.leader,
                 is_reachable: one.reachable,
+                has_diverged: one.diverged,
             }),
             network: description
                 .and_then(|one| one.host_network.clone())

@@ -94,6 +94,7 @@ impl Cluster {
         let statuses = members.into_iter().map(|member| {
             // People and scripts wait for `reachable` before they stop another manager.
             let reachability = match (member.reachable, member.joining) {
+                _ if member.diverged => "diverged",
                 (false, _) => "unreachable",
                 (true, true) => "unknown",
                 (true, false) => "reachable",

@@ -47,6 +47,9 @@ export function nodeHealth(node) {
   if (node.Manager?.Reachability === "unreachable") {
     return health("bad", "Unreachable", "The other managers cannot reach this manager");
   }
+  if (node.Manager?.Reachability === "diverged") {
+    return health("bad", "Diverged", "This manager has another state than the leader");
+  }
   if (node.Problems.length > 0) return health("warn", "Impaired", node.Problems.join("; "));
   if (node.State !== "ready") return health("busy", "Joining");
 

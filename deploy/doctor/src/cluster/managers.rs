@@ -6,7 +6,9 @@ use shoal_proto::object::User;
 
 use super::{Cluster, Node};
 use crate::certificate::Validity;
-use crate::check::{AUTOLOCK, BACKUP, FEW_NODES, MANAGER_COUNT, MANAGER_UNREACHABLE, NO_LEADER};
+use crate::check::{
+    AUTOLOCK, BACKUP, FEW_NODES, MANAGER_COUNT, MANAGER_DIVERGED, MANAGER_UNREACHABLE, NO_LEADER,
+};
 use crate::finding::{Finding, Object};
 use crate::shell::{RESTART, quote};
 
@@ -16,7 +18,7 @@ const BACKUP_DAYS: u32 = 7;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let object = Object::cluster();
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(cluster.nodes.values().filter_map(check_state));
 
     if cluster.has_leader {
         let lost = cluster.nodes.values().filter(|node| is_lost_manager(node));
@@ -25,7 +27,8 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             .extend(lost.map(|node| MANAGER_UNREACHABLE.found(&node.object(), detail, RESTART)));
         findings.extend(check_count(cluster));
         findings.extend(check_backups(cluster));
-    } else {
+    } else if findings.is_empty() {
+        // A manager that has diverged knows no leader, although the others have one.
         findings.push(NO_LEADER.found(&object, "", "shoal swarm init --force-new-cluster"));
     }
 
@@ -44,8 +47,15 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
+fn check_state(node: &Node) -> Option<Finding> {
+    node.manager.filter(|manager| manager.has_diverged)?;
+    let cure = format!("shoal node demote {}", quote(&node.name));
+    Some(MANAGER_DIVERGED.found(&node.object(), "", cure))
+}
+
 fn is_lost_manager(node: &Node) -> bool {
-    node.manager.is_some_and(|manager| !manager.is_reachable)
+    node.manager
+        .is_some_and(|manager| !manager.is_reachable && !manager.has_diverged)
 }
 
 fn check_count(cluster: &Cluster) -> Option<Finding> {

@@ -31,6 +31,7 @@ fn healthy_node(number: u8, is_manager: bool) -> Node {
             addr: (addr, 2377).into(),
             is_leader: number == 1,
             is_reachable: true,
+            has_diverged: false,
         }),
         network: Arc::default(),
         outcome: Outcome::Answered(answer, Offset::default()),
@@ -148,6 +149,19 @@ fn the_cure_leads_to_an_odd_number_of_managers_and_keeps_the_leader() {
         (9, 1, "manager-count", "demote n2 n3"),
     ] {
         assert_only(&cluster_of(managers, workers).check().findings, check, cure);
+    }
+}
+
+#[test]
+fn a_diverged_manager_is_not_taken_for_a_lost_one() {
+    for has_leader in [true, false] {
+        let found = after(|cluster| {
+            cluster.has_leader = has_leader;
+            let manager = cluster.node(2).manager.as_mut().unwrap();
+            manager.has_diverged = true;
+            manager.is_reachable = false;
+        });
+        assert_only(&found, "manager-diverged", "node demote");
     }
 }
 

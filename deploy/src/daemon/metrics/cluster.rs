@@ -53,16 +53,20 @@ pub(super) fn add(page: &mut Page, store: &Store, members: &[MemberStatus], rest
     add_restarts(page, store, &services, restarts);
     add_nodes(page, store);
 
-    let managers = members.iter().map(|member| {
-        (
-            node_labels(store, member.node_id),
-            u8::from(member.reachable),
-        )
-    });
+    let managers = |holds: fn(&MemberStatus) -> bool| {
+        members
+            .iter()
+            .map(move |one| (node_labels(store, one.node_id), u8::from(holds(one))))
+    };
     page.family(
         "shoal_manager_reachable",
         "Whether the manager answers the leader",
-        managers,
+        managers(|one| one.reachable),
+    );
+    page.family(
+        "shoal_manager_diverged",
+        "Whether the manager has another state than the leader",
+        managers(|one| one.diverged),
     );
 }
 

@@ -674,6 +674,7 @@ impl Store {
 
     pub(super) fn record(&mut self, before: Option<Object>, after: Option<Object>) {
         self.track_membership(before.as_ref(), after.as_ref());
+        self.track_digest(before.as_ref(), after.as_ref());
         self.log.push(Event {
             version: self.version,
             before,

@@ -477,6 +477,7 @@ impl Store {
     /// Inserts an object unchanged, including its version and times.
     fn restore_object(&mut self, object: Object) -> Result<(), ApplyError> {
         self.track_membership(None, Some(&object));
+        self.track_digest(None, Some(&object));
         match object {
             Object::Cluster(cluster) => self.cluster = Some(cluster),
             Object::Node(node) => {

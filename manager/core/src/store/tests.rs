@@ -23,6 +23,7 @@ use crate::change::{ApplyError, Change, Expect, NewTask, ObjectKey, ServicePatch
 /// Checks that the indexes are equal to new ones built from the objects.
 pub(crate) fn check_indexes(store: &Store) {
     super::counts::check(store);
+    super::digest::tests::check(store);
 
     let mut fresh = Index::default();
     for network in store.networks() {

@@ -1,4 +1,4 @@
-//! All managers make the same changes in the same order.
+//! All managers make the same changes in the same order, and have the same digests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -20,6 +20,8 @@ pub(super) struct Replicas {
     newest: u64,
     /// Last known version of each manager's store, by host.
     known: BTreeMap<usize, u64>,
+    /// The digest of each version that was seen. It also covers stores from snapshots.
+    digests: BTreeMap<u64, u64>,
 }
 
 impl Replicas {
@@ -46,6 +48,12 @@ impl Replicas {
                 self.from = version;
             }
             None => {}
+        }
+
+        if *self.digests.entry(version).or_insert(store.digest()) != store.digest() {
+            let text =
+                format!("the manager on host {host} has another digest in version {version}");
+            return Err(Violation::new("managers agree", text));
         }
 
         self.newest = self.newest.max(version);
@@ -101,7 +109,7 @@ fn different(host: usize, found: Option<&Event>, expected: Option<&Event>) -> Vi
     };
     let after = |event: Option<&Event>| event.map(|event| event.after.clone());
     Violation::new(
-        "equal stores",
+        "managers agree",
         format!(
             "the manager on host {host} has changed {}, the others {}: {:?} instead of {:?}",
             name(found),
@@ -166,7 +174,7 @@ mod tests {
             replicas.observe(0, &one).unwrap();
             add(&mut two, version, name);
             let found = replicas.observe(1, &two).unwrap_err();
-            assert_eq!(found.rule, "equal stores");
+            assert_eq!(found.rule, "managers agree");
         }
     }
 

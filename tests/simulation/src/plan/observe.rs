@@ -38,6 +38,10 @@ async fn watch_store(host: Host, checks: Arc<Mutex<Checks>>) -> Result<(), Viola
         let store = manager.local();
         host.unlock_keys().note(&store);
         check_level(&host, &store)?;
+        if manager.has_differences() {
+            let text = format!("{} reports a manager with another state", host.name());
+            return Err(Violation::new("managers agree", text));
+        }
         let mut changes = manager.changes();
         checks.lock().observe(host.number(), &store)?;
 
