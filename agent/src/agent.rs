@@ -175,6 +175,7 @@ impl<E: Executor> Agent<E> {
             Arc::clone(&reporter),
             Arc::clone(&self.options.clock),
             self.options.entropy.clone(),
+            self.info.subscribe(),
             shutdown.clone(),
         );
         // Managers that failed since the last session, in the order of their attempts.

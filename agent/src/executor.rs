@@ -134,6 +134,8 @@ impl Exit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     Exited(Exit),
+    /// The container has exited, but its last bytes are still under way. The next wait returns the exit.
+    Delivering(ContainerStatus),
     /// The container has failed its health check, and still runs.
     Unhealthy,
 }
@@ -169,6 +171,17 @@ pub trait Controller: Send + 'static {
     /// Returns the reason if it will never be healthy. The caller may drop the future.
     fn healthy(&mut self) -> impl Future<Output = Result<Option<End>, Failure>> + Send {
         std::future::ready(Ok(None))
+    }
+
+    /// Returns whether the started container has a health check, which may come from its image.
+    fn has_health_check(&mut self) -> bool {
+        false
+    }
+
+    /// Returns whether the container listens on a TCP port that others can reach; `None` if the engine cannot tell.
+    /// The caller may drop the future.
+    fn listens(&mut self) -> impl Future<Output = Option<bool>> + Send {
+        std::future::ready(None)
     }
 
     /// Waits until the container exits or is unhealthy. The caller may drop the future.

@@ -19,6 +19,7 @@ pub mod executor;
 mod heartbeat;
 mod images;
 pub mod life;
+mod listening;
 mod logs;
 mod networks;
 mod questions;

@@ -3,7 +3,7 @@
 //! ## Design notes
 //! The state machine is level-triggered: [`Life::next`] depends only on the actual and the desired
 //! state. States only move forward. An operation that changes the engine is always completed before
-//! the next one is selected. `Fetch`, `Healthy`, `Wait` and `Idle` can be dropped at any time, which happens
+//! the next one is selected. `Fetch`, `Healthy`, `Wait`, `Delay` and `Idle` can be dropped at any time, which happens
 //! when the desired state changes. `Idle` may stop a container, and the next pass repeats that.
 
 use shoal_proto::cause::{Cause, UNHEALTHY};
@@ -22,10 +22,12 @@ pub enum Operation {
     Fetch,
     Prepare,
     Start,
-    /// Wait until the container is healthy.
+    /// Wait until the container is healthy, or listens.
     Healthy,
     /// Wait until the container exits.
     Wait,
+    /// Let the container run until its stop delay has passed.
+    Delay,
     Shutdown,
     /// Wait until the desired state changes.
     Idle,
@@ -34,7 +36,10 @@ pub enum Operation {
 impl Operation {
     /// Returns whether the operation can be dropped at any time.
     pub fn is_waiting(self) -> bool {
-        matches!(self, Self::Fetch | Self::Healthy | Self::Wait | Self::Idle)
+        matches!(
+            self,
+            Self::Fetch | Self::Healthy | Self::Wait | Self::Delay | Self::Idle
+        )
     }
 }
 
@@ -48,6 +53,12 @@ pub enum Outcome {
     /// The start has failed. The container's exit code gives the cause.
     Unstarted(Failure, ContainerStatus),
     Healthy,
+    /// The running container has begun to listen.
+    Listens,
+    /// The stop delay has passed, or the container cannot serve any more.
+    Delayed,
+    /// The container has exited, but its last bytes are still under way.
+    Delivering(ContainerStatus),
     Exited(Exit),
     Stopped(ContainerStatus),
     /// The container has failed its health check, and still runs.
@@ -66,6 +77,9 @@ pub struct Life {
     pub error: String,
     pub container: Option<ContainerStatus>,
     pub desired: TaskState,
+    /// Whether the cluster asks for a delay before the stop.
+    pub has_stop_delay: bool,
+    is_delay_over: bool,
     observed: bool,
     /// Whether the node has the task's image.
     fetched: bool,
@@ -94,6 +108,8 @@ impl Life {
             error: String::new(),
             container,
             desired,
+            has_stop_delay: false,
+            is_delay_over: false,
             observed: state.is_terminal(),
             fetched: false,
             unstarted: false,
@@ -113,6 +129,9 @@ impl Life {
         }
         if !self.observed {
             return Operation::Observe;
+        }
+        if self.has_stop_delay && !self.is_delay_over && !self.is_unhealthy() {
+            return Operation::Delay;
         }
         if self.desired > TaskState::Running || self.is_unhealthy() {
             return Operation::Shutdown;
@@ -171,6 +190,15 @@ impl Life {
                 self.failed(operation, &failure)
             }
             Outcome::Healthy => self.enter(TaskState::Running, "started"),
+            Outcome::Listens => true,
+            Outcome::Delayed => {
+                self.is_delay_over = true;
+                false
+            }
+            Outcome::Delivering(container) => {
+                self.container = Some(container);
+                true
+            }
             Outcome::Exited(exit) => self.exited(exit),
             Outcome::Stopped(container) => {
                 if !container.container_id.is_empty() {
@@ -253,7 +281,7 @@ impl Life {
         match operation {
             // The agent repeats these operations. Until they succeed, the status of the task shows
             // the error.
-            Operation::Shutdown | Operation::Observe => true,
+            Operation::Delay | Operation::Shutdown | Operation::Observe => true,
             // As in Swarm, an error before the start rejects the task, and a later one counts as a
             // failure.
             Operation::Fetch | Operation::Prepare | Operation::Idle => {

@@ -13,11 +13,14 @@ use shoal_proto::id::TaskId;
 use shoal_proto::object::{Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::agent::SessionInfo;
 use crate::assignments::Assignments;
 use crate::executor::{Controller, End, Observed};
 use crate::life::{Life, Operation, Outcome};
+use crate::listening::Listening;
 use crate::reporter::Reporter;
 
 #[derive(Debug, Clone)]
@@ -29,6 +32,7 @@ pub(crate) struct Shared {
     /// Generation of the network state that was applied last.
     pub(crate) networks: watch::Receiver<u64>,
     pub(crate) assignments: Arc<Mutex<Assignments>>,
+    pub(crate) session: watch::Receiver<SessionInfo>,
 }
 
 impl Shared {
@@ -54,6 +58,8 @@ pub(crate) struct Wanted {
     /// State of the task that the cluster knows. If it is older than the actual state, the actor
     /// reports the actual state again.
     pub(crate) believed: TaskState,
+    /// End of the stop delay; `None` unless the task has to stop with one.
+    pub(crate) stop_at: Option<Instant>,
 }
 
 /// Runs a task until the cluster deletes it or the agent stops. The containers keep running after
@@ -67,6 +73,7 @@ pub(crate) async fn run<C: Controller>(
 ) {
     let mut networks = shared.networks.clone();
     let mut life = first_life(&task, wanted.borrow().desired);
+    let mut listening = Listening::new(task.awaits_port, shared.session.clone());
     let mut retry = shared.backoff();
     let mut is_reported = false;
     loop {
@@ -76,6 +83,8 @@ pub(crate) async fn run<C: Controller>(
         } else {
             now_wanted.desired
         };
+        let stop_at = now_wanted.stop_at.filter(|_| !now_wanted.forgotten);
+        life.has_stop_delay = stop_at.is_some();
         if now_wanted.forgotten && life.state.is_terminal() {
             remove(&mut controller, task.id, &shared).await;
             return;
@@ -84,7 +93,7 @@ pub(crate) async fn run<C: Controller>(
         let is_unknown = !std::mem::take(&mut is_reported) && now_wanted.believed < life.state;
         let operation = life.next();
         if life.begin(operation) || is_unknown {
-            report(&life, &controller, task.id, &shared);
+            report(&life, &controller, &listening, task.id, &shared);
         }
 
         // A container can be prepared and started only after the networks of the task have been
@@ -109,6 +118,7 @@ pub(crate) async fn run<C: Controller>(
             }
         }
 
+        let work = carry_out(operation, &life, stop_at, &mut listening, &mut controller);
         let outcome = tokio::select! {
             biased;
             () = shared.shutdown.cancelled(), if operation.is_waiting() => return,
@@ -116,12 +126,12 @@ pub(crate) async fn run<C: Controller>(
                 Ok(()) => continue,
                 Err(_) => return,
             },
-            outcome = carry_out(operation, life.state, &mut controller) => outcome,
+            outcome = work => outcome,
         };
         let failed = matches!(outcome, Outcome::Failed(_));
         let before = life.state;
         if life.finish(operation, outcome) {
-            report(&life, &controller, task.id, &shared);
+            report(&life, &controller, &listening, task.id, &shared);
             log_failure(&task, before, &life);
             is_reported = !failed;
         }
@@ -168,11 +178,14 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
 
 async fn carry_out<C: Controller>(
     operation: Operation,
-    state: TaskState,
+    life: &Life,
+    stop_at: Option<Instant>,
+    listening: &mut Listening,
     controller: &mut C,
 ) -> Outcome {
     let ended = |end| match end {
         End::Exited(exit) => Outcome::Exited(exit),
+        End::Delivering(container) => Outcome::Delivering(container),
         End::Unhealthy => Outcome::Unhealthy,
     };
     let result = match operation {
@@ -181,13 +194,22 @@ async fn carry_out<C: Controller>(
         Operation::Prepare => controller.prepare().await.map(Outcome::Prepared),
         Operation::Start => start(controller).await,
         Operation::Healthy => {
-            let end = controller.healthy().await;
+            let end = listening.until_ready(controller).await;
             end.map(|end| end.map_or(Outcome::Healthy, ended))
         }
-        Operation::Wait => controller.wait().await.map(ended),
+        Operation::Wait => {
+            let end = listening.watch(controller).await;
+            end.map(|end| end.map_or(Outcome::Listens, ended))
+        }
+        Operation::Delay => {
+            // The stop that follows finds out how the container has fared.
+            let stop_at = stop_at.unwrap_or_else(Instant::now);
+            drop(timeout_at(stop_at, controller.wait()).await);
+            Ok(Outcome::Delayed)
+        }
         Operation::Shutdown => controller.shutdown().await.map(Outcome::Stopped),
         Operation::Idle => {
-            if state.is_terminal() {
+            if life.state.is_terminal() {
                 controller.keep_stopped().await;
             }
             std::future::pending().await
@@ -248,7 +270,13 @@ impl<'a> Removal<'a> {
     }
 }
 
-fn report<C: Controller>(life: &Life, controller: &C, task: TaskId, shared: &Shared) {
+fn report<C: Controller>(
+    life: &Life,
+    controller: &C,
+    listening: &Listening,
+    task: TaskId,
+    shared: &Shared,
+) {
     let status = TaskStatus {
         state: life.state,
         timestamp: shared.clock.now(),
@@ -256,6 +284,7 @@ fn report<C: Controller>(life: &Life, controller: &C, task: TaskId, shared: &Sha
         error: life.error.clone(),
         container: life.container.clone(),
         ports: controller.ports(),
+        listens: listening.is_seen(),
         cause: life.cause,
         has_shared_volumes: controller.has_shared_volumes(),
         ..TaskStatus::default()

@@ -14,9 +14,11 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::agent::SessionInfo;
 use crate::assignments::{Assignments, Changed, Unusable};
 use crate::executor::Executor;
 use crate::networks::{self, Since};
@@ -48,6 +50,7 @@ impl<E: Executor> Worker<E> {
         reporter: Arc<Reporter>,
         clock: Arc<dyn Clock>,
         entropy: Entropy,
+        session: watch::Receiver<SessionInfo>,
         shutdown: CancellationToken,
     ) -> Self {
         let assignments = Arc::new(Mutex::new(Assignments::default()));
@@ -76,6 +79,7 @@ impl<E: Executor> Worker<E> {
             shutdown,
             networks: networks_applied,
             assignments: Arc::clone(&assignments),
+            session,
         };
         Self {
             executor,
@@ -138,12 +142,16 @@ impl<E: Executor> Worker<E> {
 
     /// Passes the desired state to the task's actor, and starts the actor if there is none.
     fn assign(&mut self, task: Arc<Task>) {
+        let actor = self.actors.get(&task.id).filter(|actor| !actor.is_closed());
+        let known_stop = actor.and_then(|actor| actor.borrow().stop_at);
+        let stop_at = || known_stop.unwrap_or_else(|| Instant::now() + task.stop_delay());
         let wanted = Wanted {
             desired: task.desired_state,
             forgotten: false,
             believed: task.status.state,
+            stop_at: task.stop_delay_ms.is_some().then(stop_at),
         };
-        if let Some(actor) = self.actors.get(&task.id).filter(|actor| !actor.is_closed()) {
+        if let Some(actor) = actor {
             actor.send_replace(wanted);
             return;
         }

@@ -12,6 +12,7 @@ use shoal_proto::id::{NetworkId, TaskId};
 use shoal_proto::spec::Protocol;
 use shoal_proto::time::Timestamp;
 
+use self::delivery::Delivery;
 use crate::checkpoint::{self, CheckpointCreate, CheckpointSummary};
 use crate::engine::Inner;
 use crate::metrics::Action;
@@ -35,6 +36,7 @@ mod change;
 mod commit;
 mod create;
 pub(crate) mod defaults;
+mod delivery;
 mod dependencies;
 pub mod detach;
 mod dial;
@@ -70,6 +72,7 @@ pub(crate) mod restore;
 mod security;
 pub mod signal;
 mod socket_mounts;
+mod sockets;
 mod spec_input;
 mod spool;
 mod start;
@@ -496,6 +499,23 @@ impl Containers {
     /// removed.
     pub async fn stats_stream(&self, id: &str) -> Result<BoxStream<'static, Stats>, Failure> {
         Ok(stats::stream(&self.inner, &self.inner.containers.find(id)?))
+    }
+
+    /// Returns whether the container listens on a TCP port that others can reach.
+    pub async fn listens(&self, id: &str) -> Result<bool, Failure> {
+        let container = self.inner.containers.find(id)?;
+        let listens = sockets::listens(&self.inner, &container).await;
+        listens.map_err(|error| Failure::internal(&error))
+    }
+
+    /// Returns whether the kernel still sends bytes that the exited container of a task has written.
+    pub async fn is_delivering(&self, id: &str) -> bool {
+        delivery::reached(&self.inner, id, Delivery::UnderWay).await == Delivery::UnderWay
+    }
+
+    /// Waits until [`Self::is_delivering`] is false, which takes a minute at most.
+    pub async fn delivered(&self, id: &str) {
+        delivery::reached(&self.inner, id, Delivery::Over).await;
     }
 
     /// Connects to a TCP port on the loopback interface of a running container.

@@ -32,8 +32,10 @@ pub const SCHEDULE_MISSED: &str = "shoal.schedule-missed";
 pub const SCHEDULE_OVERLAP: &str = "shoal.schedule-overlap";
 pub const SCHEDULE_TIME_ZONE: &str = "shoal.schedule-time-zone";
 pub const REBALANCE: &str = "shoal.rebalance";
+pub const STOP_DELAY: &str = "shoal.stop-delay";
 pub const UPDATE_CANARY: &str = "shoal.update-canary";
 pub const VOLUME_AFFINITY: &str = "shoal.volume-affinity";
+pub const WAIT_FOR_PORT: &str = "shoal.wait-for-port";
 
 /// A setting of a spec of the type `S`.
 pub struct Extension<S> {
@@ -92,6 +94,16 @@ impl Extended for ServiceSpec {
             label: REBALANCE,
             values: "auto or manual",
             set: set_rebalances,
+        },
+        Extension {
+            label: WAIT_FOR_PORT,
+            values: "auto or never",
+            set: set_wait_for_port,
+        },
+        Extension {
+            label: STOP_DELAY,
+            values: "a duration from 0s to 5m",
+            set: set_stop_delay,
         },
         Extension {
             label: ports::CLIENT_ADDRESS,
@@ -333,6 +345,22 @@ fn set_rebalances(spec: &mut ServiceSpec, text: &str) -> Option<()> {
     Some(())
 }
 
+fn set_wait_for_port(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    spec.skips_port_wait = match text.to_ascii_lowercase().as_str() {
+        "auto" => false,
+        "never" => true,
+        _ => return None,
+    };
+    Some(())
+}
+
+/// The limit stays below the ten minutes for which an update lets a new task wait for the room of the old one.
+fn set_stop_delay(spec: &mut ServiceSpec, text: &str) -> Option<()> {
+    let time = Duration::from_nanos(duration::nanoseconds(text).ok()?.try_into().ok()?);
+    let time_ms = NonZeroU32::new(time.as_millis().try_into().ok()?);
+    (time <= Duration::from_mins(5)).then(|| spec.stop_delay_ms = time_ms)
+}
+
 fn set_encrypt_networks(spec: &mut ClusterSpec, text: &str) -> Option<()> {
     spec.encryption.covers_all = text.to_ascii_lowercase().parse().ok()?;
     Some(())
@@ -406,6 +434,17 @@ mod tests {
         assert_eq!(holds, [true, true, false]);
         assert!(!ClusterSpec::default().holds_level());
         assert!(cluster(HOLD_LEVEL, "yes please").with_extensions().is_err());
+    }
+
+    #[test]
+    fn a_stop_delay_has_limits() {
+        let time_ms = |text| {
+            let mut spec = ServiceSpec::default();
+            set_stop_delay(&mut spec, text).map(|()| spec.stop_delay_ms)
+        };
+        assert_eq!(time_ms("1.5s"), Some(NonZeroU32::new(1500)));
+        assert_eq!(time_ms("0s"), Some(None));
+        assert_eq!(["-1s", "20", "5m1s", "9999h"].map(time_ms), [None; 4]);
     }
 
     #[test]

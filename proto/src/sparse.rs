@@ -75,14 +75,14 @@ sparse_fields! {
 sparse_fields! {
     Task:
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse,
-    spec => Sparse, spec_version,
+    spec => Sparse, spec_version, awaits_port, stop_delay_ms,
     desired_state, status => Sparse, networks, ports, not_before, restart, endpoint_mode,
     by_update, running_since, ended_at, default_log_driver, service_labels, data_left_on, by_move,
     named_resources
 }
 sparse_fields! {
     TaskStatus:
-    state, timestamp, message, error, container => Sparse, ports, cause, cause_since,
+    state, timestamp, message, error, container => Sparse, ports, listens, cause, cause_since,
     has_shared_volumes
 }
 sparse_fields! {

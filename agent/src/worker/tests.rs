@@ -1,5 +1,7 @@
 //! Tests of the worker and its actors with a simulated engine and paused time.
 
+mod requests;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -31,6 +33,9 @@ struct Pretended {
     preparation: Mutex<Duration>,
     /// Whether applying the networks never completes.
     networks_blocked: watch::Sender<bool>,
+    /// Time from which containers listen; `None` if the engine cannot tell.
+    listens_at: Mutex<Option<Instant>>,
+    has_health_check: Mutex<bool>,
 }
 
 impl Pretended {
@@ -83,6 +88,12 @@ impl Controller for PretendedController {
         self.engine
             .set(self.task, Observed::Running(self.status(None)));
         Ok(self.status(None))
+    }
+    fn has_health_check(&mut self) -> bool {
+        *self.engine.has_health_check.lock()
+    }
+    async fn listens(&mut self) -> Option<bool> {
+        self.engine.listens_at.lock().map(|at| at <= Instant::now())
     }
     async fn wait(&mut self) -> Result<End, Failure> {
         let code = self.engine.exits.lock().get(&self.task).copied();
@@ -159,6 +170,7 @@ struct Bench {
     engine: Arc<Pretended>,
     reporter: Arc<Reporter>,
     worker: Worker<Engine>,
+    session: watch::Sender<SessionInfo>,
     sequence: u64,
 }
 
@@ -166,17 +178,20 @@ impl Bench {
     fn new() -> Self {
         let engine = Arc::new(Pretended::default());
         let reporter = Arc::new(Reporter::default());
+        let session = watch::Sender::default();
         let worker = Worker::new(
             Arc::new(Engine(Arc::clone(&engine))),
             Arc::clone(&reporter),
             Arc::new(ManualClock::default()),
             Entropy::from_seed(1),
+            session.subscribe(),
             CancellationToken::new(),
         );
         Self {
             engine,
             reporter,
             worker,
+            session,
             sequence: 0,
         }
     }

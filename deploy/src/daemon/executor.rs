@@ -283,6 +283,7 @@ impl Executor for EngineExecutor {
             id: String::new(),
             ports: Vec::new(),
             has_shared_volumes: false,
+            has_told_delivery: false,
             _claim: claim,
         }
     }
@@ -388,6 +389,7 @@ pub(crate) struct TaskController {
     id: String,
     ports: Vec<PortConfig>,
     has_shared_volumes: bool,
+    has_told_delivery: bool,
     _claim: Claim,
 }
 
@@ -563,6 +565,7 @@ impl Controller for TaskController {
                 Observed::Running(status(&found))
             }
             Phase::Removing | Phase::Exited | Phase::Dead => {
+                self.shared.engine.containers().delivered(&found.id).await;
                 let exit = self.exit(&found);
                 match found.was_stopped && exit.reason.is_empty() {
                     true => Observed::Stopped(exit),
@@ -623,7 +626,27 @@ impl Controller for TaskController {
         // A crashed task must not count as running for a moment: an update would stop its predecessor.
         let found = self.found().ok_or_else(container_is_gone)?;
         let exit = (!found.phase.is_running()).then(|| self.exit(&found));
-        Ok(exit.filter(|exit| !exit.is_success()).map(End::Exited))
+        let crash = exit.filter(|exit| !exit.is_success());
+        if crash.is_some() {
+            containers.delivered(&found.id).await;
+        }
+        Ok(crash.map(End::Exited))
+    }
+
+    fn has_health_check(&mut self) -> bool {
+        self.found()
+            .is_some_and(|found| found.health != HealthStatus::None)
+    }
+
+    async fn listens(&mut self) -> Option<bool> {
+        match self.shared.engine.containers().listens(&self.id).await {
+            Ok(listens) => Some(listens),
+            Err(_) if !self.found().is_some_and(|found| found.phase.is_running()) => Some(false),
+            Err(failure) => {
+                tracing::warn!(task = self.task.name(), %failure, "cannot see whether a task listens");
+                None
+            }
+        }
     }
 
     async fn wait(&mut self) -> Result<End, Failure> {
@@ -635,6 +658,11 @@ impl Controller for TaskController {
             () = self.unhealthy(state) => return Ok(End::Unhealthy),
         }
         let found = self.found().ok_or_else(container_is_gone)?;
+        if !self.has_told_delivery && containers.is_delivering(&found.id).await {
+            self.has_told_delivery = true;
+            return Ok(End::Delivering(status(&found)));
+        }
+        containers.delivered(&found.id).await;
         Ok(End::Exited(self.exit(&found)))
     }
 
@@ -642,7 +670,9 @@ impl Controller for TaskController {
         if let Some(found) = self.found() {
             open_requests::wait(&self.task, found.pid).await;
         }
-        self.stop().await
+        let stopped = self.stop().await?;
+        self.shared.engine.containers().delivered(&self.id).await;
+        Ok(stopped)
     }
 
     async fn keep_stopped(&mut self) {

@@ -11,6 +11,7 @@ use shoal_proto::error::{ErrorKind, Failure};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::delivery::Delivery;
 use super::lifecycle::Phase;
 use super::record::{MountKind, Record};
 use super::restart::Restarts;
@@ -52,6 +53,7 @@ pub(crate) struct Container {
     /// Whether the last attempt to save the record has failed, see [`super::unsaved`].
     is_unsaved: AtomicBool,
     progress: watch::Sender<Progress>,
+    pub(super) delivery: watch::Sender<Delivery>,
     shim: Mutex<Option<Shim>>,
     /// Settings that execs inherit from the container. After a restart of the daemon, `None` until
     /// the first exec.
@@ -144,6 +146,7 @@ impl Container {
             has_folder: Mutex::new(true),
             is_unsaved: AtomicBool::new(false),
             progress: watch::Sender::new(progress),
+            delivery: watch::Sender::default(),
             shim: Mutex::new(None),
             exec_basis: Mutex::new(None),
             waiting_clients: Mutex::default(),

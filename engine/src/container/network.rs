@@ -605,7 +605,8 @@ pub(crate) fn detach(inner: &Arc<Inner>, container: &Arc<Container>) {
     };
 
     if owns {
-        Teardowns::begin(inner, &container.id);
+        let delivery = super::delivery::begin(Arc::clone(inner), Arc::clone(container));
+        Teardowns::begin_after(inner, &container.id, delivery);
         for (id, name) in networks.iter().filter(|(id, _)| !id.is_empty()) {
             tell(inner, "disconnect", id, name, &container.id);
         }

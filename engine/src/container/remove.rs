@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::api::RemoveOptions;
+use super::delivery::Delivery;
 use super::instance::Container;
 use super::lifecycle::{Input, Phase};
 use super::list::{self, Selection};
@@ -293,6 +294,14 @@ pub(crate) async fn remove_folder_soon(_inner: &Arc<Inner>, folder: PathBuf) {
     let _panicked = tokio::task::spawn_blocking(move || remove_folder(&folder)).await;
 }
 
+/// Returns whether a task has yet to start the container, or to deliver its last bytes.
+fn is_needed_by_task(container: &Container) -> bool {
+    let is_delivering = *container.delivery.borrow() != Delivery::Over;
+    let record = container.record();
+    let is_prepared = record.state.phase == Phase::Created && record.state.error.is_empty();
+    record.internal.task.is_some() && (is_prepared || is_delivering)
+}
+
 /// Removes all stopped containers that match the filters (`until`, `label`, `label!`).
 pub(crate) async fn prune(
     inner: &Arc<Inner>,
@@ -308,7 +317,7 @@ pub(crate) async fn prune(
                 && until.is_none_or(|until| record.created < until)
                 && filters.prunes_labels(&record.config.labels)
         };
-        if !chosen {
+        if !chosen || is_needed_by_task(&container) {
             continue;
         }
         let size = super::inspect::writable_size(inner, &container).await;

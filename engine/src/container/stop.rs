@@ -14,7 +14,7 @@ use crate::engine::Inner;
 use shoal_runtime::shim::client::Shim;
 
 /// Default time between the stop signal and SIGKILL, in seconds.
-const GRACE_S: i64 = 10;
+pub(super) const GRACE_S: i64 = 10;
 /// Maximum time that a process may take to exit after SIGKILL.
 const AFTER_KILL: Duration = Duration::from_secs(10);
 /// Time in which the daemon learns of an exit that has made a signal fail.
@@ -57,7 +57,7 @@ fn stop_signal(text: &str) -> i32 {
 
 /// Converts a grace period in seconds to a duration. Returns `None`, which means no limit, for a
 /// negative number.
-fn grace(seconds: i64) -> Option<Duration> {
+pub(super) fn grace(seconds: i64) -> Option<Duration> {
     u64::try_from(seconds).ok().map(Duration::from_secs)
 }
 

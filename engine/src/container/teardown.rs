@@ -32,6 +32,15 @@ impl Default for Teardowns {
 impl Teardowns {
     /// Spawns a background task that removes a container's network namespace and logs a failure.
     pub(crate) fn begin(inner: &Arc<Inner>, id: &str) {
+        Self::begin_after(inner, id, std::future::ready(()));
+    }
+
+    /// As [`Self::begin`], but the namespace stays until `last_use` has ended.
+    pub(super) fn begin_after(
+        inner: &Arc<Inner>,
+        id: &str,
+        last_use: impl Future<Output = ()> + Send + 'static,
+    ) {
         let id = id.to_owned();
         inner
             .teardowns
@@ -42,6 +51,7 @@ impl Teardowns {
         let pending = inner.pending.token();
         tracker.spawn(async move {
             let _pending = pending;
+            last_use.await;
             if is_shared(&inner, &id) {
                 inner.networks.unplug(&id).await;
             }

@@ -22,6 +22,7 @@ pub mod conntrack;
 pub mod link;
 pub mod neighbour;
 pub mod policy;
+pub mod tcp;
 pub mod traffic;
 pub mod wireguard;
 
@@ -58,6 +59,8 @@ pub enum Family {
     Netfilter,
     /// Subsystems that are found by name, such as WireGuard.
     Generic,
+    /// Lists of sockets.
+    Sockets,
 }
 
 /// Error of a netlink request: the kernel rejected the request or did not answer.
@@ -294,6 +297,7 @@ impl NetlinkSocket {
             Family::Route => None,
             Family::Netfilter => Some(rustix::net::netlink::NETFILTER),
             Family::Generic => Some(rustix::net::netlink::GENERIC),
+            Family::Sockets => Some(rustix::net::netlink::SOCK_DIAG),
         };
 
         let descriptor = rustix::net::socket_with(

@@ -32,6 +32,16 @@ pub fn is_running(pid: u32, ticks: u64) -> io::Result<bool> {
     }
 }
 
+/// Returns the inodes of the sockets that a process has open. A process that has ended has none.
+pub fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd"));
+    files.into_iter().flatten().filter_map(|file| {
+        let target = std::fs::read_link(file.ok()?.path()).ok()?;
+        let number = target.to_str()?.strip_prefix("socket:[")?;
+        number.strip_suffix(']')?.parse().ok()
+    })
+}
+
 fn is_same_and_alive(stat: &str, ticks: u64) -> bool {
     let state = stat
         .rsplit_once(") ")

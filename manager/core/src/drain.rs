@@ -88,7 +88,9 @@ fn present(store: &Store, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
 fn last_stop(store: &Store, node: NodeId, drain: Drain) -> Option<Timestamp> {
     let first =
         present(store, node).filter(|task| task.slot().node().is_none() || is_of_job(store, task));
-    let longest = first.map(|task| grace(task)).max()?;
+    let longest = first
+        .map(|task| grace(task).saturating_add(task.stop_delay()))
+        .max()?;
     Some(drain.end().after(longest).after(STOP_TIMEOUT))
 }
 

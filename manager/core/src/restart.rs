@@ -314,7 +314,7 @@ pub(crate) fn grace(task: &Task) -> Duration {
 /// stopped.
 pub(crate) fn hand_over(draft: &mut Draft<'_>, slot: &[Arc<Task>]) {
     let blockers: Vec<Duration> = in_the_way(&draft.store, slot)
-        .map(|task| grace(task))
+        .map(|task| grace(task).saturating_add(task.stop_delay()))
         .collect();
     for task in slot
         .iter()

@@ -22,10 +22,12 @@ mod former_homes;
 mod homes;
 mod images;
 mod index;
+pub(crate) mod listening;
 mod log;
 pub mod newer;
 mod snapshot;
 mod stacks;
+mod stop_delay;
 #[cfg(test)]
 mod tests;
 mod tunnels;

@@ -463,6 +463,20 @@ impl World {
             .expect("reported");
     }
 
+    /// Reports the present status of a task again, with a change.
+    pub(crate) fn report_change(&mut self, task: &Task, change: impl FnOnce(&mut TaskStatus)) {
+        let mut status = task.status.clone();
+        status.timestamp = self.now;
+        change(&mut status);
+        let report = Report::Task {
+            node: task.node_id.expect("assigned"),
+            id: task.id,
+            status,
+        };
+        self.request(ControlRequest::Report(vec![report]))
+            .expect("reported");
+    }
+
     /// Tasks of a service that should run.
     pub(crate) fn runnable(&self, id: ServiceId) -> Vec<Arc<Task>> {
         self.store

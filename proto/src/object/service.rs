@@ -108,6 +108,9 @@ pub struct Service {
     pub update_status: Option<UpdateStatus>,
     /// Whether the removal was requested. The service is deleted after its last task has stopped.
     pub pending_delete: bool,
+    /// Whether tasks of the service have listened on a TCP port. Only the store sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub listens: bool,
     /// When the spec got its image; zero if the cluster had the first level then.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub image_since: Timestamp,

@@ -1,6 +1,8 @@
 //! Tasks and their slots.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -50,6 +52,10 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Ports published in host mode, with the numbers that the node selected.
     pub ports: Vec<PortConfig>,
+    /// Whether the node has seen the task listen on a TCP port. Managers drop a report whose only news is this field,
+    /// unless they need it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub listens: bool,
     /// Read this field by [`TaskStatus::cause`], which also understands older agents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
@@ -125,6 +131,12 @@ pub struct Task {
     /// Name of the node that has the slot's volumes, if the task was placed on another node. Only the store sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_left_on: Option<Arc<str>>,
+    /// Whether the task stays `STARTING` until it listens, unless it has a health check. Only the store sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_port: bool,
+    /// `None` unless the task was told to stop while it served, and its service has a stop delay. Only the store sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_delay_ms: Option<NonZeroU32>,
     /// `None` unless a drain or a rebalancing has created the task, or a predecessor that never ran.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by_move: Option<Box<Move>>,
@@ -161,6 +173,11 @@ impl Slot {
 }
 
 impl Task {
+    /// Returns how long the task keeps running after it was told to stop.
+    pub fn stop_delay(&self) -> Duration {
+        Duration::from_millis(self.stop_delay_ms.map_or(0, NonZeroU32::get).into())
+    }
+
     /// Returns the kind and the name of each named resource of the task.
     pub fn resource_names(&self) -> impl Iterator<Item = (&String, &String)> {
         let kinds = self.named_resources.as_deref().into_iter().flatten();

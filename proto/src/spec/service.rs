@@ -1,6 +1,7 @@
 //! Specs of services and their tasks.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +52,12 @@ pub struct ServiceSpec {
     /// Whether tasks move to nodes that join or return.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rebalances: bool,
+    /// Whether new tasks count as running before they listen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_port_wait: bool,
+    /// Time that a task keeps running after it has left DNS and the load balancers; `None` if it stops at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_delay_ms: Option<NonZeroU32>,
 }
 
 /// The rule that determines the number of tasks in a service.

@@ -282,6 +282,11 @@ impl Controller for Simulated {
         Ok(container.status(None))
     }
 
+    async fn listens(&mut self) -> Option<bool> {
+        let is_running = self.container().is_some_and(|one| one.is_running());
+        Some(is_running && self.engine.random().random_bool(0.2))
+    }
+
     async fn wait(&mut self) -> Result<End, Failure> {
         let mut ended = self.engine.containers.0.ended.subscribe();
         loop {

@@ -57,6 +57,7 @@ mod refuse;
 mod registry;
 mod remap;
 mod repair;
+mod requests;
 mod roles;
 mod rollouts;
 mod roots;

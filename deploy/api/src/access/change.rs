@@ -126,6 +126,8 @@ fn service(
         lone_amount: _,
         canaries: _,
         rebalances: _,
+        skips_port_wait: _,
+        stop_delay_ms: _,
     } = spec;
     scope.check_name(
         "service",

@@ -10,9 +10,11 @@ use shoal_manager_core::is_up_to_date;
 use shoal_manager_core::job::{self, Progress};
 use shoal_manager_core::privileges::check_service_level;
 use shoal_manager_core::store::Store;
+use shoal_manager_core::store::newer::Restrict;
 use shoal_manager_core::validate::{check_port_level, check_rollout_level};
 use shoal_proto::control::{ControlRequest, ControlResponse};
 use shoal_proto::error::{ErrorKind, Failure};
+use shoal_proto::level::Feature;
 use shoal_proto::object::{NodeState, Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::spec::{RegistryAuth, ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
@@ -142,11 +144,13 @@ pub(super) fn converted(
     own: Option<&Service>,
 ) -> Result<ServiceSpec, ApiError> {
     name_local_networks(context, resolve, &mut spec)?;
-    let spec = convert::service_spec(spec, resolve)?;
+    let mut spec = convert::service_spec(spec, resolve)?;
     job::check_level(&spec, store)?;
     check_service_level(&spec, own, store)?;
     check_rollout_level(&spec, own, store)?;
     check_port_level(&spec, store)?;
+    // A stack stores the spec as it is, so the settings that are newer than stacks wait in their labels.
+    spec.restrict(store.level().max(Feature::Stacks.level()));
     Ok(spec)
 }
 

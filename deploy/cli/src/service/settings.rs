@@ -22,6 +22,12 @@ pub(crate) struct SettingFlags {
     /// Number of tasks that an update replaces before it waits for `service promote` (0 for none)
     #[arg(long, value_name = "N")]
     update_canary: Option<String>,
+    /// Let a new task without a health check run only once it listens, if earlier tasks did (default auto)
+    #[arg(long, value_parser = ["auto", "never"], value_name = "MODE")]
+    wait_for_port: Option<String>,
+    /// Time that a task keeps running after it has left DNS and the load balancers (default 0s)
+    #[arg(long, value_name = "DURATION")]
+    stop_delay: Option<String>,
     /// Keep tasks on the nodes that have their volumes (default preferred)
     #[arg(long, value_parser = ["preferred", "required", "none"], value_name = "AFFINITY")]
     volume_affinity: Option<String>,
@@ -65,6 +71,8 @@ impl SettingFlags {
         );
         set(extension::REBALANCE, self.rebalance.as_deref());
         set(extension::UPDATE_CANARY, self.update_canary.as_deref());
+        set(extension::WAIT_FOR_PORT, self.wait_for_port.as_deref());
+        set(extension::STOP_DELAY, self.stop_delay.as_deref());
         set(extension::VOLUME_AFFINITY, self.volume_affinity.as_deref());
         set(extension::SCHEDULE, self.schedule.as_deref());
         set(

@@ -14,8 +14,8 @@ use shoal_proto::time::Timestamp;
 use super::outage::Outage;
 use super::{Planned, Reply};
 use crate::change::{Change, Expect, NodePatch, TaskPatch};
-use crate::store::Store;
 use crate::store::newer::Restrict;
+use crate::store::{Store, listening};
 
 pub(super) fn changes(store: &Store, reports: &[Report], now: Timestamp) -> Planned {
     let mut outage = None;
@@ -148,6 +148,9 @@ fn task_status(
         Some(_) => now,
     };
     status.restrict(store.level());
+    if listening::is_only_news(&task.status, &status) {
+        status = store.listening_status(task)?;
+    }
     if task.node_id != Some(node) || !may_report(&status) || !is_news(&task.status, &status) {
         return None;
     }

@@ -158,6 +158,13 @@ fn before_start(case: Case<'_>, task: &Task) -> Finding {
         .is_some_and(|container| container.pid != 0);
     let message = match status.state {
         _ if !status.error.is_empty() => return Finding::problem(Kind::Blocked, &status.error),
+        // The image may have a health check, which only the node knows.
+        TaskState::Starting if has_process && task.awaits_port => {
+            return Finding::waiting(
+                Kind::NotHealthyYet,
+                "the container has not passed its health check yet, or has none and does not listen yet",
+            );
+        }
         TaskState::Starting if has_process => {
             return Finding::waiting(
                 Kind::NotHealthyYet,

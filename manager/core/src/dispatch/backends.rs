@@ -33,6 +33,11 @@ impl<'a> Backends<'a> {
         }
     }
 
+    /// Returns whether a task in its stop delay still gets traffic, because no other task could answer.
+    pub(super) fn keeps_delayed(&mut self, task: &Task, network: NetworkId) -> bool {
+        task.stop_delay_ms.is_some() && !self.has_responsive(task.service_id, network)
+    }
+
     /// Returns whether a service can do without its tasks on suspect nodes.
     pub(super) fn has_responsive(&mut self, service: ServiceId, network: NetworkId) -> bool {
         let store = self.store;

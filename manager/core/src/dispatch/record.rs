@@ -191,7 +191,7 @@ pub(super) fn task_endpoint(
     let node = store.node(id);
     let is_given_up = task.desired_state > TaskState::Running;
     let is_up = node.is_some_and(|node| is_reachable(node));
-    let is_wanted = is_up && !is_given_up;
+    let is_wanted = is_up && (!is_given_up || backends.keeps_delayed(task, network));
     let serving = task.status.can_serve() && (is_wanted || Flaw::DeadBackends.is_planted());
     // The task's own names stay, because no other task could answer for them.
     let is_avoided = node.is_some_and(|node| node.status.is_suspect())
@@ -219,10 +219,16 @@ pub(super) fn task_endpoint(
             .into_iter()
             .chain(hostname)
             .collect(),
-        serving: serving && !is_avoided,
+        serving: serving && !is_avoided && !has_exited(task),
         lost: is_given_up && !is_up,
         former_ports: former_ports(store, task, network),
     }))
+}
+
+/// Returns whether the task's program has ended. The task itself ends when its last bytes have arrived.
+fn has_exited(task: &Task) -> bool {
+    let container = task.status.container.as_ref();
+    container.is_some_and(|container| container.exit_code.is_some())
 }
 
 /// Returns the task's ports on the routing mesh that the service now leads to another target, or in another way.

@@ -96,6 +96,35 @@ fn a_task_is_told_to_its_node_only_and_its_own_reports_are_no_news() {
 }
 
 #[test]
+fn only_the_last_tasks_serve_during_their_stop_delay() {
+    let mut world = World::new(1);
+    let net = world.create_network(overlay("net"));
+    let mut spec = with_task(replicated("web", 2), |task| task.networks = vec![on(net)]);
+    spec.stop_delay_ms = std::num::NonZeroU32::new(20_000);
+    let web = world.create(spec);
+    world.run();
+    let mut sessions = Sessions::of(world);
+    let changed = |sessions: &mut Sessions| {
+        sessions.world.settle();
+        let records = endpoints(&sessions.told()[&1]);
+        Vec::from_iter(records.iter().map(|record| record.serving))
+    };
+
+    sessions.world.scale(web, 1);
+    assert_eq!(changed(&mut sessions), [false]);
+    sessions.world.run();
+    sessions.told();
+    let last = sessions.world.running(web).remove(0);
+    sessions.world.scale(web, 0);
+    assert!(changed(&mut sessions).is_empty());
+
+    sessions.world.report_change(&last, |status| {
+        status.container.get_or_insert_default().exit_code = Some(0);
+    });
+    assert_eq!(changed(&mut sessions), [false]);
+}
+
+#[test]
 fn ended_tasks_stay_until_they_are_history_no_more() {
     let mut world = World::new(1);
     let web = world.create(replicated("web", 1));

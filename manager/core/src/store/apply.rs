@@ -298,6 +298,7 @@ impl Store {
         after.meta = self.meta(now, before.as_ref().map(|old| &old.meta));
         if let Some(old) = before.as_ref() {
             share_specs(&mut after, old);
+            after.listens = self.still_listens(old, &after);
         }
 
         self.index
@@ -333,6 +334,10 @@ impl Store {
             after.running_since = now;
         }
 
+        if let Some(before) = &before {
+            self.set_stop_delay(before, &mut after);
+        }
+        self.learn_listening(&after);
         self.track_home(before.as_deref(), &mut after);
         self.index.task_changed(before.as_deref(), Some(&after))?;
         let after = Arc::new(after);
@@ -411,6 +416,8 @@ impl Store {
             default_log_driver: self.default_log_driver(service),
             service_labels: self.service_labels(service),
             data_left_on: None,
+            awaits_port: service.listens && !service.spec.skips_port_wait,
+            stop_delay_ms: None,
             named_resources: new.named_resources.clone(),
             by_move: new.by_move.clone(),
         };

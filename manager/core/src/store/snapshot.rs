@@ -6,6 +6,7 @@
 //! the tasks share their specs again.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -89,6 +90,8 @@ struct TaskRecord {
     default_log_driver: Option<Arc<LogDriver>>,
     service_labels: Option<Arc<Labels>>,
     data_left_on: Option<Arc<str>>,
+    awaits_port: bool,
+    stop_delay_ms: Option<NonZeroU32>,
     by_move: Option<Box<Move>>,
     named_resources: Option<Arc<NamedResources>>,
 }
@@ -98,7 +101,7 @@ sparse_fields! {
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse, spec,
     spec_version, desired_state, status => Sparse, networks, ports, not_before, restart,
     endpoint_mode, by_update, running_since, ended_at, default_log_driver, service_labels,
-    data_left_on, by_move, named_resources
+    data_left_on, awaits_port, stop_delay_ms, by_move, named_resources
 }
 
 impl TaskRecord {
@@ -125,6 +128,8 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            awaits_port,
+            stop_delay_ms,
             named_resources,
             by_move,
         } = task.clone();
@@ -151,6 +156,8 @@ impl TaskRecord {
             default_log_driver,
             service_labels,
             data_left_on,
+            awaits_port,
+            stop_delay_ms,
             named_resources,
             by_move,
         }
@@ -179,6 +186,8 @@ impl TaskRecord {
             default_log_driver: self.default_log_driver,
             service_labels: self.service_labels,
             data_left_on: self.data_left_on,
+            awaits_port: self.awaits_port,
+            stop_delay_ms: self.stop_delay_ms,
             named_resources: self.named_resources,
             by_move: self.by_move,
         }

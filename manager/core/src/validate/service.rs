@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_proto::error::Failure;
 use shoal_proto::extension::ports::{CLIENT_ADDRESS, PUBLISH_ON};
-use shoal_proto::extension::{REBALANCE, UPDATE_CANARY};
+use shoal_proto::extension::{REBALANCE, STOP_DELAY, UPDATE_CANARY};
 use shoal_proto::level::Feature;
 use shoal_proto::object::Service;
 use shoal_proto::spec::{
@@ -103,15 +103,17 @@ pub fn check_rollout_level(
     own: Option<&Service>,
     store: &Store,
 ) -> Result<(), Failure> {
-    for (label, is_set) in [
-        (UPDATE_CANARY, spec.canaries.is_some()),
-        (REBALANCE, spec.rebalances),
+    for (label, feature, is_set) in [
+        (UPDATE_CANARY, Feature::Rollouts, spec.canaries.is_some()),
+        (REBALANCE, Feature::Rollouts, spec.rebalances),
+        (STOP_DELAY, Feature::StopDelay, spec.stop_delay_ms.is_some()),
     ] {
         // An older release may have stored the label, which must not block every update.
         let is_new = own.is_none_or(|own| own.spec.labels.get(label) != spec.labels.get(label));
-        if is_set && is_new && !store.allows(Feature::Rollouts) {
+        if is_set && is_new && !store.allows(feature) {
             return Err(Failure::invalid(format!(
-                "{label} needs level 3 of the cluster: upgrade all managers"
+                "{label} needs level {} of the cluster: upgrade all managers",
+                feature.level()
             )));
         }
     }

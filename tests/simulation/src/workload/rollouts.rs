@@ -35,10 +35,13 @@ pub(super) fn request(store: &Store, random: &mut StdRng) -> Option<ControlReque
     })
 }
 
-/// Gives some new services canaries or automatic rebalancing.
+/// Gives some new services canaries, automatic rebalancing or a stop delay.
 pub(super) fn add_settings(store: &Store, spec: &mut ServiceSpec, random: &mut StdRng) {
     if store.allows(Feature::Rollouts) {
         spec.canaries = random.random_bool(0.3).then_some(1);
         spec.rebalances = !spec.mode.is_global() && random.random_bool(0.3);
+    }
+    if store.allows(Feature::StopDelay) && random.random_bool(0.2) {
+        spec.stop_delay_ms = std::num::NonZeroU32::new(2_000);
     }
 }

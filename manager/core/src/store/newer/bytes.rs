@@ -78,6 +78,9 @@ fn service() -> Object {
     service.spec.digest_source = DigestSource::ClusterTag;
     Arc::make_mut(&mut service.spec.task).container.host = Some(Box::default());
     service.spec.lone_amount = true;
+    service.listens = true;
+    service.spec.skips_port_wait = true;
+    service.spec.stop_delay_ms = std::num::NonZeroU32::new(1);
     service.spec.schedule.cron = Some("@daily".into());
     service.job.runs.push(Run::default());
     service.spec.canaries = Some(1);
@@ -104,6 +107,9 @@ fn task() -> Object {
     task.status.has_shared_volumes = true;
     task.named_resources = Some(Arc::default());
     task.data_left_on = Some("n1".into());
+    task.status.listens = true;
+    task.awaits_port = true;
+    task.stop_delay_ms = std::num::NonZeroU32::new(1);
     task.by_move = Some(Box::new(Move {
         from: task.id,
         reason: MoveReason::Drain,

@@ -147,6 +147,9 @@ impl Restrict for Service {
         if !Feature::Jobs.is_in(level) {
             self.job = JobStatus::default();
         }
+        if !Feature::Listening.is_in(level) {
+            self.listens = false;
+        }
         if !Feature::ServiceDetails.is_in(level) {
             self.image_since = Timestamp::ZERO;
             self.previous_image_since = Timestamp::ZERO;
@@ -181,6 +184,12 @@ impl Restrict for ServiceSpec {
             self.canaries = None;
             self.rebalances = false;
         }
+        if !Feature::Listening.is_in(level) {
+            self.skips_port_wait = false;
+        }
+        if !Feature::StopDelay.is_in(level) {
+            self.stop_delay_ms = None;
+        }
     }
 }
 
@@ -201,6 +210,12 @@ impl Restrict for Task {
         if !Feature::VolumeAffinity.is_in(level) {
             self.data_left_on = None;
         }
+        if !Feature::Listening.is_in(level) {
+            self.awaits_port = false;
+        }
+        if !Feature::StopDelay.is_in(level) {
+            self.stop_delay_ms = None;
+        }
         if !Feature::Rollouts.is_in(level) {
             self.by_move = None;
         }
@@ -209,6 +224,9 @@ impl Restrict for Task {
 
 impl Restrict for TaskStatus {
     fn restrict(&mut self, level: u32) {
+        if !Feature::Listening.is_in(level) {
+            self.listens = false;
+        }
         if !Feature::Causes.is_in(level) {
             self.cause = None;
             self.cause_since = Timestamp::ZERO;

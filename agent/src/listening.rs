@@ -1,0 +1,105 @@
+//! Finds out whether a task listens on a TCP port.
+//!
+//! ## Design notes
+//! A task that awaits its port stays `STARTING`, as with a health check, so load balancers and updates need no rule
+//! of their own. Every other task is watched while it runs, because the managers learn from it whether later tasks
+//! have to wait. The kernel does not announce a new listener, so the agent polls, less often as the task ages.
+
+use std::time::Duration;
+
+use shoal_proto::error::Failure;
+use shoal_proto::level::Feature;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::agent::SessionInfo;
+use crate::executor::{Controller, End};
+
+/// A task that does not listen after this time counts as running.
+const LONGEST_WAIT: Duration = Duration::from_secs(30);
+/// Shortest and longest pause between two looks while an update may be waiting.
+const STARTING_PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(100)];
+const RUNNING_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+
+/// The agent's knowledge of the ports of one task. The caller may drop all futures.
+pub(crate) struct Listening {
+    is_awaited: bool,
+    /// `None` if the engine cannot tell.
+    listens: Option<bool>,
+    /// `None` before the first look.
+    since: Option<Instant>,
+    session: watch::Receiver<SessionInfo>,
+}
+
+impl Listening {
+    pub(crate) fn new(is_awaited: bool, session: watch::Receiver<SessionInfo>) -> Self {
+        Self {
+            is_awaited,
+            listens: Some(false),
+            since: None,
+            session,
+        }
+    }
+
+    pub(crate) fn is_seen(&self) -> bool {
+        self.listens == Some(true)
+    }
+
+    fn age(&mut self) -> Duration {
+        self.since.get_or_insert_with(Instant::now).elapsed()
+    }
+
+    fn pause(&mut self, [shortest, longest]: [Duration; 2]) -> Duration {
+        (self.age() / 4).clamp(shortest, longest)
+    }
+
+    /// Waits until a started task can get requests. Returns the reason if it never will.
+    pub(crate) async fn until_ready(
+        &mut self,
+        controller: &mut impl Controller,
+    ) -> Result<Option<End>, Failure> {
+        let end = controller.healthy().await?;
+        if end.is_some() || !self.is_awaited {
+            return Ok(end);
+        }
+
+        loop {
+            self.listens = controller.listens().await;
+            if self.listens != Some(false)
+                || controller.has_health_check()
+                || self.age() >= LONGEST_WAIT
+            {
+                return Ok(None);
+            }
+            if let Ok(end) = timeout(self.pause(STARTING_PAUSES), controller.wait()).await {
+                return end.map(Some);
+            }
+        }
+    }
+
+    /// Waits for the end of a running task. Returns `None` before that if the task has begun to listen.
+    pub(crate) async fn watch(
+        &mut self,
+        controller: &mut impl Controller,
+    ) -> Result<Option<End>, Failure> {
+        while self.listens == Some(false) {
+            // The managers would drop an earlier report, and never get another one.
+            let is_stored = |info: &SessionInfo| Feature::Listening.is_in(info.level);
+            let is_time = async {
+                drop(self.session.wait_for(is_stored).await);
+                tokio::time::sleep(self.pause(RUNNING_PAUSES)).await;
+            };
+            tokio::select! {
+                biased;
+                end = controller.wait() => return end.map(Some),
+                () = is_time => {}
+            }
+
+            self.listens = controller.listens().await;
+            if self.is_seen() {
+                return Ok(None);
+            }
+        }
+        controller.wait().await.map(Some)
+    }
+}

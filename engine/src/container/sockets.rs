@@ -1,0 +1,59 @@
+//! Looks at the TCP sockets of a container, without connecting to them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use shoal_engine_sys::netlink::tcp::{self, Socket, States};
+use shoal_engine_sys::netlink::{Family, NetlinkSocket};
+use shoal_engine_sys::netns::Namespace;
+use shoal_engine_sys::proc::socket_inodes;
+use shoal_runtime::cgroup::Cgroup;
+use tokio::task::spawn_blocking;
+
+use super::cgroup;
+use super::instance::Container;
+use super::network::{self, Mode};
+use crate::engine::Inner;
+
+pub(super) async fn listens(inner: &Arc<Inner>, container: &Container) -> io::Result<bool> {
+    let is_on_host = matches!(network::mode(&container.record()), Mode::Host);
+    if is_on_host {
+        let cgroup = cgroup::path(inner, container);
+        return spawn_blocking(move || listens_on_host(&cgroup)).await?;
+    }
+
+    let listeners = in_sandbox(inner, container, States::LISTENING).await?;
+    Ok(!listeners.is_empty())
+}
+
+/// Returns the sockets in the container's own network namespace. Those on loopback addresses are left out: no client
+/// reaches them, and one belongs to the embedded DNS server.
+pub(super) async fn in_sandbox(
+    inner: &Inner,
+    container: &Container,
+    states: States,
+) -> io::Result<Vec<Socket>> {
+    let Some(sandbox) = inner.networks.sandbox(&container.id) else {
+        return Ok(Vec::new());
+    };
+    let read = move || Namespace::open(&sandbox.path)?.enter(|| list(states))?;
+    let mut sockets = spawn_blocking(read).await??;
+    sockets.retain(|socket| !socket.local_addr.is_loopback());
+    Ok(sockets)
+}
+
+/// Returns whether a process of the cgroup has one of the host's listeners. Loopback counts here, because a proxy on
+/// the host reaches it. Blocks.
+fn listens_on_host(cgroup: &str) -> io::Result<bool> {
+    let listeners = list(States::LISTENING)?;
+    let inodes = BTreeSet::from_iter(listeners.iter().map(|socket| socket.inode));
+    // The cgroup vanishes when the container exits.
+    let processes = Cgroup::open(cgroup).map(|cgroup| cgroup.processes());
+    let mut open = processes.into_iter().flatten().flat_map(socket_inodes);
+    Ok(open.any(|inode| inodes.contains(&inode)))
+}
+
+fn list(states: States) -> io::Result<Vec<Socket>> {
+    tcp::list(&mut NetlinkSocket::open(Family::Sockets)?, states).map_err(io::Error::other)
+}

@@ -1,0 +1,26 @@
+//! Gives a task the stop delay that its service has when the task is told to stop. A new delay therefore replaces no
+//! task, and the agent, the load balancers and the planners all read one value.
+
+use shoal_proto::level::Feature;
+use shoal_proto::object::Task;
+use shoal_proto::task_state::TaskState;
+
+use super::Store;
+use crate::restart::is_gone;
+
+impl Store {
+    /// A task that got no requests needs no delay, and an older node would not keep it.
+    pub(super) fn set_stop_delay(&self, before: &Task, after: &mut Task) {
+        if before.desired_state == TaskState::Running
+            && after.desired_state > TaskState::Running
+            && after.status.can_serve()
+            && let Some(service) = self.service(after.service_id)
+            && service.spec.stop_delay_ms.is_some()
+            && let Some(node) = after.node_id.and_then(|id| self.node(id))
+            && node.supports(Feature::StopDelay)
+            && !is_gone(Some(node))
+        {
+            after.stop_delay_ms = service.spec.stop_delay_ms;
+        }
+    }
+}
