@@ -70,6 +70,8 @@ flaws! {
     StaleReads,
     /// A node is down as soon as it is suspect.
     HastyDown,
+    /// Restarts and new replicas get the spec of a failed update (nomad#6864).
+    SpreadingFailure,
     /// The scheduler ignores where the volumes of a slot are (moby#25446).
     ForgottenVolumes,
     /// Completed tasks of jobs run again after a change of the leader (moby#53632).

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, TaskId};
 use crate::object::Service;
-use crate::spec::ServiceSpec;
+use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
 /// The time that a drained node has for moving its tasks in order.
@@ -134,6 +134,18 @@ pub struct Revision {
 pub struct FormerSpec {
     pub revision: Revision,
     pub spec: ServiceSpec,
+    /// See [`Service::image_since`].
+    pub image_since: Timestamp,
+}
+
+/// The spec that worked before an update.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProvenSpec {
+    pub spec: ServiceSpec,
+    pub spec_version: u64,
+    /// The published ports, with the numbers that the allocator had selected.
+    pub ports: Vec<PortConfig>,
     /// See [`Service::image_since`].
     pub image_since: Timestamp,
 }

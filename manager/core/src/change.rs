@@ -271,6 +271,9 @@ pub struct NewTask {
     /// A task whose older spec the new one gets; `None` selects the current spec.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spec_of: Option<TaskId>,
+    /// Whether the task gets the proven spec of its service instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_proven_spec: bool,
     /// Set together with the state `ASSIGNED`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_resources: Option<Arc<NamedResources>>,

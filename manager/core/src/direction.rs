@@ -1,8 +1,9 @@
 //! Tells whether a service is going forward, going back or waiting, and in which order its slots replace tasks.
 
+use shoal_proto::flaw::Flaw;
 use shoal_proto::object::{Service, UpdateState};
 use shoal_proto::rollout::Hold;
-use shoal_proto::spec::{UpdateConfig, UpdateOrder};
+use shoal_proto::spec::{ServiceSpec, UpdateConfig, UpdateOrder};
 
 /// Returns whether a rollback is running or has paused.
 pub(crate) fn is_going_back(service: &Service) -> bool {
@@ -47,7 +48,42 @@ pub(crate) fn canaries(service: &Service) -> Option<u64> {
         .filter(|_| is_unfinished && !status.is_promoted)
 }
 
-/// Returns whether restarts and new slots have to get the old spec, because the new one must not spread yet.
+/// Returns whether an update or a rollback runs or is paused.
+pub(crate) fn is_unfinished(service: &Service) -> bool {
+    let status = service.update_status.as_ref();
+    status.is_some_and(|status| !status.state.is_completed())
+}
+
+/// Returns whether an update or a rollback is paused, for any reason.
+pub(crate) fn is_paused(service: &Service) -> bool {
+    let state = service.update_status.as_ref().map(|status| status.state);
+    matches!(
+        state,
+        Some(UpdateState::Paused | UpdateState::RollbackPaused)
+    )
+}
+
+/// Returns whether a failure has paused an update or a rollback.
+pub(crate) fn has_failed(service: &Service) -> bool {
+    is_paused(service) && hold(service).is_none()
+}
+
+/// Returns whether two specs differ in a way that may replace tasks.
+pub(crate) fn changes_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.task != new.task || old.endpoint != new.endpoint
+}
+
+/// Returns whether restarts and new slots have to get an older spec, because the current one must not spread yet.
 pub(crate) fn withholds_spec(service: &Service) -> bool {
-    canaries(service).is_some() || hold(service).is_some() && !is_going_back(service)
+    if canaries(service).is_some() {
+        return true;
+    }
+    match &service.proven {
+        _ if Flaw::SpreadingFailure.is_planted() => false,
+        Some(proven) if !changes_tasks(&proven.spec, &service.spec) => false,
+        // A user who rolls back wants to be rid of the spec before, even if it runs.
+        Some(_) if is_going_back(service) => is_paused(service),
+        Some(_) => is_unfinished(service),
+        None => is_paused(service) && !is_going_back(service),
+    }
 }

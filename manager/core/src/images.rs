@@ -39,7 +39,8 @@ pub fn in_use(store: &Store) -> BTreeMap<&str, Vec<&ServiceSpec>> {
             .previous_spec
             .as_deref()
             .into_iter()
-            .chain(last_good);
+            .chain(last_good)
+            .chain(service.proven.as_ref().map(|proven| &proven.spec));
         for spec in std::iter::once(&service.spec).chain(rollbacks) {
             images
                 .entry(spec.task.container.image.as_str())

@@ -16,15 +16,17 @@ use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
-use crate::direction::{canaries, withholds_spec};
+use crate::direction::{canaries, has_failed, is_unfinished, withholds_spec};
 use crate::draft::Draft;
 use crate::drain::is_lost;
 use crate::plan::{Due, SlotKey};
 use crate::restart::{Replacement, hand_over, is_arriving, restart};
 use crate::rollout::{self, moves};
 use crate::slot::{
-    Freshness, Slots, is_alive, is_finished, is_runnable, newest, old_spec, tasks_in,
+    Freshness, Slots, Source, is_alive, is_finished, is_runnable, is_serving, newest, tasks_in,
 };
+use crate::store::Store;
+use crate::update::Reserve;
 use crate::{reaper, update};
 
 /// Checks all slots of a service.
@@ -47,8 +49,9 @@ pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
     }
 
     let mut freshness = Freshness::new(&service);
+    let mut reserve = Reserve::default();
     for (_, slot) in slots.iter() {
-        tend(draft, &service, &mut freshness, slot);
+        tend(draft, &service, &mut freshness, &mut reserve, slot);
     }
 
     slots.refresh(draft, id);
@@ -88,7 +91,13 @@ pub(crate) fn reconcile_slot(draft: &mut Draft<'_>, key: SlotKey) -> bool {
 
     let mut freshness = Freshness::new(&service);
     let slot = tasks_in(&draft.store, key);
-    tend(draft, &service, &mut freshness, &slot);
+    tend(
+        draft,
+        &service,
+        &mut freshness,
+        &mut Reserve::default(),
+        &slot,
+    );
     if let Some(node) = key.slot.node() {
         global::fill_nodes(draft, &service, Some(node));
     }
@@ -125,24 +134,48 @@ fn tend(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
     freshness: &mut Freshness,
+    reserve: &mut Reserve,
     slot: &[Arc<Task>],
 ) {
-    if !moves::tend(draft, service, slot) {
-        return replace_ended(draft, service, freshness, slot);
+    if !moves::tend(draft, service, slot) && !withdraw(draft, service, freshness, slot) {
+        return replace_ended(draft, service, freshness, reserve, slot);
     }
 
     let slot = tasks_in(&draft.store, SlotKey::of(&slot[0]));
     if moves::keeps_old_task(service, &slot).is_none() {
-        replace_ended(draft, service, freshness, &slot);
+        replace_ended(draft, service, freshness, reserve, &slot);
     }
 }
 
+/// Stops the new tasks of a failed update in a slot that it has not reached. Returns whether there were any.
+fn withdraw(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    freshness: &mut Freshness,
+    slot: &[Arc<Task>],
+) -> bool {
+    if slot.len() < 2 || !has_failed(service) || !withholds_spec(service) {
+        return false;
+    }
+    let (old, _) = freshness.split(&draft.store, slot, is_runnable);
+    let Some(kept) = old.iter().min_by_key(|task| task.spec_version) else {
+        return false;
+    };
+
+    let before = draft.revision();
+    for task in slot.iter().filter(|task| task.id != kept.id) {
+        draft.set_desired(task, TaskState::Shutdown);
+    }
+    draft.revision() != before
+}
+
 /// Replaces tasks that terminated or lost their node. In a start-first update, also stops the old
-/// task as soon as the new one is running.
+/// task as soon as the new one is running, unless it is the [`Reserve`].
 fn replace_ended(
     draft: &mut Draft<'_>,
     service: &Arc<Service>,
     freshness: &mut Freshness,
+    reserve: &mut Reserve,
     slot: &[Arc<Task>],
 ) {
     let over = |draft: &Draft<'_>, task: &Task| {
@@ -171,7 +204,7 @@ fn replace_ended(
         let is_old = old.iter().any(|other| other.id == task.id);
         // An outdated task that was only prepared is of no use beside another one.
         let is_superseded = task.desired_state == TaskState::Ready && slot_has_others;
-        if is_old && (taken_over || is_superseded) {
+        if is_old && (is_superseded || taken_over && !reserve.keeps(draft, service, task)) {
             draft.set_desired(task, TaskState::Shutdown);
             continue;
         }
@@ -189,34 +222,51 @@ fn replace_ended(
 
         // When one of two tasks in a slot terminates, the other one remains, so no replacement is
         // needed.
-        let covered = new
-            .iter()
-            .any(|other| other.id != task.id && !over(draft, other));
-        let keeps_spec =
-            withholds_spec(service) || is_arriving(task) && !update::is_running(service);
+        let serving = old.iter().filter(|other| is_old && is_serving(other));
+        let mut others = new.iter().chain(serving);
+        let covered = others.any(|other| other.id != task.id && !over(draft, other));
         let replacement = if covered || replaced {
             Replacement::None
-        } else if keeps_spec && new.is_empty() {
-            Replacement::Restart {
-                by_update: false,
-                spec_of: old_spec(&draft.store, freshness, task),
-            }
-        } else if update::is_running(service) && is_old {
-            Replacement::Update
         } else {
-            // A canary stays on trial after a move.
-            let is_canary = canaries(service).is_some()
-                && task.spec_version == service.spec_version
-                && !is_arriving(task);
-            let by_update = update::is_running(service)
-                && (update::is_of_update(service, task) || is_canary || !old.is_empty());
-            Replacement::Restart {
-                by_update,
-                spec_of: None,
-            }
+            replacement(&draft.store, service, task, &old, &new)
         };
         restart(draft, service, task, replacement);
         replaced |= replacement != Replacement::None;
+    }
+}
+
+/// Selects the replacement of a task that is over. `old` and `new` are the runnable tasks of its slot.
+fn replacement(
+    store: &Store,
+    service: &Arc<Service>,
+    task: &Task,
+    old: &[&Arc<Task>],
+    new: &[&Arc<Task>],
+) -> Replacement {
+    let is_running = update::is_running(service);
+    let source = if new.is_empty() && withholds_spec(service) {
+        Source::of_restart(store, service, task)
+    } else if new.is_empty() && is_arriving(task) && !is_running {
+        Source::like(store, &mut Freshness::new(service), task)
+    } else {
+        Source::Current
+    };
+    if source != Source::Current {
+        return Replacement::Restart {
+            by_update: false,
+            source,
+        };
+    }
+    if is_running && old.iter().any(|other| other.id == task.id) {
+        return Replacement::Update;
+    }
+
+    // A canary stays on trial after a move. So does a failed slot, in case its update is resumed.
+    let is_canary = canaries(service).is_some() && !is_arriving(task);
+    let is_on_trial = task.spec_version == service.spec_version && (task.by_update || is_canary);
+    Replacement::Restart {
+        by_update: is_unfinished(service) && (is_on_trial || !old.is_empty()),
+        source,
     }
 }
 

@@ -21,6 +21,7 @@ use crate::change::{NewTask, Object};
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
+use crate::slot::Source;
 use crate::store::{Event, Store};
 
 /// A task that fails within this time after its start counts as crashed.
@@ -200,8 +201,7 @@ pub(crate) enum Replacement {
     Restart {
         /// Whether a failure of the new task counts as a failure of the running update.
         by_update: bool,
-        /// See [`NewTask::spec_of`].
-        spec_of: Option<TaskId>,
+        source: Source,
     },
     /// A replacement as part of the running update, which had not reached this slot yet.
     Update,
@@ -218,14 +218,14 @@ pub(crate) fn restart(
     if !(lost && Flaw::DoubledTasks.is_planted()) {
         draft.set_desired(task, TaskState::Shutdown);
     }
-    let (by_update, spec_of, (restart, delay, message)) = match replacement {
+    let (by_update, source, (restart, delay, message)) = match replacement {
         Replacement::Update => (
             true,
-            None,
+            Source::Current,
             (RestartTrack::default(), Duration::ZERO, String::new()),
         ),
-        Replacement::Restart { by_update, spec_of } if should_restart(task, draft.now) => {
-            (by_update, spec_of, follow(task, lost, draft.now))
+        Replacement::Restart { by_update, source } if should_restart(task, draft.now) => {
+            (by_update, source, follow(task, lost, draft.now))
         }
         Replacement::Restart { .. } | Replacement::None => return,
     };
@@ -241,7 +241,7 @@ pub(crate) fn restart(
         ..TaskStatus::default()
     };
     let id = TaskId::generate(draft.ids);
-    draft.new_task(NewTask {
+    let mut new = NewTask {
         id,
         service_id: service.id,
         slot: task.slot,
@@ -257,9 +257,10 @@ pub(crate) fn restart(
             .by_move
             .clone()
             .filter(|_| is_arriving(task) && !by_update),
-        spec_of,
-        named_resources: None,
-    });
+        ..NewTask::default()
+    };
+    source.mark(&mut new);
+    draft.new_task(new);
 }
 
 /// Returns the tasks that have to stop before the next task of their slot may start. One that a start-first update

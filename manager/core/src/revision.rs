@@ -1,6 +1,7 @@
 //! Gives a service another spec, by an update or a rollback, and keeps the history of its specs.
 
 mod history;
+mod proven;
 
 use std::sync::Arc;
 
@@ -11,12 +12,13 @@ use shoal_proto::rollout::{FormerSpec, Hold, Outcome, Rebalance};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
-use crate::direction::{canaries, hold};
-use crate::slot::Origin;
+use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished};
+use crate::slot::{Slots, Source};
 use crate::store::Store;
+use crate::update::survey;
 use crate::{job, validate};
 pub(crate) use history::is_same;
-pub use history::{current, scaled_like};
+pub use history::{current, last_good, scaled_like};
 
 /// The occasion of a rollback, which also names its target.
 #[derive(Debug, Clone, Copy)]
@@ -29,8 +31,27 @@ pub(crate) enum Rollback<'a> {
     AfterFailure(&'a str),
 }
 
-fn changes_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    old.task != new.task || old.endpoint != new.endpoint
+/// The most far-reaching difference between two specs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Difference {
+    Nothing,
+    Replicas,
+    Settings,
+    Tasks,
+}
+
+impl Difference {
+    fn between(old: &ServiceSpec, new: &ServiceSpec) -> Self {
+        if changes_tasks(old, new) {
+            Self::Tasks
+        } else if !is_same(&scaled_like(old, new), new) {
+            Self::Settings
+        } else if old.mode != new.mode {
+            Self::Replicas
+        } else {
+            Self::Nothing
+        }
+    }
 }
 
 /// Returns the version number for the next spec of the service. A rollback gets a new number, too,
@@ -63,15 +84,13 @@ pub(crate) fn check_growth(
     store: &Store,
     service: &Arc<Service>,
     spec: &ServiceSpec,
+    now: Timestamp,
 ) -> Result<(), Failure> {
     if let ServiceMode::Replicated { replicas: old } = service.spec.mode
         && let ServiceMode::Replicated { replicas: new } = spec.mode
         && let Some(allowed) = canaries(service).and(spec.canaries)
         && new > old.max(allowed)
-        && matches!(
-            Origin::of_empty_slots(store, service),
-            Origin::EmptySlot { spec_of: None }
-        )
+        && Source::of_empty_slots(store, service, now) == Source::Current
     {
         return Err(Failure::conflict(format!(
             "service {} cannot start further tasks of its old version: promote its update or roll it back first",
@@ -81,6 +100,33 @@ pub(crate) fn check_growth(
     Ok(())
 }
 
+/// Returns a replicated service with another number of replicas. Its update and its previous spec stay.
+pub(crate) fn scale(
+    store: &Store,
+    service: &Arc<Service>,
+    replicas: u64,
+    now: Timestamp,
+) -> Service {
+    let mut scaled = Service::clone(service);
+    scaled.spec.mode = ServiceMode::Replicated { replicas };
+    if let ServiceMode::Replicated { replicas: before } = service.spec.mode
+        && let Some(status) = &mut scaled.update_status
+        && !status.state.is_completed()
+        && status.total_slots > 0
+    {
+        if replicas < before {
+            // The delay follows from the task that was replaced last, whose slot may be removed now.
+            let slots = Slots::read(store, service.id);
+            let states = survey(store, service, &slots, now);
+            let ends = states.iter().filter_map(|state| state.rests_until);
+            status.next_batch_at = ends.fold(status.next_batch_at, Timestamp::max);
+        } else if replicas > before {
+            status.total_slots = status.total_slots.max(replicas);
+        }
+    }
+    scaled
+}
+
 /// Returns the service with a new spec, which the caller has validated.
 pub(crate) fn update(
     store: &Store,
@@ -88,23 +134,25 @@ pub(crate) fn update(
     spec: ServiceSpec,
     now: Timestamp,
 ) -> Service {
-    let mut updated = Service::clone(service);
-    let is_repeated = is_same(&service.spec, &spec);
-    let keeps_tasks = !changes_tasks(&service.spec, &spec);
-    if !keeps_tasks {
+    let difference = Difference::between(&service.spec, &spec);
+    let mut updated = match spec.mode {
+        ServiceMode::Replicated { replicas } => scale(store, service, replicas, now),
+        _ => Service::clone(service),
+    };
+    if difference == Difference::Tasks {
         updated.spec_version = next_spec_version(service);
+        updated.proven = proven::for_next_update(store, service, now);
     }
     updated.set_spec(spec, now);
 
-    // After an update that changes nothing, a rollback still leads to the spec before. It must not lead to a spec
-    // that is held back either, which would then reach all slots.
+    // A rollback must not lead to a spec that is still on trial, which would then reach all slots.
+    let keeps_previous = match difference {
+        Difference::Nothing => true,
+        Difference::Replicas | Difference::Settings => is_unfinished(service),
+        Difference::Tasks => canaries(service).is_some(),
+    };
     // Tools such as shepherd expect a previous spec after every update.
-    let is_held_back = canaries(service).is_some() || keeps_tasks && hold(service).is_some();
-    if let Some(previous) = service
-        .previous_spec
-        .as_ref()
-        .filter(|_| is_repeated || is_held_back)
-    {
+    if let Some(previous) = service.previous_spec.as_ref().filter(|_| keeps_previous) {
         if updated.spec.mode != service.spec.mode {
             updated.previous_spec = Some(Arc::new(scaled_like(previous, &updated.spec)));
         }
@@ -114,16 +162,14 @@ pub(crate) fn update(
         updated.previous_spec_version = service.spec_version;
     }
 
-    // A running update goes on if it is only requested again, and scaling takes no decision of the operator back.
-    // Clearing the status also ends a failed update. The updater starts again if tasks have to change.
-    let goes_on = |status: &UpdateStatus| match status.state {
-        UpdateState::Updating => is_repeated || service.spec.canaries.is_some(),
-        UpdateState::RollbackStarted => service.spec.canaries.is_some(),
-        _ => status.hold.is_some(),
+    // Without a status, the updater starts again if tasks have to change. As in Swarm, an unchanged spec thus takes
+    // up a failed update.
+    let keeps_status = match difference {
+        Difference::Nothing => is_unfinished(service) && !has_failed(service),
+        Difference::Replicas | Difference::Settings => is_unfinished(service),
+        Difference::Tasks => false,
     };
-    updated
-        .update_status
-        .take_if(|status| !(keeps_tasks && goes_on(status)));
+    updated.update_status.take_if(|_| !keeps_status);
     // A client that has changed the number of canaries must not take the old wait for the new one.
     if let Some(status) = &mut updated.update_status
         && status.hold == Some(Hold::Canary)
@@ -137,7 +183,7 @@ pub(crate) fn update(
     history::record(
         store,
         service,
-        current(store, service, now),
+        history::judged(store, service, now),
         &mut updated,
         now,
     );
@@ -154,7 +200,7 @@ pub(crate) fn roll_back(
 ) -> Result<Service, Failure> {
     let spec = target(store, service, rollback)?;
     let mut updated = Service::clone(service);
-    let mut left = current(store, service, now);
+    let mut left = history::judged(store, service, now);
     let mut status = UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,
@@ -181,9 +227,13 @@ pub(crate) fn roll_back(
         updated.previous_spec_version = service.spec_version;
     }
 
-    match rollback {
-        Rollback::To(former) => updated.set_spec(spec, former.image_since),
-        Rollback::ToPrevious | Rollback::AfterFailure(_) => updated.restore_spec(spec),
+    if changes_tasks(&service.spec, &spec) {
+        updated.proven = proven::for_next_update(store, service, now);
+    }
+    match (rollback, proven::beyond_previous(service)) {
+        (Rollback::To(former), _) => updated.set_spec(spec, former.image_since),
+        (Rollback::AfterFailure(_), Some(proven)) => updated.set_spec(spec, proven.image_since),
+        (Rollback::ToPrevious | Rollback::AfterFailure(_), _) => updated.restore_spec(spec),
     }
     updated.update_status = Some(status);
     history::record(store, service, left, &mut updated, now);
@@ -197,6 +247,9 @@ fn target(
 ) -> Result<ServiceSpec, Failure> {
     let spec = match (rollback, &service.previous_spec) {
         (Rollback::To(former), _) => scaled_like(&former.spec, &service.spec),
+        (Rollback::AfterFailure(_), _) if let Some(proven) = proven::beyond_previous(service) => {
+            scaled_like(&proven.spec, &service.spec)
+        }
         (_, Some(previous)) => ServiceSpec::clone(previous),
         (_, None) => {
             let id = service.id;

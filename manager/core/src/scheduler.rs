@@ -46,7 +46,7 @@ use crate::change::TaskPatch;
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{outgoing, predecessor};
+use crate::slot::{holds_host_port, outgoing, predecessor};
 use crate::store::Store;
 pub(crate) use balance::balance;
 pub use exclusion::Exclusion;
@@ -229,13 +229,15 @@ fn place_beside(
     needs: &Needs,
     task: &Arc<Task>,
 ) -> bool {
-    // With start-first, a prepared task only waits for a stopping one. It will run beside its predecessor.
+    // With start-first, a prepared task will run beside its predecessor, unless both need one port.
     let service = draft.store.service(task.service_id);
     let starts_first = service.is_some_and(|service| order(service) == UpdateOrder::StartFirst);
-    if starts_first || task.by_move.is_some() {
+    if task.by_move.is_some() {
         return false;
     }
-    let found = predecessor(&draft.store, task).and_then(|old| {
+    let old = predecessor(&draft.store, task)
+        .filter(|old| !starts_first || needs_port_of(&draft.store, task, old));
+    let found = old.and_then(|old| {
         let index = old.node_id.and_then(|node| cluster.index_of(node))?;
         cluster
             .accepts_instead_of(index, needs, old)
@@ -246,6 +248,18 @@ fn place_beside(
         assign(draft, task, node);
     }
     found.is_some()
+}
+
+/// Returns whether a task can get its host port only from `old`. A stopping task will free it on another node.
+fn needs_port_of(store: &Store, task: &Task, old: &Task) -> bool {
+    let frees_port = |other: &Arc<Task>| {
+        let node = other.node_id.and_then(|id| store.node(id));
+        other.desired_state > TaskState::Running
+            && !other.status.state.is_terminal()
+            && node.is_some_and(|node| node.status.is_responsive())
+    };
+    holds_host_port(old, &task.ports)
+        && (task.node_id.is_some() || !store.tasks_of_service(task.service_id).any(frees_port))
 }
 
 /// Sets a timer for the time at which nodes without the image may try again.

@@ -4,10 +4,13 @@ mod eligible;
 mod freshness;
 mod origin;
 mod slots;
+mod source;
+mod steadiness;
 
 use std::sync::Arc;
 
 use shoal_proto::object::{Service, Slot, Task};
+use shoal_proto::spec::PortConfig;
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
@@ -16,13 +19,15 @@ use crate::change::NewTask;
 use crate::draft::Draft;
 use crate::plan::SlotKey;
 use crate::restart::{in_the_way, should_restart};
-use crate::store::Store;
+use crate::store::{Store, host_ports};
 
 pub(crate) use eligible::Eligible;
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
-pub(crate) use origin::{Origin, old_spec};
+pub(crate) use origin::Origin;
 pub(crate) use slots::Slots;
+pub(crate) use source::Source;
+pub(crate) use steadiness::{has_taken_over, is_crash_looping};
 
 /// Returns all tasks of one slot, terminated ones included.
 pub(crate) fn tasks_in(store: &Store, key: SlotKey) -> Vec<Arc<Task>> {
@@ -94,6 +99,11 @@ pub(crate) fn outgoing<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task
             .find(is_kept),
         Slot::Numbered(number) => store.tasks_of_slot(task.service_id, number).find(is_kept),
     }
+}
+
+/// Returns whether `task` holds one of these ports on its node.
+pub(crate) fn holds_host_port(task: &Task, ports: &[PortConfig]) -> bool {
+    host_ports(&task.ports).any(|held| host_ports(ports).any(|port| port == held))
 }
 
 /// Returns whether the slot needs no further task: no task is runnable, and the restart policy does

@@ -75,6 +75,7 @@ fn correct_service(service: &Arc<Service>, now: Timestamp) -> Option<Change> {
     let mut status = old.clone();
     status.started_at = within(old.started_at, now, Duration::ZERO);
     status.completed_at = within(old.completed_at, now, Duration::ZERO);
+    status.next_batch_at = within(old.next_batch_at, now, crate::update::config(service).delay);
     (status != *old).then(|| Change::Service {
         id: service.id,
         patch: Box::new(ServicePatch {

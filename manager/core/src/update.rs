@@ -19,6 +19,7 @@ mod phase;
 mod queue;
 mod reason;
 mod replace;
+mod reserve;
 mod status;
 
 use shoal_proto::object::{Service, Task};
@@ -26,11 +27,13 @@ use shoal_proto::spec::UpdateConfig;
 use shoal_proto::time::Timestamp;
 
 use crate::direction::{hold, is_going_back};
+use crate::restart::CRASH_WINDOW;
 pub(crate) use failure::{deadline, evidence};
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};
 pub(crate) use replace::{is_image_proven, keeps_old_task, replace};
+pub(crate) use reserve::Reserve;
 pub(crate) use status::{conclude, has_new_failures, judge};
 
 /// Returns whether an update or a rollback has neither completed nor failed. It may be held.
@@ -55,7 +58,7 @@ pub(crate) fn config(service: &Service) -> UpdateConfig {
 }
 
 /// Returns whether `task` belongs to the running update. This includes tasks of an interrupted
-/// earlier update that were still starting when the running update began.
+/// earlier update that were still starting, or crashing, when the running update began.
 pub(crate) fn is_of_update(service: &Service, task: &Task) -> bool {
     if !is_running(service) || !task.by_update || task.spec_version != service.spec_version {
         return false;
@@ -66,5 +69,8 @@ pub(crate) fn is_of_update(service: &Service, task: &Task) -> bool {
         .as_ref()
         .map_or(Timestamp::ZERO, |status| status.started_at);
     let since = |at: Timestamp| at == Timestamp::ZERO || at >= began;
-    task.meta.created_at >= began || (since(task.running_since) && since(task.ended_at))
+    let was_crashing =
+        task.restart.crash_streak > 0 && began.since(task.running_since) <= CRASH_WINDOW;
+    task.meta.created_at >= began
+        || (since(task.running_since) || was_crashing) && since(task.ended_at)
 }

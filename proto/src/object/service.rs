@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Meta;
 use crate::id::{NetworkId, ServiceId};
 use crate::job::JobStatus;
-use crate::rollout::{FormerSpec, Hold, Rebalance, Revision};
+use crate::rollout::{FormerSpec, Hold, ProvenSpec, Rebalance, Revision};
 use crate::spec::{PortConfig, ServiceSpec};
 use crate::time::Timestamp;
 
@@ -49,6 +49,10 @@ impl UpdateState {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
 
+    pub const fn is_completed(self) -> bool {
+        matches!(self, Self::Completed | Self::RollbackCompleted)
+    }
+
     /// Returns the name of the state in the API.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -76,7 +80,7 @@ pub struct UpdateStatus {
     pub failed_slots: u64,
     /// Number of slots that had to change when the update started.
     pub total_slots: u64,
-    /// Earliest start of the next batch, after the delay in the update config.
+    /// End of the delay that was running when the service was last scaled down; zero if there was none.
     pub next_batch_at: Timestamp,
     /// Reason why the manager rolls back a failed update; empty if a user has requested the rollback, and
     /// for updates.
@@ -103,6 +107,10 @@ pub struct Service {
     pub previous_spec: Option<Arc<ServiceSpec>>,
     /// The `spec_version` of `previous_spec`.
     pub previous_spec_version: u64,
+    /// The spec for slots that the update has not reached; `None` after the update has completed, or if no spec
+    /// has worked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proven: Option<Arc<ProvenSpec>>,
     pub endpoint: Endpoint,
     /// Status of the last update; `None` if there was none.
     pub update_status: Option<UpdateStatus>,

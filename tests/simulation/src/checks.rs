@@ -5,6 +5,7 @@
 
 mod containers;
 mod drains;
+mod failed_specs;
 mod jobs;
 mod locks;
 mod memory;
@@ -48,6 +49,7 @@ pub(crate) struct Checks {
     /// By the version of the last recovery, because each recovery starts a history of its own.
     replicas: BTreeMap<u64, replicas::Replicas>,
     volumes: BTreeMap<u64, volumes::Volumes>,
+    failed_specs: BTreeMap<u64, failed_specs::FailedSpecs>,
     drains: BTreeMap<u64, drains::Drains>,
     jobs: BTreeMap<u64, jobs::Jobs>,
 }
@@ -71,6 +73,10 @@ impl Checks {
             stacks::check(store)?;
             unique::check(store)?;
             self.volumes.entry(recovery).or_default().check(store)?;
+            self.failed_specs
+                .entry(recovery)
+                .or_default()
+                .check(store)?;
             self.jobs.entry(recovery).or_default().check(store)?;
             self.drains.entry(recovery).or_default().check(store)?;
             memory::check(store)?;

@@ -4,6 +4,8 @@
 mod tests;
 
 use shoal_engine::image::reference::Reference;
+use shoal_kit::clock::{Clock, SystemClock};
+use shoal_manager_core::revision;
 use shoal_manager_core::store::Store;
 use shoal_proto::control::{ControlRequest, StackRequest};
 use shoal_proto::id::ServiceId;
@@ -171,7 +173,9 @@ fn steer(deployer: Deployer<'_>, id: ServiceId, steering: &mut Steering) -> Verd
             return check_present(scope, &present.spec);
         }
         Steering::RollBackTo(number) => history.find(|former| former.revision.number == number),
-        Steering::RollBackToLastGood => present.last_good(),
+        Steering::RollBackToLastGood => {
+            revision::last_good(deployer.store, present, SystemClock.now())
+        }
     };
     let target = target.ok_or_else(|| Refusal::missing("revision to return to"))?;
 

@@ -2,6 +2,8 @@
 //!
 //! An object belongs to the stack in its label. Volumes are not in the store, so they belong to a stack by their names.
 
+use std::sync::Arc;
+
 use shoal_manager_core::store::Store;
 use shoal_proto::id::{ConfigId, NetworkId, SecretId, ServiceId};
 use shoal_proto::object::{Service, UserRole, UserSpec};
@@ -86,7 +88,7 @@ impl<'a> Deployer<'a> {
         self.stack(stack_of(labels).ok_or_else(outside)?)
     }
 
-    pub(super) fn service(self, id: ServiceId) -> Verdict<(Scope<'a>, &'a Service)> {
+    pub(super) fn service(self, id: ServiceId) -> Verdict<(Scope<'a>, &'a Arc<Service>)> {
         let service = self
             .store
             .service(id)

@@ -38,7 +38,7 @@ impl ScaleArgs {
         for (name, replicas) in &self.services {
             if let Some(id) = failures.keep(scale(context, name, *replicas).await) {
                 output::line(format!("{name} scaled to {replicas}"))?;
-                scaled.push((name, id));
+                scaled.extend(id.map(|id| (name, id)));
             }
         }
 
@@ -55,11 +55,21 @@ impl ScaleArgs {
     }
 }
 
-async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<String> {
+/// Returns the id of the service; `None` if there is nothing to wait for.
+async fn scale(context: &Context, name: &str, replicas: u64) -> anyhow::Result<Option<String>> {
     let service = context.service(name).await?;
     let body = scaled(&service.spec, name, replicas)?;
-    send(context, &service, body, false, None).await?;
-    Ok(service.id.clone())
+    let is_paused = service.update_state().ends_with("paused");
+    // An unchanged spec would take up a failed update.
+    if body.mode != service.spec.mode || !is_paused {
+        send(context, &service, body, false, None).await?;
+    }
+    // The new replicas of a paused update get the old spec, so the service cannot converge.
+    if let Some(status) = service.update_status.as_ref().filter(|_| is_paused) {
+        output::note(format!("WARNING: {name}: {}", status.message));
+        return Ok(None);
+    }
+    Ok(Some(service.id.clone()))
 }
 
 pub(super) fn scaled(spec: &ServiceSpec, name: &str, replicas: u64) -> anyhow::Result<ServiceSpec> {

@@ -10,7 +10,8 @@ use super::{Change, NewTask, TaskPatch};
 sparse_fields! {
     NewTask:
     id => Sparse, service_id => Sparse, slot, node_id => Sparse, spec_version, desired_state,
-    status => Sparse, networks, not_before, restart, by_update, by_move, spec_of, named_resources
+    status => Sparse, networks, not_before, restart, by_update, by_move, spec_of, has_proven_spec,
+    named_resources
 }
 sparse_fields! {
     TaskPatch:

@@ -67,11 +67,21 @@ fn macvlan_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Returns a warning if the old task of a slot would keep the new one from its volumes.
+/// Returns a warning if the old task of a slot would keep the new one from its port or its volumes.
 fn overlap_warning(spec: &ServiceSpec) -> Option<String> {
     let starts_first = spec.update.as_ref()?.order == UpdateOrder::StartFirst;
-    let is_exclusive =
-        spec.task.placement.max_replicas == 1 || host_ports(&spec.endpoint.ports).next().is_some();
+    if let Some((protocol, port)) = host_ports(&spec.endpoint.ports)
+        .next()
+        .filter(|_| starts_first)
+    {
+        return Some(format!(
+            "two tasks cannot share the host port {port}/{}, so a start-first update is stop-first \
+             where the new task runs on the node of the old one",
+            protocol.as_str()
+        ));
+    }
+
+    let is_exclusive = spec.task.placement.max_replicas == 1;
     (starts_first && is_exclusive && spec.follows_volumes()).then(|| {
         format!(
             "start-first updates cannot finish, because the node with a task's volumes has no room \
@@ -169,7 +179,7 @@ pub(super) fn update(
     validate::service_update(service, spec, store)?;
     let (spec, mut warnings) = storable(store, spec);
     warnings.extend(lifted::warnings(&service.spec, &spec));
-    revision::check_growth(store, service, &spec)?;
+    revision::check_growth(store, service, &spec, now)?;
     let updated = revision::update(store, service, spec, now);
     Ok(one(Change::update(updated), Reply::Service(id, warnings)))
 }

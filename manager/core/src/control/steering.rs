@@ -71,8 +71,7 @@ pub(super) fn steer(
         Steering::Rebalance => rebalance(store, service)?,
         Steering::RollBackTo(number) => roll_back_to(store, service, number, now)?,
         Steering::RollBackToLastGood => {
-            let good = service
-                .last_good()
+            let good = revision::last_good(store, service, now)
                 .ok_or_else(|| refusal(service, "has no earlier revision that was good"))?;
             revision::roll_back(store, service, Rollback::To(good), now)?
         }

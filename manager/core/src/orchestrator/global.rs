@@ -14,7 +14,7 @@ use crate::draft::Draft;
 use crate::drain;
 use crate::plan::SlotKey;
 use crate::restart::is_gone;
-use crate::slot::{Eligible, Origin, fill, is_finished, is_runnable, tasks_in};
+use crate::slot::{Eligible, Origin, Source, fill, is_finished, is_runnable, tasks_in};
 
 /// Stops tasks on nodes that no longer match the service, or that are unreachable or drained.
 /// `only` restricts the check to one node.
@@ -87,7 +87,7 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
             .map(|node| node.id)
             .collect(),
     };
-    let mut origin = None;
+    let mut source = None;
     for node in nodes {
         let key = SlotKey {
             service: service.id,
@@ -95,8 +95,9 @@ pub(crate) fn fill_nodes(draft: &mut Draft<'_>, service: &Arc<Service>, only: Op
         };
         let slot = tasks_in(&draft.store, key);
         if !slot.iter().any(|task| is_runnable(task)) && !is_finished(&slot, draft.now) {
-            let origin =
-                *origin.get_or_insert_with(|| Origin::of_empty_slots(&draft.store, service));
+            let source = source
+                .get_or_insert_with(|| Source::of_empty_slots(&draft.store, service, draft.now));
+            let origin = Origin::EmptySlot(source.for_slot(&draft.store, service, &slot));
             fill(draft, service, key, &slot, TaskState::Running, origin);
         }
     }

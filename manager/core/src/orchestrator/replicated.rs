@@ -8,11 +8,12 @@ use shoal_proto::id::NodeId;
 use shoal_proto::object::{Service, Slot, Task};
 use shoal_proto::task_state::TaskState;
 
+use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::restart::{has_ended_by_itself, should_restart};
 use crate::scheduler::spread_value;
-use crate::slot::{Origin, Slots, fill, is_finished, is_runnable, newest};
+use crate::slot::{Freshness, Origin, Slots, Source, fill, is_finished, is_runnable, newest};
 use crate::store::Store;
 
 /// Number of changes in a plan from which large services get their tasks in the next pass. A plan holds a copy of each
@@ -24,7 +25,11 @@ const FEW: u64 = 100;
 /// Adds or removes slots until the service has `replicas` of them.
 pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots, replicas: u64) {
     let now = draft.now;
-    let origin = Origin::of_empty_slots(&draft.store, service);
+    let source = Source::of_empty_slots(&draft.store, service, now);
+    let fill_slot = |draft: &mut Draft<'_>, key: SlotKey, slot: &[Arc<Task>]| {
+        let origin = Origin::EmptySlot(source.for_slot(&draft.store, service, slot));
+        fill(draft, service, key, slot, TaskState::Running, origin);
+    };
     let is_filled =
         |slot: &[Arc<Task>]| slot.iter().any(|task| is_runnable(task)) || is_finished(slot, now);
     let count = slots.iter().filter(|(_, slot)| is_filled(slot)).count() as u64;
@@ -38,7 +43,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
     for (key, slot) in slots.iter().filter(|(_, slot)| !is_filled(slot)) {
         // A task that had to leave its node keeps its number, which may be in the names of its volumes.
         if missing > 0 && newest(slot).is_some_and(|task| was_sent_away(task)) {
-            fill(draft, service, key, slot, TaskState::Running, origin);
+            fill_slot(draft, key, slot);
             missing -= 1;
         } else {
             empty.insert(key.slot.number(), slot);
@@ -58,7 +63,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
                 slot: Slot::Numbered(number),
             };
             let slot = empty.remove(&number).unwrap_or_default();
-            fill(draft, service, key, slot, TaskState::Running, origin);
+            fill_slot(draft, key, slot);
         }
     }
 
@@ -143,7 +148,7 @@ fn counts_as_running(store: &Store, task: &Task) -> bool {
 /// remain spread as the scheduler spreads them: over the values of each preference in order, then over the nodes.
 fn surplus<'a>(
     store: &Store,
-    service: &Service,
+    service: &Arc<Service>,
     filled: impl Iterator<Item = (SlotKey, &'a [Arc<Task>])>,
     replicas: u64,
 ) -> Vec<&'a [Arc<Task>]> {
@@ -157,11 +162,28 @@ fn surplus<'a>(
     }
 
     let kept = usize::try_from(replicas).unwrap_or(usize::MAX);
+    if withholds_spec(service) && (is_paused(service) || canaries(service).is_some()) {
+        prefer_old(store, service, &mut order);
+    }
     order
         .into_iter()
         .skip(kept)
         .map(|slot| slot.tasks)
         .collect()
+}
+
+/// Moves a slot with an old task to the front, so that a version on trial never gets all requests. After a failure,
+/// all slots with a running old task follow, because a crashing task counts as running now and then.
+fn prefer_old(store: &Store, service: &Arc<Service>, order: &mut [Filled<'_>]) {
+    let mut freshness = Freshness::new(service);
+    let mut is_old =
+        |slot: &Filled<'_>| !freshness.split(store, slot.tasks, is_runnable).0.is_empty();
+    if has_failed(service) {
+        order.sort_by_cached_key(|slot| !(slot.is_running && is_old(slot)));
+    }
+    if let Some(first) = order.iter().position(is_old) {
+        order[..=first].rotate_right(1);
+    }
 }
 
 /// Returns the values of a node for these preferences.

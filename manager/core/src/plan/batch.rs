@@ -18,7 +18,8 @@ fn size(change: &Change) -> usize {
             codec::encode(change).len()
         }
         Change::NewTask(task) => {
-            let origin = 150 * usize::from(task.by_move.is_some() || task.spec_of.is_some());
+            let is_older = task.spec_of.is_some() || task.has_proven_spec;
+            let origin = 150 * usize::from(task.by_move.is_some() || is_older);
             450 + origin
                 + task.status.message.len()
                 + task.status.error.len()

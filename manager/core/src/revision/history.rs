@@ -5,15 +5,16 @@ use std::sync::Arc;
 use shoal_proto::codec;
 use shoal_proto::job::RunState;
 use shoal_proto::level::Feature;
-use shoal_proto::object::{Service, Task, UpdateState};
+use shoal_proto::object::{Service, Task};
 use shoal_proto::rollout::{FormerSpec, Outcome, Revision};
 use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use super::changes_tasks;
+use super::Difference;
+use crate::direction::changes_tasks;
 use crate::restart::should_restart;
-use crate::slot::{Freshness, is_alive};
+use crate::slot::{Freshness, is_alive, is_crash_looping};
 use crate::store::Store;
 
 /// Number of specs in the history, beside the current one.
@@ -42,6 +43,35 @@ pub fn scaled_like(spec: &ServiceSpec, model: &ServiceSpec) -> ServiceSpec {
 
 /// Returns the record of the service's current spec, with its outcome so far.
 pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revision {
+    let mut revision = judged(store, service, now);
+    if is_crash_looping(store, service, now) {
+        note_crash_loop(&mut revision);
+    }
+    revision
+}
+
+fn note_crash_loop(revision: &mut Revision) {
+    if revision.outcome == Outcome::Good {
+        revision.outcome = Outcome::Failed;
+        "its tasks kept crashing".clone_into(&mut revision.message);
+    }
+}
+
+/// Returns the newest former spec that has worked. One with the present tasks does not count while they keep crashing.
+pub fn last_good<'a>(
+    store: &Store,
+    service: &'a Arc<Service>,
+    now: Timestamp,
+) -> Option<&'a Arc<FormerSpec>> {
+    let is_looping = is_crash_looping(store, service, now);
+    let newest_first = service.history.iter().rev();
+    newest_first
+        .skip_while(|former| is_looping && !changes_tasks(&former.spec, &service.spec))
+        .find(|former| former.revision.outcome == Outcome::Good)
+}
+
+/// Returns the record of the current spec without regard to a crash loop, which may pass and is not stored.
+pub(super) fn judged(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revision {
     let mut revision = service.revision.clone().unwrap_or(Revision {
         number: 1,
         created_at: service.meta.created_at,
@@ -56,14 +86,10 @@ pub fn current(store: &Store, service: &Arc<Service>, now: Timestamp) -> Revisio
     // A rollback that replaces no task says nothing about its spec.
     let status = service.update_status.as_ref();
     if let Some(status) = status.filter(|status| status.total_slots > 0) {
-        let has_completed = matches!(
-            status.state,
-            UpdateState::Completed | UpdateState::RollbackCompleted
-        );
         (revision.outcome, revision.message) = if status.state.is_running() || status.hold.is_some()
         {
             (Outcome::Unfinished, String::new())
-        } else if has_completed && status.failed_slots == 0 {
+        } else if status.state.is_completed() && status.failed_slots == 0 {
             (Outcome::Good, String::new())
         } else {
             (Outcome::Failed, status.message.clone())
@@ -99,7 +125,7 @@ fn judge_job(store: &Store, service: &Service, revision: &mut Revision) {
 
 /// Judges a spec that no update has monitored, such as the first one. It works if no older task is left, and a task
 /// has done its work, has outlived the monitoring period, or runs without a restart.
-fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
+pub(super) fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
     let monitor = service.spec.update.clone().unwrap_or_default().monitor;
     let is_proof = |task: &Task| match task.status.state {
         TaskState::Running => task.restart.attempts == 0 || now.since(task.running_since) > monitor,
@@ -117,7 +143,7 @@ fn works(store: &Store, service: &Arc<Service>, now: Timestamp) -> bool {
 /// Adds the spec of `old`, whose record is `left`, to the history of `new`.
 pub(super) fn record(
     store: &Store,
-    old: &Service,
+    old: &Arc<Service>,
     left: Revision,
     new: &mut Service,
     now: Timestamp,
@@ -125,13 +151,14 @@ pub(super) fn record(
     if !store.allows(Feature::Rollouts) {
         return;
     }
-    if is_same(&scaled_like(&old.spec, &new.spec), &new.spec) {
+    let difference = Difference::between(&old.spec, &new.spec);
+    if matches!(difference, Difference::Nothing | Difference::Replicas) {
         new.revision = Some(left);
         return;
     }
 
     // A spec with the same tasks works as well or as badly as the one before.
-    let inherited = if changes_tasks(&old.spec, &new.spec) {
+    let inherited = if difference == Difference::Tasks {
         Revision::default()
     } else {
         left.clone()
@@ -142,20 +169,23 @@ pub(super) fn record(
         ..inherited
     });
 
-    // The same tasks under other labels are no way back from a spec that a user has just rolled back.
-    if left.outcome == Outcome::RolledBack {
-        let alike = new
-            .history
-            .iter_mut()
-            .rev()
-            .take_while(|former| !changes_tasks(&former.spec, &old.spec));
-        alike.for_each(|former| Arc::make_mut(former).revision.outcome = Outcome::RolledBack);
-    }
+    let is_rolled_back = left.outcome == Outcome::RolledBack;
     new.history.push(Arc::new(FormerSpec {
         revision: left,
         spec: old.spec.clone(),
         image_since: old.image_since,
     }));
+
+    // The same tasks under other labels are no way back from a spec that was rolled back or kept crashing.
+    let newest_first = new.history.iter_mut().rev();
+    let alike = newest_first
+        .take_while(|former| !changes_tasks(&former.spec, &old.spec))
+        .map(|former| &mut Arc::make_mut(former).revision);
+    if is_rolled_back {
+        alike.for_each(|revision| revision.outcome = Outcome::RolledBack);
+    } else if difference == Difference::Tasks && is_crash_looping(store, old, now) {
+        alike.for_each(note_crash_loop);
+    }
     shorten(new);
 }
 

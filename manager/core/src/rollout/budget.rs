@@ -8,6 +8,7 @@ use shoal_proto::time::Timestamp;
 
 use super::moves;
 use crate::plan::SlotKey;
+use crate::slot::is_serving;
 use crate::update::{self, SlotState};
 
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ impl Budget {
                     budget.busy.insert(state.key);
                     budget.changes_at = Some(at.min(budget.changes_at.unwrap_or(at)));
                 }
-                None if counts && state.is_changing() => {
+                None if counts && state.is_changing() || has_reserve(state) => {
                     budget.busy.insert(state.key);
                 }
                 None => budget.resting += usize::from(state.rests_until.is_some()),
@@ -89,4 +90,10 @@ impl Budget {
             .filter(|_| is_overdrawn)
             .collect()
     }
+}
+
+/// Returns whether the old task of a slot runs beside the new one. A move would stop one of them.
+fn has_reserve(state: &SlotState<'_>) -> bool {
+    matches!(state.phase, update::Phase::Monitored { .. })
+        && state.tasks.iter().filter(|task| is_serving(task)).count() > 1
 }

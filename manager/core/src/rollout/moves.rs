@@ -20,7 +20,7 @@ use crate::draft::Draft;
 use crate::drain::{self, is_lost};
 use crate::plan::{Due, SlotKey};
 use crate::restart::{crash_streak, is_arriving};
-use crate::slot::{Freshness, Origin, fill, is_runnable, old_spec, tasks_in};
+use crate::slot::{Freshness, Origin, Source, fill, is_runnable, tasks_in};
 use crate::update;
 
 /// Time after which a drain replaces a new task that has ended before it could take over.
@@ -92,7 +92,7 @@ pub(super) fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, old: &Task, r
         .filter(|task| task.by_move.as_deref() == Some(&purpose));
     let origin = Origin::Move {
         purpose,
-        spec_of: old_spec(&draft.store, &mut Freshness::new(service), old),
+        source: Source::like(&draft.store, &mut Freshness::new(service), old),
         crash_streak: attempts.map(|task| crash_streak(task)).max().unwrap_or(0),
     };
     let desired = match move_order(service) {

@@ -3,7 +3,9 @@
 mod canary;
 mod drain;
 mod history;
+mod proven;
 mod rebalance;
+mod start_first;
 
 use std::time::Duration;
 
@@ -70,6 +72,29 @@ impl Web {
 
     fn deploy(&mut self, name: &str) {
         self.world.update(self.id, |spec| image(spec, name));
+        self.after(1);
+    }
+
+    /// Lets all running tasks with an image fail, and waits for their restart.
+    fn kill(&mut self, name: &str) {
+        for task in self.world.running(self.id) {
+            if task.spec.container.image == name {
+                self.world.report(task.id, TaskState::Failed);
+            }
+        }
+        self.after(60);
+    }
+
+    fn scale(&mut self, replicas: u64) {
+        self.world.scale(self.id, replicas);
+        self.after(1);
+    }
+
+    fn relabel(&mut self) {
+        let value = self.world.store.version().to_string();
+        self.world.update(self.id, |spec| {
+            drop(spec.labels.insert("note".into(), value))
+        });
         self.after(1);
     }
 

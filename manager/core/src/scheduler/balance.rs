@@ -15,7 +15,7 @@ use shoal_proto::time::Timestamp;
 use super::node::{Cluster, Needs};
 use super::{needs_of, spread_value};
 use crate::privileges;
-use crate::slot::{Freshness, old_spec};
+use crate::slot::{Freshness, Source};
 use crate::store::Store;
 
 /// Returns at most `count` of the `movable` tasks, each with the node to which it should go.
@@ -30,9 +30,9 @@ pub(crate) fn balance<'a>(
     let mut freshness = Freshness::new(service);
     let mut groups: BTreeMap<u64, Vec<&Arc<Task>>> = BTreeMap::new();
     for task in movable {
-        let version = match old_spec(store, &mut freshness, task) {
-            Some(_) => task.spec_version,
-            None => service.spec_version,
+        let version = match Source::like(store, &mut freshness, task) {
+            Source::Task(_) => task.spec_version,
+            _ => service.spec_version,
         };
         groups.entry(version).or_default().push(*task);
     }

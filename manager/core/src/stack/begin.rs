@@ -109,7 +109,7 @@ fn with_file(
     let stored = store.stack_by_name(name).map(|stack| Stack::clone(stack));
     let mut stack = match stored.or_else(|| history::take_over(store, name)) {
         Some(mut stack) => {
-            history::record(&mut stack, revision);
+            history::record(store, &mut stack, revision);
             stack
         }
         None => Stack {
@@ -146,7 +146,7 @@ fn rolled_back(
         prunes: false,
         ..Stack::clone(stored)
     };
-    history::record(&mut stack, revision);
+    history::record(store, &mut stack, revision);
     Ok(stack)
 }
 

@@ -222,7 +222,7 @@ fn with_spec(
     }
 
     let Some(number) = stack.revision.rollback_to.filter(|_| !keeps_tasks) else {
-        revision::check_growth(store, present, &spec)?;
+        revision::check_growth(store, present, &spec, now)?;
         return Ok(revision::update(store, present, spec, now));
     };
     // A rollback has its own settings, and needs no promotion of canaries.

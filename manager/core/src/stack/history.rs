@@ -6,7 +6,10 @@ use shoal_proto::codec;
 use shoal_proto::error::Failure;
 use shoal_proto::object::Service;
 use shoal_proto::stack::{Stack, StackRevision, StackService, StackSpec, StackState};
+use shoal_proto::time::Timestamp;
 
+use super::difference::{adapted, has_same_tasks};
+use crate::slot::is_crash_looping;
 use crate::store::Store;
 use crate::validate::LARGEST_SPEC;
 
@@ -83,7 +86,8 @@ pub(super) fn check_size(spec: &StackSpec) -> Result<(), Failure> {
 }
 
 /// Makes `next` the newest revision. An unchanged file deploys the newest revision again instead.
-pub(super) fn record(stack: &mut Stack, mut next: StackRevision) {
+pub(super) fn record(store: &Store, stack: &mut Stack, mut next: StackRevision) {
+    let is_broken = has_brought_crash_loop(store, stack, next.created_at);
     let newest = &mut stack.revision;
     if newest.spec == next.spec && newest.rollback_to == next.rollback_to {
         newest.state = StackState::Deploying;
@@ -96,8 +100,23 @@ pub(super) fn record(stack: &mut Stack, mut next: StackRevision) {
     if left.state == StackState::Deploying {
         left.state = StackState::Superseded;
     }
+    left.has_worked &= !is_broken;
     stack.history.push(left);
     shorten(stack);
+}
+
+/// Returns whether a service keeps crashing with tasks that the newest revision has changed.
+fn has_brought_crash_loop(store: &Store, stack: &Stack, now: Timestamp) -> bool {
+    let Some(before) = stack.last_good() else {
+        return false;
+    };
+    store.stack_services(&stack.name).any(|service| {
+        let is_in = |revision: &StackRevision| {
+            let wanted = revision.spec.services.get(&service.spec.name);
+            wanted.is_some_and(|one| has_same_tasks(&service.spec, &adapted(one, &service.spec)))
+        };
+        is_in(&stack.revision) && !is_in(before) && is_crash_looping(store, &service, now)
+    })
 }
 
 /// Drops the oldest revisions. The last good one goes last, so that many bad ones leave a way back.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use shoal_proto::id::{NodeId, ServiceId, TaskId};
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Attachment, Cluster, Meta, Node, Service, Task};
-use shoal_proto::spec::{Labels, LogDriver, TaskSpec};
+use shoal_proto::spec::{Labels, LogDriver, ServiceSpec, TaskSpec};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::template;
 use shoal_proto::time::Timestamp;
@@ -349,9 +349,9 @@ impl Store {
     /// Returns the labels of the service if the task's templates use them. Otherwise returns
     /// `None`, because labels that no task reads would waste memory in a store with a million
     /// tasks.
-    fn service_labels(&self, service: &Service) -> Option<Arc<Labels>> {
-        let labels = &service.spec.labels;
-        let container = &service.spec.task.container;
+    fn service_labels(&self, spec: &ServiceSpec) -> Option<Arc<Labels>> {
+        let labels = &spec.labels;
+        let container = &spec.task.container;
         let is_template = || {
             let secret = |id| {
                 self.secrets
@@ -394,6 +394,11 @@ impl Store {
             Some(name) => Arc::clone(name),
             None => Arc::from(service.spec.name.as_str()),
         };
+        let (spec, spec_version, ports) = match &service.proven {
+            _ if !new.has_proven_spec => (&service.spec, new.spec_version, &service.endpoint.ports),
+            Some(proven) => (&proven.spec, proven.spec_version, &proven.ports),
+            None => return Err(ApplyError::Missing { key: service_key }),
+        };
         let mut task = Task {
             id: new.id,
             meta: Meta::default(),
@@ -401,20 +406,20 @@ impl Store {
             service_name,
             slot: new.slot,
             node_id: new.node_id,
-            spec: Arc::clone(&service.spec.task),
-            spec_version: new.spec_version,
+            spec: Arc::clone(&spec.task),
+            spec_version,
             desired_state: new.desired_state,
             status: new.status.clone(),
             networks: new.networks.clone(),
-            ports: service.endpoint.ports.clone(),
+            ports: ports.clone(),
             not_before: new.not_before,
             restart: new.restart.clone(),
-            endpoint_mode: service.spec.endpoint.mode,
+            endpoint_mode: spec.endpoint.mode,
             by_update: new.by_update,
             running_since: Timestamp::ZERO,
             ended_at: Timestamp::ZERO,
-            default_log_driver: self.default_log_driver(service),
-            service_labels: self.service_labels(service),
+            default_log_driver: self.default_log_driver(spec),
+            service_labels: self.service_labels(spec),
             data_left_on: None,
             awaits_port: service.listens && !service.spec.skips_port_wait,
             stop_delay_ms: None,
@@ -438,8 +443,8 @@ impl Store {
     /// Returns the cluster's default log driver if the spec of the service names none. As in Swarm,
     /// each task stores the default at its creation, so a later change of the default does not
     /// replace the task.
-    fn default_log_driver(&self, service: &Service) -> Option<Arc<LogDriver>> {
-        if service.spec.task.log_driver.is_some() {
+    fn default_log_driver(&self, spec: &ServiceSpec) -> Option<Arc<LogDriver>> {
+        if spec.task.log_driver.is_some() {
             return None;
         }
 
@@ -511,6 +516,7 @@ impl Store {
         }
         if let Some(status) = &patch.update_status {
             after.update_status = Some(status.clone());
+            after.proven.take_if(|_| status.state.is_completed());
         }
         if after == **before {
             return Ok(false);

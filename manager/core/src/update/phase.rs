@@ -72,6 +72,11 @@ impl<'a> SlotState<'a> {
         matches!(self.phase, Phase::Preparing { .. } | Phase::Starting)
     }
 
+    /// Returns whether the new task has neither failed nor outlived the monitoring period.
+    pub(crate) const fn is_watched(&self) -> bool {
+        self.is_changing() || matches!(self.phase, Phase::Monitored { .. })
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
         self.tasks.iter().any(|task| is_serving(task))
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::object::{Service, Task};
+use shoal_proto::spec::ServiceMode;
 use shoal_proto::task_state::TaskState;
 
 use super::replace::has_platform;
@@ -31,6 +32,12 @@ pub(crate) fn queue<'s, 'a>(
     states: &'s [SlotState<'a>],
 ) -> Vec<&'s SlotState<'a>> {
     if !is_advancing(service) {
+        return Vec::new();
+    }
+
+    let status = service.update_status.as_ref();
+    if let Some(status) = status.filter(|status| status.next_batch_at > draft.now) {
+        draft.wake(Due::Service(service.id), status.next_batch_at);
         return Vec::new();
     }
 
@@ -61,7 +68,13 @@ pub(crate) fn queue<'s, 'a>(
 
 /// Returns the number of further slots that the update may reach before its promotion; `None` if it needs none.
 pub(super) fn missing_canaries(service: &Service, states: &[SlotState<'_>]) -> Option<u64> {
-    let wanted = canaries(service)?;
+    let mut wanted = canaries(service)?;
+    // After scaling down, the canaries must not take the last old slot.
+    if let ServiceMode::Replicated { replicas } = service.spec.mode
+        && service.update_status.as_ref()?.total_slots > wanted
+    {
+        wanted = wanted.min(replicas.saturating_sub(1));
+    }
     let is_new = |task: &Arc<Task>| {
         task.spec_version == service.spec_version && task.desired_state != TaskState::Remove
     };
@@ -77,6 +90,10 @@ fn spared(draft: &mut Draft<'_>, service: &Service, states: &[SlotState<'_>]) ->
     let config = config(service);
     if is_going_back(service) || config.parallelism == 0 {
         return 0;
+    }
+
+    if states.iter().any(|state| is_retried(service, state)) {
+        return u64::MAX;
     }
 
     let tested = states
@@ -95,4 +112,12 @@ fn spared(draft: &mut Draft<'_>, service: &Service, states: &[SlotState<'_>]) ->
     let total = status.map_or(0, |status| status.total_slots);
     // The first batch is as large as the user wants it.
     (total / 2).min(total.saturating_sub(config.parallelism))
+}
+
+/// Returns whether the new spec crashed in a slot before the update was resumed, and is on trial there again.
+fn is_retried(service: &Service, state: &SlotState<'_>) -> bool {
+    let is_retry = |task: &Arc<Task>| {
+        is_runnable(task) && task.restart.crash_streak > 0 && is_of_update(service, task)
+    };
+    state.is_watched() && state.tasks.iter().any(is_retry)
 }

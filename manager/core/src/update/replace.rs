@@ -4,6 +4,9 @@
 //! As long as no node has prepared a container with a new image, a stop-first update keeps the old task of
 //! a slot. It only prepares the new task, and stops the old one when the new one is ready. An image that
 //! cannot be pulled therefore stops nothing.
+//!
+//! A start-first update does the same if both tasks need one host port. The new task then starts at once on another
+//! node, or after the old one on its node.
 
 use std::sync::Arc;
 
@@ -18,8 +21,9 @@ use crate::constraint::platform_fits;
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::{Freshness, Origin, fill, is_alive, is_runnable, is_serving, tasks_in};
-use crate::store::host_ports;
+use crate::slot::{
+    Freshness, Origin, fill, holds_host_port, is_alive, is_runnable, is_serving, tasks_in,
+};
 
 /// Returns whether a node has been able to prepare a container with the service's image.
 pub(crate) fn is_image_proven(service: &Service, tasks: &[Arc<Task>]) -> bool {
@@ -76,7 +80,8 @@ pub(crate) fn keeps_old_task(
     };
     let is_prepared = new.iter().any(|task| task.status.state >= TaskState::Ready);
     let can_go_on = is_prepared
-        || new.iter().any(needs_room)
+        || order(service) == UpdateOrder::StopFirst
+            && new.iter().any(needs_room)
             && old
                 .iter()
                 .any(|task| has_platform(draft, service, task.node_id))
@@ -96,20 +101,13 @@ pub(crate) fn keeps_old_task(
     false
 }
 
-/// Returns whether a prepared task was placed to take over a port of the running one. That is still needed after
-/// the order has changed to start-first.
+/// Returns whether a prepared task may have to take over a port of the running one.
 fn has_takeover(slot: &[Arc<Task>]) -> bool {
-    let is_placed = |task: &&Arc<Task>| {
-        is_alive(task)
-            && task.desired_state == TaskState::Ready
-            && task.status.state >= TaskState::Assigned
-    };
-    slot.iter().filter(is_placed).any(|new| {
-        let beside = slot
-            .iter()
-            .filter(|old| is_serving(old) && old.node_id == new.node_id);
-        let mut held = beside.flat_map(|old| host_ports(&old.ports));
-        held.any(|held| host_ports(&new.ports).any(|port| port == held))
+    let is_prepared = |task: &&Arc<Task>| is_alive(task) && task.desired_state == TaskState::Ready;
+    slot.iter().filter(is_prepared).any(|new| {
+        slot.iter()
+            .filter(|old| is_serving(old) && (new.node_id.is_none() || old.node_id == new.node_id))
+            .any(|old| holds_host_port(old, &new.ports))
     })
 }
 
@@ -119,7 +117,7 @@ pub(super) fn has_platform(draft: &Draft<'_>, service: &Service, node: Option<No
     node.is_none_or(|node| platform_fits(&service.spec.task.placement.platforms, node))
 }
 
-/// Creates a task with the new spec in a slot. All other tasks stop, except the newest running one if
+/// Creates a task with the new spec in a slot. All other tasks stop, except the oldest running one if
 /// it has to serve until the new one is running (start-first) or prepared (stop-first with an image that
 /// is not proven).
 pub(crate) fn replace(
@@ -142,19 +140,22 @@ pub(crate) fn replace(
         .any(|task| draft.store.home_of(task).is_some());
     let kept = match order {
         UpdateOrder::StopFirst if is_proven && !has_home => None,
-        UpdateOrder::StopFirst | UpdateOrder::StartFirst => serving
-            .max_by_key(|task| (task.meta.created_at, task.id))
-            .map(|task| task.id),
+        UpdateOrder::StopFirst | UpdateOrder::StartFirst => {
+            serving.min_by_key(|task| (task.spec_version, task.meta.created_at, task.id))
+        }
     };
     for task in slot
         .iter()
-        .filter(|task| is_runnable(task) && Some(task.id) != kept)
+        .filter(|task| is_runnable(task) && kept.is_none_or(|kept| kept.id != task.id))
     {
         draft.set_desired(task, TaskState::Shutdown);
     }
 
+    let shares_port = draft.store.allows(Feature::PreparedUpdates)
+        && kept.is_some_and(|old| holds_host_port(old, &service.endpoint.ports));
     let slot = tasks_in(&draft.store, key);
     let desired = match order {
+        UpdateOrder::StartFirst if shares_port => TaskState::Ready,
         UpdateOrder::StopFirst if kept.is_some() => TaskState::Ready,
         UpdateOrder::StopFirst | UpdateOrder::StartFirst => TaskState::Running,
     };

@@ -11,7 +11,7 @@ use super::queue::missing_canaries;
 use super::{Phase, SlotState, config, is_running, reason, survey};
 use crate::allocator;
 use crate::change::ServicePatch;
-use crate::direction::is_going_back;
+use crate::direction::{has_failed, is_going_back};
 use crate::draft::Draft;
 use crate::revision::{self, Rollback};
 use crate::slot::{Slots, is_runnable};
@@ -77,14 +77,8 @@ fn begin(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) -> Option
         return Some(Arc::clone(service));
     }
     let ended = last.filter(|_| running.is_none());
-    let has_failed = ended.is_some_and(|status| {
-        matches!(
-            status.state,
-            UpdateState::Paused | UpdateState::RollbackPaused
-        )
-    });
     let is_current = |task: &Arc<Task>| task.spec_version == service.spec_version;
-    if has_failed || slots.tasks().iter().all(is_current) {
+    if has_failed(service) || slots.tasks().iter().all(is_current) {
         return None;
     }
 
@@ -178,9 +172,7 @@ pub(crate) fn conclude(
     states: &[SlotState<'_>],
 ) -> Arc<Service> {
     let mut status = service.update_status.clone().unwrap_or_default();
-    let is_watching = states
-        .iter()
-        .any(|state| state.is_changing() || matches!(state.phase, Phase::Monitored { .. }));
+    let is_watching = states.iter().any(SlotState::is_watched);
     let has_more = states.iter().any(|state| state.phase == Phase::Outdated);
     let is_resting = states.iter().any(|state| state.rests_until.is_some());
     // The slots with old tasks may be away for a moment, so a lack of them replaces no decision of the operator.
@@ -189,6 +181,13 @@ pub(crate) fn conclude(
     let may_end = !needs_promotion && status.hold != Some(Hold::User);
 
     if may_end && !is_watching && !has_more && !is_resting {
+        // The completion drops the proven spec, which a task of this plan may still need.
+        let mut tasks = states.iter().flat_map(|state| state.tasks);
+        if tasks.any(|task| {
+            task.spec_version != service.spec_version && draft.base().task(task.id).is_none()
+        }) {
+            return Arc::clone(service);
+        }
         (status.state, status.message) = completion(service, &status);
         status.completed_at = draft.now;
         status.hold = None;

@@ -207,3 +207,22 @@ fn a_pruned_or_renamed_service_returns_to_its_volume() {
     assert_eq!(warnings.len(), 1);
     assert!(warnings[0].starts_with(&format!("the volumes of storage stay on {node}:")));
 }
+
+#[test]
+fn a_rollback_skips_a_revision_that_ended_in_a_crash_loop() {
+    let mut shop = Shop::deployed();
+    shop.set_image("app", "app:2");
+    shop.deploy();
+    shop.world.fates.insert("app:2".into(), Fate::Fails);
+    for _ in 0..3 {
+        shop.world.pass(60);
+        shop.world.run();
+    }
+    shop.set_image("app", "crash");
+    shop.send().unwrap();
+    shop.fail_with("non-zero exit");
+
+    shop.roll_back(None).unwrap();
+    shop.succeed();
+    assert_eq!(shop.image("app"), "app:1");
+}

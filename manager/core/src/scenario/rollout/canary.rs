@@ -133,11 +133,25 @@ fn a_failed_update_is_not_spread_by_a_drain_and_can_be_resumed() {
 #[test]
 fn scaling_the_old_tasks_away_promotes_nothing() {
     let mut web = waiting(UpdateOrder::StopFirst);
-    for (replicas, state) in [(1, "paused 2"), (3, "paused 1 1 2"), (0, "paused ")] {
+    for (replicas, state) in [
+        (1, "paused 1"),
+        (3, "paused 1 1 2"),
+        (0, "paused "),
+        (3, "paused 1 1 2"),
+    ] {
         web.world.scale(web.id, replicas);
         web.after(1);
         assert_eq!(web.state(), state);
     }
+}
+
+#[test]
+fn growth_beyond_the_canaries_is_refused_without_an_old_spec() {
+    let mut web = waiting(UpdateOrder::StopFirst);
+    web.scale(0);
+    let mut service = (*web.world.service(web.id)).clone();
+    service.proven = None;
+    web.world.apply(&[crate::change::Change::update(service)]);
     let refusal = web.world.try_scale(web.id, 3).unwrap_err();
     assert!(refusal.message.contains("promote"), "{refusal}");
 }

@@ -96,3 +96,33 @@ fn large_specs_shorten_the_history() {
     }
     assert_eq!(history(&web), ["3 good", "4 good", "5 good"]);
 }
+
+/// Returns a service whose second version has passed its update, has got a label, and now keeps crashing.
+fn looping() -> Web {
+    let mut web = started();
+    web.deploy("web:2");
+    web.relabel();
+    (0..2).for_each(|_| web.kill("web:2"));
+    web
+}
+
+#[test]
+fn a_version_in_a_crash_loop_is_not_the_last_good_one() {
+    for has_successor in [false, true] {
+        let mut web = looping();
+        if has_successor {
+            deploy_broken(&mut web, 3);
+        }
+        web.steer(Steering::RollBackToLastGood);
+        assert_eq!(web.state(), "rollback_completed 1 1");
+    }
+}
+
+#[test]
+fn a_version_is_good_again_after_its_crash_loop() {
+    let mut web = looping();
+    web.scale(3);
+    assert_eq!(history(&web)[2], "3 failed");
+    web.after(60);
+    assert_eq!(history(&web)[2], "3 good");
+}

@@ -86,6 +86,7 @@ fn service() -> Object {
     service.spec.canaries = Some(1);
     service.spec.rebalances = true;
     service.revision = Some(Revision::default());
+    service.proven = Some(Arc::default());
     service.history = vec![Arc::default()];
     service.rebalance = Some(Rebalance::default());
     service.previous_spec = Some(Arc::new(service.spec.clone()));

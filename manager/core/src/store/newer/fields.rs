@@ -144,6 +144,9 @@ impl Restrict for Service {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
         self.update_status.restrict(level);
+        if !Feature::ProvenSpecs.is_in(level) {
+            self.proven = None;
+        }
         if !Feature::Jobs.is_in(level) {
             self.job = JobStatus::default();
         }

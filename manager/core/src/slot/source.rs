@@ -1,0 +1,123 @@
+//! Selects the spec of a task that no update creates.
+//!
+//! ## Design notes
+//! Only an update brings an unproven spec to a slot. Until it completes, other new tasks get the service's proven
+//! spec. Without one, as below level 4, they copy an old task during a pause. The current spec is the last resort.
+//!
+//! A slot with local volumes keeps the version that it has run, because an older program may damage newer data.
+
+use std::sync::Arc;
+
+use shoal_proto::id::TaskId;
+use shoal_proto::level::Feature;
+use shoal_proto::object::{Service, Task};
+use shoal_proto::spec::{PortConfig, TaskSpec};
+use shoal_proto::task_state::TaskState;
+use shoal_proto::time::Timestamp;
+
+use super::{Freshness, has_taken_over, is_alive};
+use crate::allocator::uses_ingress;
+use crate::change::NewTask;
+use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
+use crate::privileges::check_task;
+use crate::store::Store;
+
+/// The place from which a new task takes its spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Current,
+    Proven,
+    Task(TaskId),
+}
+
+impl Source {
+    /// Returns the source for new slots. [`Source::for_slot`] adapts it to a slot that has had tasks.
+    pub(crate) fn of_empty_slots(store: &Store, service: &Arc<Service>, now: Timestamp) -> Self {
+        if !withholds_spec(service) || has_failed(service) && has_taken_over(store, service, now) {
+            return Self::Current;
+        }
+        if has_usable_proven_spec(store, service) {
+            return Self::Proven;
+        }
+
+        let mut freshness = Freshness::new(service);
+        let tasks = store.tasks_of_service(service.id);
+        let old = Vec::from_iter(tasks.filter(|task| freshness.is_dirty(store, task)));
+        let alive = old.iter().filter(|task| is_alive(task));
+        // All old tasks may have ended, for example with their nodes.
+        let previous = service.previous_spec.as_ref().map(|spec| &spec.task);
+        let ended = old.iter().filter(|task| Some(&task.spec) == previous);
+        alive
+            .min_by_key(|task| task.spec_version)
+            .or_else(|| ended.max_by_key(|task| task.spec_version))
+            .map_or(Self::Current, |task| {
+                Self::like(store, &mut freshness, task)
+            })
+    }
+
+    /// Returns the source for an empty slot with these former tasks, such as that of a node that returns.
+    pub(crate) fn for_slot(
+        self,
+        store: &Store,
+        service: &Arc<Service>,
+        slot: &[Arc<Task>],
+    ) -> Self {
+        let ran = slot.iter().filter(|task| !task.running_since.is_zero());
+        let goes_on = !is_paused(service) && canaries(service).is_none();
+        match ran.max_by_key(|task| task.spec_version) {
+            _ if self == Self::Current => self,
+            Some(last) if last.spec.container.has_local_volumes() => {
+                Self::like(store, &mut Freshness::new(service), last)
+            }
+            Some(last) if goes_on && last.spec_version == service.spec_version => Self::Current,
+            _ => self,
+        }
+    }
+
+    /// Returns the source for the restart of an outdated task while the current spec is withheld.
+    pub(crate) fn of_restart(store: &Store, service: &Arc<Service>, task: &Task) -> Self {
+        if !task.spec.container.has_local_volumes() && has_usable_proven_spec(store, service) {
+            return Self::Proven;
+        }
+        Self::like(store, &mut Freshness::new(service), task)
+    }
+
+    /// Returns the source of the spec that `task` has, if another task could still start with it.
+    pub(crate) fn like(store: &Store, freshness: &mut Freshness, task: &Task) -> Self {
+        if store.allows(Feature::Rollouts)
+            && freshness.is_dirty(store, task)
+            && is_usable(store, &task.spec, &task.ports)
+        {
+            return Self::Task(task.id);
+        }
+        Self::Current
+    }
+
+    pub(crate) fn mark(self, task: &mut NewTask) {
+        match self {
+            Self::Current => return,
+            Self::Proven => task.has_proven_spec = true,
+            Self::Task(id) => task.spec_of = Some(id),
+        }
+        // The older spec may need addresses although the current one does not.
+        task.status.state = TaskState::New;
+    }
+}
+
+fn has_usable_proven_spec(store: &Store, service: &Service) -> bool {
+    let proven = service.proven.as_ref();
+    proven.is_some_and(|proven| is_usable(store, &proven.spec.task, &proven.ports))
+}
+
+/// Returns whether a task could still start with an older spec. Only the current spec keeps its secrets, configs and
+/// networks from being removed.
+fn is_usable(store: &Store, spec: &TaskSpec, ports: &[PortConfig]) -> bool {
+    let mut secrets = spec.container.secrets.iter();
+    let mut configs = spec.container.configs.iter();
+    let networks = spec.networks.iter().map(|one| store.network(one.target));
+    let mut networks = networks.chain(uses_ingress(ports).then(|| store.ingress_network()));
+    secrets.all(|one| store.secret(one.id).is_some())
+        && configs.all(|one| store.config(one.id).is_some())
+        && networks.all(|network| network.is_some_and(|network| !network.pending_delete))
+        && check_task(spec, store).is_ok()
+}
