@@ -111,6 +111,8 @@ pub struct Exit {
     pub reason: String,
     /// `None` unless the reason is one that managers know.
     pub cause: Option<Cause>,
+    /// Whether the container ended together with its machine.
+    pub is_interrupted: bool,
 }
 
 impl Exit {

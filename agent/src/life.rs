@@ -87,6 +87,8 @@ pub struct Life {
     /// predecessors, and an earlier agent may have reported this state just before a crash.
     unstarted: bool,
     pub cause: Option<Cause>,
+    /// See `TaskStatus::is_interrupted`.
+    pub is_interrupted: bool,
 }
 
 impl Life {
@@ -114,6 +116,7 @@ impl Life {
             fetched: false,
             unstarted: false,
             cause: None,
+            is_interrupted: false,
         }
     }
 
@@ -224,11 +227,16 @@ impl Life {
     fn observed(&mut self, observed: Observed) -> bool {
         self.observed = true;
         match observed {
-            // The agent had already started the container. Now the container is missing, so a user
-            // or another program removed it.
+            // The agent had already started the container. Now the container is missing, so a power
+            // cut has lost its record, or somebody removed it while the agent was away.
             Observed::Absent if self.state >= TaskState::Starting => {
+                self.is_interrupted = !self.is_unhealthy();
                 "container is gone".clone_into(&mut self.error);
                 self.enter(TaskState::Failed, "failed")
+            }
+            // A power cut has lost the record of the start.
+            Observed::Created(_) if self.state == TaskState::Running => {
+                self.observed(Observed::Absent)
             }
             Observed::Absent => self.enter(TaskState::Accepted, "accepted"),
             Observed::Created(container) => {
@@ -262,6 +270,7 @@ impl Life {
         if !self.is_unhealthy() {
             self.error = exit.error();
             self.cause = exit.cause;
+            self.is_interrupted = exit.is_interrupted;
         }
         self.container = Some(exit.container);
         if success {
@@ -404,8 +413,7 @@ mod tests {
         let mut life = Life::assigned(TaskState::Running, TaskState::Running, None);
         let exit = Exit {
             container: container(Some(0)),
-            reason: String::new(),
-            cause: None,
+            ..Exit::default()
         };
         life.finish(
             Operation::Observe,
@@ -428,12 +436,29 @@ mod tests {
     }
 
     #[test]
+    fn a_power_cut_interrupts_a_task_whatever_it_leaves_of_the_container() {
+        let exit = Exit {
+            container: container(Some(255)),
+            is_interrupted: true,
+            ..Exit::default()
+        };
+        for left in [
+            Observed::Exited(exit),
+            Observed::Created(container(None)),
+            Observed::Absent,
+        ] {
+            let mut life = Life::assigned(TaskState::Running, TaskState::Running, None);
+            life.finish(Operation::Observe, Outcome::Observed(left));
+            assert_eq!((life.state, life.is_interrupted), (TaskState::Failed, true));
+        }
+    }
+
+    #[test]
     fn a_task_runs_and_completes() {
         let mut life = running();
         let exit = Exit {
             container: container(Some(0)),
-            reason: String::new(),
-            cause: None,
+            ..Exit::default()
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!((life.state, life.error.as_str()), (TaskState::Complete, ""));
@@ -447,6 +472,7 @@ mod tests {
             container: container(Some(137)),
             reason: "out of memory".to_owned(),
             cause: Some(Cause::OutOfMemory),
+            is_interrupted: false,
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!(life.state, TaskState::Failed);
@@ -458,8 +484,7 @@ mod tests {
         let mut life = running();
         let exit = Exit {
             container: container(Some(3)),
-            reason: String::new(),
-            cause: None,
+            ..Exit::default()
         };
         step(&mut life, Operation::Wait, Outcome::Exited(exit));
         assert_eq!(

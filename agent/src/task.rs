@@ -165,6 +165,7 @@ fn first_life(task: &Task, desired: TaskState) -> Life {
     if life.state.is_terminal() {
         life.error.clone_from(&task.status.error);
         life.cause = task.status.cause;
+        life.is_interrupted = task.status.is_interrupted;
         // Only managers may call a task orphaned.
         if life.state == TaskState::Orphaned {
             life.state = TaskState::Shutdown;
@@ -286,6 +287,7 @@ fn report<C: Controller>(
         ports: controller.ports(),
         listens: listening.is_seen(),
         cause: life.cause,
+        is_interrupted: life.is_interrupted,
         has_shared_volumes: controller.has_shared_volumes(),
         ..TaskStatus::default()
     };

@@ -138,6 +138,10 @@ impl Inner {
         let answer = tokio::time::timeout(ANSWER, client.announce(request)).await;
         match answer.ok()? {
             Ok(response) => Some(response.into_inner().members),
+            Err(status) if status.code() == Code::PermissionDenied => {
+                self.dispatcher.disowned.cancel();
+                None
+            }
             // A manager of an older release learns the address from the raft group.
             Err(status) => (status.code() == Code::Unimplemented).then(Vec::new),
         }

@@ -43,6 +43,7 @@ use shoal_proto::wire::ManagerMessage;
 use shoal_proto::wire::manager_message::Message;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::dispatcher::hub::Command;
@@ -134,6 +135,8 @@ pub(crate) struct Dispatcher {
     /// Whether the log has said that an agent knows a newer state than this manager.
     told_of_old_state: AtomicBool,
     standing: Mutex<Standing>,
+    /// Cancelled when another manager says that this one is no member any more.
+    pub(crate) disowned: CancellationToken,
     /// Wakes the sweep.
     session_changed: Notify,
     overload: Overload,

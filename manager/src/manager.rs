@@ -129,7 +129,13 @@ impl Manager {
 
             // The result is ignored. If the recovery fails, for example on a full disk, the manager
             // starts nevertheless, and the raft node tries again later.
-            let _ = raft.wait_for_recovery(Some(Duration::from_secs(10))).await;
+            let recovery = raft.wait_for_recovery(Some(Duration::from_secs(10)));
+            // No leader calls a manager that was demoted while it was away, and its node would go down meanwhile.
+            let _ = inner
+                .dispatcher
+                .disowned
+                .run_until_cancelled(recovery)
+                .await;
             Ok::<(), Failure>(())
         };
         if let Err(failure) = recovered.await {

@@ -54,6 +54,8 @@ flaws! {
     OrphanedContainers,
     /// The tasks of a lost node are never replaced (moby#32416).
     LostTasks,
+    /// A node that was down stops its tasks, although nothing has replaced them.
+    StopsOnReturn,
     /// The allocator does not know the virtual addresses of services (moby#33795).
     ForgottenVips,
     /// Endpoints stay on a node if they were removed while it was disconnected (Swarm: stale DNS).

@@ -100,8 +100,7 @@ impl Controller for PretendedController {
         match code {
             Some(code) => Ok(End::Exited(Exit {
                 container: self.status(Some(code)),
-                reason: String::new(),
-                cause: None,
+                ..Exit::default()
             })),
             None => std::future::pending().await,
         }
@@ -112,8 +111,7 @@ impl Controller for PretendedController {
             Some(_) => {
                 let exit = Exit {
                     container: self.status(Some(143)),
-                    reason: String::new(),
-                    cause: None,
+                    ..Exit::default()
                 };
                 self.engine.set(self.task, Observed::Exited(exit));
                 Ok(self.status(Some(143)))

@@ -210,8 +210,7 @@ impl Controller for FakeController {
             Some(true) => Observed::Running(self.status(None)),
             Some(false) => Observed::Exited(Exit {
                 container: self.status(Some(0)),
-                reason: String::new(),
-                cause: None,
+                ..Exit::default()
             }),
         })
     }

@@ -24,7 +24,7 @@ use shoal_proto::cause::Cause;
 use shoal_proto::error::{ErrorKind, Failure};
 use shoal_proto::id::TaskId;
 use shoal_proto::object::{ContainerStatus, NodeDescription, Task};
-use shoal_proto::spec::{Platform, PortConfig, PublishMode, ResourceAmount};
+use shoal_proto::spec::{Platform, PortConfig, PublishMode, ResourceAmount, RestartCondition};
 use shoal_proto::template::Values;
 use shoal_proto::time::Timestamp;
 use tokio::sync::{mpsc, watch};
@@ -281,6 +281,7 @@ impl Executor for EngineExecutor {
             task,
             dependencies,
             id: String::new(),
+            is_fresh: false,
             ports: Vec::new(),
             has_shared_volumes: false,
             has_told_delivery: false,
@@ -387,6 +388,8 @@ pub(crate) struct TaskController {
     dependencies: Dependencies,
     /// Id of the task's container; empty until the container exists.
     id: String,
+    /// Whether this process has created the container.
+    is_fresh: bool,
     ports: Vec<PortConfig>,
     has_shared_volumes: bool,
     has_told_delivery: bool,
@@ -434,6 +437,24 @@ impl TaskController {
         Ok(created.await?.id)
     }
 
+    /// Creates the container again if an earlier daemon has prepared it. A reboot deletes its secrets, and a power cut
+    /// may lose its record. The record of a start may be lost as well, so a task that must run only once is left alone.
+    async fn renew(&mut self) -> Result<(), Failure> {
+        let policy = self.task.spec.restart.as_ref();
+        if self.is_fresh || policy.is_some_and(|policy| policy.condition == RestartCondition::None)
+        {
+            return Ok(());
+        }
+
+        if self
+            .found()
+            .is_some_and(|found| found.phase == Phase::Created)
+        {
+            self.remove().await?;
+        }
+        self.prepare().await.map(drop)
+    }
+
     /// Reads the port numbers that the engine chose for ports published in host mode.
     async fn read_ports(&mut self) -> Result<(), Failure> {
         if !self
@@ -469,6 +490,7 @@ impl TaskController {
             container: status(found),
             reason,
             cause: is_out_of_memory.then_some(Cause::OutOfMemory),
+            is_interrupted: found.interrupted,
         }
     }
 
@@ -590,6 +612,7 @@ impl Controller for TaskController {
     async fn prepare(&mut self) -> Result<ContainerStatus, Failure> {
         if self.found().is_none() {
             self.id = self.create().await?;
+            self.is_fresh = true;
         }
         Ok(ContainerStatus {
             container_id: self.id.clone(),
@@ -602,6 +625,7 @@ impl Controller for TaskController {
             // The node is about to be down, and another one gets the task.
             std::future::pending::<()>().await;
         }
+        self.renew().await?;
         let containers = self.shared.engine.containers();
         let id = self.id.clone();
         match to_the_end(async move { containers.start(&id).await }).await {

@@ -262,7 +262,7 @@ pub struct TaskContainer {
     pub exit_code: Option<i32>,
     /// Whether the kernel killed the container because it ran out of memory.
     pub oom_killed: bool,
-    /// Whether the daemon stopped the container because the daemon or the machine stopped.
+    /// Whether the container ended together with the daemon or the machine.
     pub interrupted: bool,
     /// Whether a user or the executor has asked the container to stop.
     pub was_stopped: bool,

@@ -94,7 +94,7 @@ pub struct State {
     pub finished_at: Timestamp,
     /// Whether a user has asked the container to stop since its last start.
     pub stopped_by_user: bool,
-    /// Whether the last run ended because the daemon stopped all containers.
+    /// Whether the last run ended because the daemon stopped all containers, or the machine lost power.
     pub interrupted: bool,
     /// Whether the removal that has begun includes the anonymous volumes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -494,7 +494,7 @@ fn plan_restart_after_exit(next: &mut State, context: Context<'_>) -> Option<Dur
     let ran = at.since(next.started_at);
     if context.period != Period::Serving {
         next.restart_count = 0;
-        next.interrupted = context.period == Period::Ending;
+        next.interrupted |= context.period == Period::Ending;
     }
 
     match context.period {

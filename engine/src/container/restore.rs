@@ -362,6 +362,9 @@ async fn reconcile(inner: &Arc<Inner>, container: &Arc<Container>, found: ShimCo
         ShimCondition::Absent if had_process => {
             if shim_folder.exists() {
                 launch::destroy_without_shim(shim_folder).await;
+            } else {
+                // Only a reboot empties the exec root.
+                container.record().state.interrupted = true;
             }
             end::ended(inner, container, &end::lost(inner)).await;
         }

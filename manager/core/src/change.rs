@@ -279,6 +279,15 @@ pub struct NewTask {
     pub named_resources: Option<Arc<NamedResources>>,
 }
 
+/// A change of [`Task::is_on_standby`]. It needs `Feature::ReturningNodes`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standby {
+    Begin,
+    /// The task is wanted again. Only this change moves a desired state backwards.
+    Resume,
+    GiveUp,
+}
+
 /// Changes of one task. `None` leaves a field unchanged. States never move backwards: an older
 /// state is ignored.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -288,6 +297,9 @@ pub struct TaskPatch {
     pub node_id: Option<NodeId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub desired_state: Option<TaskState>,
+    /// Applied before `desired_state`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Standby>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<TaskStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -59,7 +59,7 @@ fn own_data(store: &Store, node: NodeId) -> (AssignmentSet, BTreeSet<NetworkId>)
     let tasks = store
         .tasks_of_node(node)
         .filter(|task| record::is_assigned(task));
-    put.extend(tasks.cloned().map(AssignmentItem::Task));
+    put.extend(tasks.map(record::task).map(AssignmentItem::Task));
     put.extend(
         store
             .attachments_of_node(node)
@@ -400,7 +400,7 @@ impl Hub {
                 .entry(node)
                 .or_default()
                 .tasks
-                .push(Arc::clone(task));
+                .push(record::task(task));
         }
     }
 

@@ -4,6 +4,7 @@
 //! gets its node. These changes are merged into the first one, so a raft entry carries each task
 //! once.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -14,7 +15,9 @@ use shoal_proto::object::{Service, Task, TaskStatus};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::change::{ApplyError, Change, Expect, NewTask, Object, ServicePatch, TaskPatch};
+use crate::change::{
+    ApplyError, Change, Expect, NewTask, Object, ServicePatch, Standby, TaskPatch,
+};
 use crate::plan::{Due, Plan, Waiting};
 use crate::store::Store;
 
@@ -35,6 +38,7 @@ pub(crate) struct Draft<'a> {
     timers: BTreeMap<Due, Timestamp>,
     failed: Option<ApplyError>,
     revision: u64,
+    cut_off_at: OnceCell<Timestamp>,
 }
 
 /// Cheap hasher for task ids. Ids are random already and need no strong hash.
@@ -80,6 +84,7 @@ impl<'a> Draft<'a> {
             timers: BTreeMap::new(),
             failed: None,
             revision: 0,
+            cut_off_at: OnceCell::new(),
         }
     }
 
@@ -95,6 +100,15 @@ impl<'a> Draft<'a> {
     /// Returns a number that grows with every change of the scratch copy.
     pub(crate) const fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Returns the latest `NodeStatus::cut_off_at`, except those from a clock that was ahead.
+    pub(crate) fn cut_off_at(&self) -> Timestamp {
+        let times = self.base.nodes().map(|node| node.status.cut_off_at);
+        let latest = || times.filter(|at| *at <= self.now).max();
+        *self
+            .cut_off_at
+            .get_or_init(|| latest().unwrap_or(Timestamp::ZERO))
     }
 
     pub(crate) fn finish(mut self) -> Plan {
@@ -226,6 +240,14 @@ impl<'a> Draft<'a> {
         }
     }
 
+    pub(crate) fn set_standby(&mut self, task: &Task, change: Standby) {
+        let patch = TaskPatch {
+            standby: Some(change),
+            ..TaskPatch::default()
+        };
+        self.patch_task(task.id, patch);
+    }
+
     pub(crate) fn set_status(&mut self, id: TaskId, status: TaskStatus) {
         self.patch_task(
             id,
@@ -344,6 +366,7 @@ fn fold_into_patch(known: &mut TaskPatch, patch: &TaskPatch) {
     if patch.named_resources.is_some() {
         known.named_resources.clone_from(&patch.named_resources);
     }
+    known.standby = patch.standby.or(known.standby);
     known.node_id = patch.node_id.or(known.node_id);
     known.desired_state = patch.desired_state.max(known.desired_state);
     if let Some(status) = &patch.status

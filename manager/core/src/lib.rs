@@ -48,6 +48,7 @@ mod scenario;
 mod scheduler;
 mod slot;
 pub mod stack;
+mod standby;
 pub mod store;
 pub mod tags;
 #[cfg(test)]

@@ -27,7 +27,7 @@ use crate::slot::{
 };
 use crate::store::Store;
 use crate::update::Reserve;
-use crate::{reaper, update};
+use crate::{reaper, standby, update};
 
 /// Checks all slots of a service.
 pub(crate) fn reconcile_service(draft: &mut Draft<'_>, id: ServiceId) {
@@ -303,6 +303,8 @@ fn settle(
         .unwrap_or_else(|| update::keeps_old_task(draft, service, slot, is_missing));
     if !waits {
         let slot = tasks_in(&draft.store, key);
-        hand_over(draft, &slot);
+        if !standby::holds_slot(draft, &slot) {
+            hand_over(draft, &slot);
+        }
     }
 }

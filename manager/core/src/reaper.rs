@@ -23,6 +23,7 @@ const READING: Duration = Duration::from_secs(3);
 /// Returns whether the task is to be stopped and either has terminated or never reached a node.
 pub(crate) fn is_over(task: &Task) -> bool {
     task.desired_state > TaskState::Running
+        && !task.is_on_standby
         && (task.status.state.is_terminal() || task.status.state < TaskState::Assigned)
 }
 

@@ -29,7 +29,9 @@ use crate::plan::{Due, Plan, SlotKey};
 use crate::rollout::rebalance;
 use crate::slot::Freshness;
 use crate::store::Store;
-use crate::{allocator, drain, enforcer, job, orchestrator, reaper, scheduler, stack};
+use crate::{
+    allocator, drain, enforcer, job, orchestrator, reaper, scheduler, stack, standby, update,
+};
 
 /// The objects that a pass of the planners has to check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -77,10 +79,12 @@ fn plan_draft(mut draft: Draft<'_>, dirty: &Dirty) -> Plan {
     let mut dirty = dirty.clone();
     if dirty.everything {
         dirty.widen(store);
+        update::renew_deadlines(&mut draft);
     }
 
     for node in &dirty.nodes {
         enforcer::orphan(&mut draft, *node);
+        standby::review(&mut draft, *node);
     }
 
     let networks: Vec<NetworkId> = dirty.networks.iter().copied().collect();

@@ -64,12 +64,12 @@ fn end(task: &Task, now: Timestamp) -> Timestamp {
     }
 }
 
-/// Returns whether `task` has terminated although nobody stopped it.
+/// Returns whether `task` has terminated although nobody stopped it, and its machine kept running.
 pub(crate) fn has_ended_by_itself(task: &Task) -> bool {
     matches!(
         task.status.state,
         TaskState::Complete | TaskState::Failed | TaskState::Rejected
-    )
+    ) && !task.status.is_interrupted
 }
 
 /// Returns whether the restart policy asks for a replacement of a task that terminated or lost its
@@ -104,6 +104,7 @@ pub fn restarted_by(event: &Event) -> Option<&Task> {
 fn crashed(task: &Task) -> bool {
     let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
     failed
+        && !task.status.is_interrupted
         && !task.status.lacks_image()
         && (task.running_since == Timestamp::ZERO
             || task.ended_at.since(task.running_since) <= CRASH_WINDOW)
@@ -214,7 +215,9 @@ pub(crate) fn restart(
     task: &Task,
     replacement: Replacement,
 ) {
-    let lost = !task.status.state.is_terminal() || task.status.state == TaskState::Orphaned;
+    let lost = !task.status.state.is_terminal()
+        || task.status.state == TaskState::Orphaned
+        || task.status.is_interrupted;
     if !(lost && Flaw::DoubledTasks.is_planted()) {
         draft.set_desired(task, TaskState::Shutdown);
     }

@@ -116,7 +116,7 @@ pub(crate) fn is_finished(slot: &[Arc<Task>], now: Timestamp) -> bool {
 }
 
 /// Creates a task in the slot `key`, whose present tasks are `slot`. While one of them is still
-/// stopping, the new task is only prepared, not started.
+/// stopping or on standby, the new task is only prepared, not started.
 pub(crate) fn fill(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -125,7 +125,8 @@ pub(crate) fn fill(
     desired: TaskState,
     origin: Origin,
 ) {
-    let held = in_the_way(&draft.store, slot).next().is_some();
+    let held = in_the_way(&draft.store, slot).next().is_some()
+        || slot.iter().any(|task| task.is_on_standby);
     let id = draft.task_id();
 
     let mut task = NewTask {

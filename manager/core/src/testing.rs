@@ -212,6 +212,30 @@ impl World {
             .expect("reported");
     }
 
+    /// Lets nodes fall silent until they are down.
+    pub(crate) fn cut_off(&mut self, numbers: impl IntoIterator<Item = u128> + Clone) {
+        self.silence(numbers.clone(), false);
+        self.settle();
+        self.pass(10);
+        self.silence(numbers, true);
+    }
+
+    /// Reports the running tasks of a service as their nodes do after a reboot.
+    pub(crate) fn interrupt(&mut self, id: ServiceId) {
+        self.pass(1);
+        let status = TaskStatus {
+            is_interrupted: true,
+            ..status(TaskState::Failed, self.now)
+        };
+        let reports = self.running(id).into_iter().map(|task| Report::Task {
+            node: task.node_id.expect("assigned"),
+            id: task.id,
+            status: status.clone(),
+        });
+        self.request(ControlRequest::Report(reports.collect()))
+            .expect("reported");
+    }
+
     pub(crate) fn back(&mut self, number: u128) {
         let id = NodeId::from_bits(number);
         let description = self

@@ -15,6 +15,7 @@
 //! restart policy allows that and it has replaced no running task, as with a migration that runs at each deployment.
 
 mod failure;
+mod losses;
 mod phase;
 mod queue;
 mod reason;
@@ -29,6 +30,7 @@ use shoal_proto::time::Timestamp;
 use crate::direction::{hold, is_going_back};
 use crate::restart::CRASH_WINDOW;
 pub(crate) use failure::{deadline, evidence};
+pub(crate) use losses::renew_deadlines;
 pub(crate) use phase::{Phase, SlotState, survey};
 pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};

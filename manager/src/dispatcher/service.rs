@@ -110,7 +110,11 @@ impl DispatcherService {
         }
 
         // A manager that the group has removed would let the agent wait for a leader in vain.
-        if standing::is_leaving(&self.0) && self.0.raft.contact().is_some() {
+        let is_removed = match self.0.raft.contact() {
+            Some(_) => standing::is_leaving(&self.0),
+            None => self.0.dispatcher.disowned.is_cancelled(),
+        };
+        if is_removed {
             return Err(standing::leaving());
         }
 

@@ -106,6 +106,36 @@ async fn managers_that_return_with_other_addresses_are_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_was_demoted_while_it_was_away_does_not_keep_its_agent_waiting() {
+    let mut cluster = Cluster::new(3).await;
+    let identity = Arc::clone(&cluster.members[2].options.identity);
+    cluster.members[2].kill().await;
+    set_role(&cluster, identity.node_id(), NodeRole::Worker)
+        .await
+        .unwrap();
+    eventually("the group has removed the manager", async || {
+        cluster
+            .node(identity.node_id())
+            .await?
+            .manager
+            .is_none()
+            .then_some(())
+    })
+    .await;
+
+    // The wait for a leader would take ten seconds.
+    let clock = ShiftedClock::default();
+    let start = cluster.restart(2, &clock, None);
+    tokio::time::timeout(Duration::from_secs(9), start)
+        .await
+        .unwrap();
+    let addr = cluster.members[2].options.advertise_addr.to_string();
+    let refusal = Agent::connect(&identity, &addr).await.err().unwrap();
+    assert!(refusal.to_string().contains("demoted"), "{refusal}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_manager_follows_its_new_address() {
     let cluster = Cluster::new(1).await;
     let id = cluster.members[0].options.identity.node_id();

@@ -582,7 +582,7 @@ async fn listen(
                     if let AssignmentItem::Task(task) = &item {
                         let target = task.desired_state.min(TaskState::Shutdown);
                         let known = running.get(&task.id).copied().unwrap_or(task.status.state);
-                        if known < target && target >= TaskState::Running {
+                        if known < target {
                             running.insert(task.id, target);
                             updates.push(status_update(task, target));
                         }

@@ -60,6 +60,10 @@ pub struct NodeStatus {
     /// is down, unlike after an announced shutdown.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub silent: bool,
+    /// Time when this node went down, or returned, as the first one while the managers heard no worker; zero if it
+    /// never did.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub cut_off_at: Timestamp,
 }
 
 impl NodeStatus {

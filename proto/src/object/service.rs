@@ -82,6 +82,9 @@ pub struct UpdateStatus {
     pub total_slots: u64,
     /// End of the delay that was running when the service was last scaled down; zero if there was none.
     pub next_batch_at: Timestamp,
+    /// Time when a node was lost under a new task; zero if none was, or if a later task has outlived its monitoring.
+    #[serde(skip_serializing_if = "Timestamp::is_zero")]
+    pub node_lost_at: Timestamp,
     /// Reason why the manager rolls back a failed update; empty if a user has requested the rollback, and
     /// for updates.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -62,6 +62,10 @@ pub struct TaskStatus {
     /// Time on the managers' clock when they learned of the cause; zero if it is not stored.
     #[serde(skip_serializing_if = "Timestamp::is_zero")]
     pub cause_since: Timestamp,
+    /// Whether the task has ended because its machine shut down or lost power. This is no [`Cause`], because older
+    /// nodes cannot decode a new one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
     /// Whether the node has found that none of the task's volumes is on its own disk. The spec does not show this
     /// for volumes that were created beforehand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -115,6 +119,10 @@ pub struct Task {
     /// Whether an update or a rollback created the task or a predecessor that it replaces. A
     /// failure of such a task counts as a failure of the update.
     pub by_update: bool,
+    /// Whether the task is unwanted only because its node went down, and no replacement was told to start. If the
+    /// node returns now, it keeps the task.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_standby: bool,
     /// Time on the managers' clock when they learned that the task is running; zero if it has never
     /// run.
     pub running_since: Timestamp,

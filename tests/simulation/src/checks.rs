@@ -10,6 +10,7 @@ mod jobs;
 mod locks;
 mod memory;
 mod replicas;
+mod returns;
 mod roots;
 mod settled;
 mod slots;
@@ -50,6 +51,7 @@ pub(crate) struct Checks {
     replicas: BTreeMap<u64, replicas::Replicas>,
     volumes: BTreeMap<u64, volumes::Volumes>,
     failed_specs: BTreeMap<u64, failed_specs::FailedSpecs>,
+    returns: BTreeMap<u64, returns::Returns>,
     drains: BTreeMap<u64, drains::Drains>,
     jobs: BTreeMap<u64, jobs::Jobs>,
 }
@@ -77,6 +79,7 @@ impl Checks {
                 .entry(recovery)
                 .or_default()
                 .check(store)?;
+            self.returns.entry(recovery).or_default().check(store)?;
             self.jobs.entry(recovery).or_default().check(store)?;
             self.drains.entry(recovery).or_default().check(store)?;
             memory::check(store)?;

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use crate::clock;
 
-/// Exit code of a container that was killed.
+/// Exit code of a container whose host has lost its power.
 const KILLED: i32 = 137;
 /// Exit code of a container that ended after the stop signal.
 const STOPPED: i32 = 143;
@@ -94,6 +94,7 @@ impl Container {
                 container: self.status(Some(code)),
                 reason: String::new(),
                 cause: None,
+                is_interrupted: code == KILLED,
             }),
             None if self.started => Observed::Running(self.status(None)),
             None => Observed::Created(self.status(None)),

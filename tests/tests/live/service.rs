@@ -532,6 +532,14 @@ fn a_task_stops_in_order_before_its_successor_gets_the_volume() -> anyhow::Resul
         ensure!(states.contains("Pending"), "{states}");
         Ok(())
     })?;
+    // Without the drain, the returning node would keep the old task.
+    lab.ok("m1", "node update --availability drain w1")?;
+    until(60, "the old task is given up", || {
+        let wanted = lab.ok("m1", "service ps -q -f desired-state=running db")?;
+        ensure!(!wanted.is_empty());
+        Ok(())
+    })?;
+    lab.ok("m1", "node update --availability active w1")?;
     start_worker()?;
     log_is("start\nclean\nstart\nclean\nstart")?;
 

@@ -15,7 +15,7 @@ sparse_fields! {
 }
 sparse_fields! {
     TaskPatch:
-    node_id => Sparse, desired_state, status => Sparse, networks, named_resources
+    node_id => Sparse, desired_state, standby, status => Sparse, networks, named_resources
 }
 
 #[derive(Serialize)]

@@ -4,6 +4,9 @@
 //! If many nodes fall silent together, the fault more likely lies with the managers or their network, and the tasks
 //! still run. Replacing all of them would overload the remaining nodes. The rate follows from the times in the
 //! store, so it holds for all managers together, and through a change of the leader.
+//!
+//! If no worker answers at all, the first node that goes down and the first that returns note the time. The tasks of
+//! silent nodes then stay on standby for a while.
 
 use std::time::Duration;
 
@@ -29,19 +32,37 @@ pub struct Outage {
     silent: usize,
     /// Number of nodes that went down within `STEP`.
     just_down: usize,
+    responsive_workers: usize,
+    suspect_workers: usize,
+    /// Number of workers that are down because they are silent.
+    lost_workers: usize,
+    /// Number of those that went down within `MEMORY`.
+    just_lost_workers: usize,
 }
 
 impl Outage {
     pub fn observe(store: &Store, now: Timestamp) -> Self {
         let mut outage = Self::default();
-        for status in store.nodes().map(|node| &node.status) {
+        for node in store.nodes() {
+            let status = &node.status;
             let is_lost = status.silent && status.state == NodeState::Down;
             let age = now.since(status.since);
             outage.responsive += usize::from(status.is_responsive());
             outage.silent += usize::from(status.is_suspect() || is_lost && age < MEMORY);
             outage.just_down += usize::from(is_lost && age < STEP);
+            if node.manager.is_none() {
+                outage.responsive_workers += usize::from(status.is_responsive());
+                outage.suspect_workers += usize::from(status.is_suspect());
+                outage.lost_workers += usize::from(is_lost);
+                outage.just_lost_workers += usize::from(is_lost && age < MEMORY);
+            }
         }
         outage
+    }
+
+    /// Returns whether the managers hear none of their workers. The silence of a single one points to that worker.
+    pub(super) const fn is_total(&self) -> bool {
+        self.responsive_workers == 0 && self.suspect_workers + self.lost_workers > 1
     }
 
     fn percent(&self, percent: usize) -> usize {
@@ -72,6 +93,10 @@ impl Outage {
         {
             status.message = explanation;
             return;
+        }
+
+        if self.is_total() && self.suspect_workers > 1 && self.just_lost_workers == 0 {
+            status.cut_off_at = now;
         }
 
         self.just_down += 1;

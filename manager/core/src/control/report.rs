@@ -44,8 +44,13 @@ fn change(
             session_manager,
         } => {
             let old = &store.node(*id)?.status;
+            let ends_outage = old.silent
+                && outage
+                    .get_or_insert_with(|| Outage::observe(store, now))
+                    .is_total();
             let status = NodeStatus {
                 state: NodeState::Ready,
+                cut_off_at: if ends_outage { now } else { old.cut_off_at },
                 message: String::new(),
                 addr: addr.or(old.addr),
                 session_manager: Some(*session_manager),
@@ -74,11 +79,11 @@ fn change(
             let status = NodeStatus {
                 state: *state,
                 message: message.clone(),
-                addr: old.addr,
                 session_manager: None,
                 since: since(old, *state, now),
                 restarting: false,
                 silent: false,
+                ..old.clone()
             };
             Some(patch_session(*id, *session_manager, status))
         }

@@ -70,7 +70,7 @@ fn of_empty_slot(case: Case<'_>, last: &Arc<Task>) -> Vec<Finding> {
 
 /// Returns `None` if the task was stopped on purpose.
 fn of_end(case: Case<'_>, task: &Arc<Task>) -> Option<Finding> {
-    if has_ended_by_itself(task) {
+    if has_ended_by_itself(task) || task.status.is_interrupted {
         return Some(failure::describe(task));
     }
 

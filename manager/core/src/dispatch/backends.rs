@@ -1,10 +1,10 @@
-//! Decides whether tasks on suspect nodes get traffic. They do only as the last backends of their service, because a
+//! Decides whether tasks on silent nodes get traffic. They do only as the last backends of their service, because a
 //! silent node may still serve, and a service without backends surely does not.
 
 use std::collections::BTreeMap;
 
 use shoal_proto::id::{NetworkId, ServiceId};
-use shoal_proto::object::Task;
+use shoal_proto::object::{NodeState, Task};
 use shoal_proto::task_state::TaskState;
 
 use crate::store::Store;
@@ -36,6 +36,26 @@ impl<'a> Backends<'a> {
     /// Returns whether a task in its stop delay still gets traffic, because no other task could answer.
     pub(super) fn keeps_delayed(&mut self, task: &Task, network: NetworkId) -> bool {
         task.stop_delay_ms.is_some() && !self.has_responsive(task.service_id, network)
+    }
+
+    /// Returns whether a task on standby keeps its names and connections, because its service has no other backend.
+    pub(super) fn is_last_resort(&mut self, task: &Task, network: NetworkId) -> bool {
+        let store = self.store;
+        let Some(node) = task.node_id.and_then(|id| store.node(id)) else {
+            return false;
+        };
+
+        let may_answer = if task.is_on_standby {
+            node.status.silent || node.status.state == NodeState::Ready
+        } else {
+            // The standby begins one entry after the node went down.
+            node.status.silent
+                && task.desired_state == TaskState::Running
+                && store
+                    .service(task.service_id)
+                    .is_some_and(|service| !service.spec.mode.is_job())
+        };
+        may_answer && !self.has_responsive(task.service_id, network)
     }
 
     /// Returns whether a service can do without its tasks on suspect nodes.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use shoal_proto::assignment::{
     AssignmentItem, EndpointOwner, EndpointRecord, NetworkRecord, PublishedRecord, ServiceRecord,
@@ -41,16 +42,27 @@ pub(super) fn is_alive_on_node(task: &Task) -> bool {
     is_assigned(task) && !task.status.state.is_terminal()
 }
 
+/// Returns a task as its node has to see it. The node may return before the leader has decided about a task on
+/// standby. With the desired state `READY`, the agents of all releases leave its container as it is.
+pub(super) fn task(task: &Arc<Task>) -> Arc<Task> {
+    let mut task = Arc::clone(task);
+    if task.is_on_standby {
+        Arc::make_mut(&mut task).desired_state = TaskState::Ready;
+    }
+    task
+}
+
 /// Returns whether both versions of a task are equal for the agent. The status is ignored, because
 /// it comes from the agent.
 pub(super) fn is_same_assignment(old: &Task, new: &Task) -> bool {
     old.node_id == new.node_id
         && old.desired_state == new.desired_state
+        && old.is_on_standby == new.is_on_standby
         && old.networks == new.networks
         && old.ports == new.ports
         && old.not_before == new.not_before
         && old.spec_version == new.spec_version
-        && (std::sync::Arc::ptr_eq(&old.spec, &new.spec) || old.spec == new.spec)
+        && (Arc::ptr_eq(&old.spec, &new.spec) || old.spec == new.spec)
         && old.service_name == new.service_name
 }
 
@@ -70,6 +82,7 @@ pub(super) fn is_other_place(old: &Node, new: &Node) -> bool {
         || hostname(old) != hostname(new)
         || is_reachable(old) != is_reachable(new)
         || old.status.is_responsive() != new.status.is_responsive()
+        || old.status.silent != new.status.silent
         || old.ingress_address != new.ingress_address
         || old.tunnel != new.tunnel
         || old.supports(Feature::Encryption) != new.supports(Feature::Encryption)
@@ -191,7 +204,9 @@ pub(super) fn task_endpoint(
     let node = store.node(id);
     let is_given_up = task.desired_state > TaskState::Running;
     let is_up = node.is_some_and(|node| is_reachable(node));
-    let is_wanted = is_up && (!is_given_up || backends.keeps_delayed(task, network));
+    let is_last_resort = backends.is_last_resort(task, network);
+    let is_wanted =
+        is_last_resort || is_up && (!is_given_up || backends.keeps_delayed(task, network));
     let serving = task.status.can_serve() && (is_wanted || Flaw::DeadBackends.is_planted());
     // The task's own names stay, because no other task could answer for them.
     let is_avoided = node.is_some_and(|node| node.status.is_suspect())
@@ -220,7 +235,7 @@ pub(super) fn task_endpoint(
             .chain(hostname)
             .collect(),
         serving: serving && !is_avoided && !has_exited(task),
-        lost: is_given_up && !is_up,
+        lost: is_given_up && !is_up && !is_last_resort,
         former_ports: former_ports(store, task, network),
     }))
 }

@@ -640,6 +640,37 @@ fn a_node_that_connects_late_gets_the_present_contents() {
 }
 
 #[test]
+fn the_last_task_of_a_service_serves_while_its_node_is_down() {
+    let mut world = World::new(2);
+    let net = world.create_network(overlay("net"));
+    let [db, web] = [pinned("db", 2), global("web")]
+        .map(|spec| world.create(with_task(spec, |task| task.networks = vec![on(net)])));
+    world.run();
+    let state = |world: &World, service| {
+        let records = endpoints(&full(&world.store, NodeId::from_bits(1)));
+        let found = records
+            .iter()
+            .find(|one| one.service == Some(service) && one.node.bits() == 2);
+        found.map(|record| (record.serving, record.lost))
+    };
+
+    world.cut_off([2]);
+    assert_eq!(state(&world, db), Some((true, false)));
+    world.run();
+    assert_eq!(state(&world, db), Some((true, false)));
+    assert_eq!(state(&world, web), Some((false, true)));
+
+    // The node gets its tasks before the leader has resumed them.
+    world.back(2);
+    assert_eq!(state(&world, db), Some((true, false)));
+    for item in full(&world.store, NodeId::from_bits(2)).put {
+        if let AssignmentItem::Task(task) = item {
+            assert_eq!(task.desired_state, TaskState::Ready);
+        }
+    }
+}
+
+#[test]
 fn tasks_of_suspect_nodes_serve_only_as_the_last_backends() {
     let mut world = World::new(2);
     let net = world.create_network(overlay("net"));

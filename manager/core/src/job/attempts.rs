@@ -64,7 +64,9 @@ impl Outcome {
             TaskState::Complete => Some(Self::Completed),
             _ if goes_on => None,
             _ if !should_restart(task, task.ended_at) => Some(Self::GivenUp),
-            TaskState::Failed | TaskState::Rejected => Some(Self::Failed),
+            TaskState::Failed | TaskState::Rejected if !task.status.is_interrupted => {
+                Some(Self::Failed)
+            }
             _ => Some(Self::Interrupted),
         }
     }

@@ -130,6 +130,7 @@ mod tests {
         let patch = TaskPatch {
             node_id: Some(shoal_proto::id::NodeId::from_bits(u128::MAX)),
             desired_state: Some(TaskState::Shutdown),
+            standby: Some(crate::change::Standby::GiveUp),
             status: Some(status),
             networks: Some(networks),
             named_resources: None,

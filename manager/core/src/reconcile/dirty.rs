@@ -144,9 +144,11 @@ impl Dirty {
 
         // After a change of its placement, a service keeps the tasks whose nodes satisfy the new
         // placement. The changed node may not satisfy it any more, so these services are checked.
+        // An update also watches the nodes of its new tasks.
         let outdated = store.tasks_of_node(id).filter(|task| {
             store.service(task.service_id).is_some_and(|service| {
                 service.spec_version != task.spec_version && !service.spec.mode.is_job()
+                    || update::is_of_update(service, task)
             })
         });
         self.services.extend(outdated.map(|task| task.service_id));
@@ -194,13 +196,14 @@ impl Dirty {
         self.nodes
             .extend(drained.filter(|_| moved).map(|node| node.id));
 
-        // An update stops the old task of a slot as soon as the new one is running or prepared. So the
-        // slot is checked at this moment.
+        // An update stops the old task of a slot as soon as the new one is running or prepared, and a task
+        // on standby waits for a prepared one. So the slot is checked at this moment.
         let is_prepared =
             after.status.state == TaskState::Ready && after.desired_state == TaskState::Ready;
         let takes_over = moved
-            && (after.status.state == TaskState::Running || is_prepared)
-            && service.is_some_and(|service| service.update_status.is_some());
+            && (is_prepared
+                || after.status.state == TaskState::Running
+                    && service.is_some_and(|service| service.update_status.is_some()));
         // A job starts a retry when it is assigned. In a global job, the task has had its node before.
         let may_start = moved
             && after.desired_state == TaskState::Ready

@@ -70,7 +70,7 @@ fn drained_and_lost_nodes_are_left_paused_ones_keep_what_they_have() {
     assert_eq!(
         world.show(web),
         "0 n1 shutdown/shutdown v1\n0 n1 running/running v1\n0 n2 running/running v1\n\
-         0 n3 shutdown/shutdown v1\n0 n3 running/running v1"
+         0 n3 running/running v1"
     );
 }
 
@@ -192,8 +192,8 @@ fn another_order_frees_an_update_that_lacks_room() {
 }
 
 #[test]
-fn a_returning_node_stops_the_old_task_before_it_starts_the_new_one() {
-    let mut world = World::new(1);
+fn a_returning_node_stops_the_old_task_before_it_starts_the_new_one_at_level_3() {
+    let mut world = World::with_level(1, 3);
     let web = world.create(global("web"));
     world.run();
     world.lose(1);

@@ -18,7 +18,7 @@ use shoal_proto::task_state::TaskState;
 use crate::job::Progress;
 use crate::testing::{Fate, World, image, replicated, with_task};
 
-fn job(completions: u64, max_concurrent: u64) -> ServiceSpec {
+pub(super) fn job(completions: u64, max_concurrent: u64) -> ServiceSpec {
     ServiceSpec {
         mode: ServiceMode::ReplicatedJob {
             completions,
@@ -35,7 +35,11 @@ fn global_job() -> ServiceSpec {
     }
 }
 
-fn restarting(spec: ServiceSpec, condition: RestartCondition, max_attempts: u64) -> ServiceSpec {
+pub(super) fn restarting(
+    spec: ServiceSpec,
+    condition: RestartCondition,
+    max_attempts: u64,
+) -> ServiceSpec {
     let policy = RestartPolicy {
         condition,
         max_attempts,
@@ -44,7 +48,7 @@ fn restarting(spec: ServiceSpec, condition: RestartCondition, max_attempts: u64)
     with_task(spec, |task| task.restart = Some(policy))
 }
 
-fn started(nodes: u128, spec: ServiceSpec) -> (World, ServiceId) {
+pub(super) fn started(nodes: u128, spec: ServiceSpec) -> (World, ServiceId) {
     let mut world = World::new(nodes);
     let id = world.create(spec);
     world.run();

@@ -24,7 +24,7 @@ fn the_tasks_of_a_lost_node_run_elsewhere_at_once_and_stop_when_it_returns() {
     let lines = world.show(web);
     assert_eq!(lines.matches("shutdown/running").count(), 2);
     assert_eq!(
-        lines.matches("running/assigned").count(),
+        lines.matches("ready/assigned").count(),
         2,
         "one pass, no delay: {lines}"
     );
@@ -87,7 +87,7 @@ fn without_another_node_tasks_of_a_lost_one_wait() {
     world.run();
     assert_eq!(
         world.show(web),
-        "1 n1 shutdown/running v1\n1 - running/pending v1"
+        "1 n1 shutdown/running v1\n1 - ready/pending v1"
     );
     assert_eq!(
         world.runnable(web)[0].status.error,
@@ -95,10 +95,7 @@ fn without_another_node_tasks_of_a_lost_one_wait() {
     );
     world.back(1);
     world.run();
-    assert_eq!(
-        world.show(web),
-        "1 n1 shutdown/shutdown v1\n1 n1 running/running v1"
-    );
+    assert_eq!(world.show(web), "1 n1 running/running v1");
 }
 
 #[test]

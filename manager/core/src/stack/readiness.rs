@@ -208,7 +208,8 @@ impl Judge<'_> {
         let service = self.service;
         let is_global = service.spec.mode.is_global();
         let last = newest(slot)?;
-        let has_ended = is_finished(slot, self.now) && (!is_global || has_ended_by_itself(last));
+        let has_ended = is_finished(slot, self.now)
+            && (!is_global || has_ended_by_itself(last) || last.status.is_interrupted);
         if !has_ended && !slot.iter().any(|task| is_runnable(task)) {
             return None;
         }
@@ -285,8 +286,10 @@ impl Judge<'_> {
         // With a short history of tasks, only the counters of the replacement tell of the failures.
         let is_new_restart =
             task.desired_state == TaskState::Ready && task.meta.version > self.progress_version;
-        let is_looping =
-            is_new_restart && has_failed_often(task.restart.attempts, task.restart.crash_streak);
+        let follows_loss = tasks.iter().any(|task| task.is_on_standby);
+        let is_looping = is_new_restart
+            && !follows_loss
+            && has_failed_often(task.restart.attempts, task.restart.crash_streak);
         if failure.is_none() && (is_long_wait || is_looping) {
             self.note(
                 Trouble::Stuck,

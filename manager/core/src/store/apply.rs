@@ -20,7 +20,8 @@ use shoal_proto::time::Timestamp;
 use super::log::Event;
 use super::{Store, newer};
 use crate::change::{
-    ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, TaskPatch,
+    ApplyError, Change, Expect, NewTask, NodePatch, Object, ObjectKey, ServicePatch, Standby,
+    TaskPatch,
 };
 
 /// The effect of a batch.
@@ -416,6 +417,7 @@ impl Store {
             restart: new.restart.clone(),
             endpoint_mode: spec.endpoint.mode,
             by_update: new.by_update,
+            is_on_standby: false,
             running_since: Timestamp::ZERO,
             ended_at: Timestamp::ZERO,
             default_log_driver: self.default_log_driver(spec),
@@ -466,15 +468,14 @@ impl Store {
             let old = &before.status;
             new.state >= old.state && !old.state.is_terminal() && *new != old
         });
-        let desired = patch
-            .desired_state
-            .filter(|new| *new > before.desired_state);
+        let (desired, is_on_standby) = wish_after(before, patch);
+        let is_same_wish = desired == before.desired_state && is_on_standby == before.is_on_standby;
         let node = patch.node_id.filter(|new| before.node_id != Some(*new));
         let networks = patch
             .networks
             .as_ref()
             .filter(|new| **new != before.networks);
-        if status.is_none() && desired.is_none() && node.is_none() && networks.is_none() {
+        if status.is_none() && is_same_wish && node.is_none() && networks.is_none() {
             return Ok(false);
         }
 
@@ -482,9 +483,8 @@ impl Store {
         if let Some(status) = status {
             after.status = status.clone();
         }
-        if let Some(desired) = desired {
-            after.desired_state = desired;
-        }
+        after.desired_state = desired;
+        after.is_on_standby = is_on_standby;
         if let Some(node) = node {
             after.node_id = Some(node);
         }
@@ -694,6 +694,20 @@ impl Store {
             after,
         });
     }
+}
+
+/// Returns the desired state of a task after a patch, and whether the task is on standby then.
+fn wish_after(task: &Task, patch: &TaskPatch) -> (TaskState, bool) {
+    let (present, is_on_standby) = match patch.standby {
+        Some(Standby::Begin) if task.desired_state == TaskState::Running => {
+            (task.desired_state, true)
+        }
+        Some(Standby::Resume) if task.is_on_standby => (TaskState::Running, false),
+        Some(Standby::GiveUp) => (task.desired_state, false),
+        _ => (task.desired_state, task.is_on_standby),
+    };
+    let desired = present.max(patch.desired_state.unwrap_or(present));
+    (desired, is_on_standby && desired != TaskState::Remove)
 }
 
 /// Replaces `spec` by a reference to `known` if both are equal, to store equal specs once.

@@ -61,8 +61,9 @@ impl Store {
 
         // A replaced task on a node that was lost may report its start late. The slot has moved on by then.
         let key = (after.service_id, after.slot);
-        let is_current =
-            after.desired_state <= TaskState::Running || !self.homes.contains_key(&key);
+        let is_current = after.desired_state <= TaskState::Running
+            || after.is_on_standby
+            || !self.homes.contains_key(&key);
         if is_current && has_run(after) && !before.is_some_and(has_run) {
             self.set_home(after);
         }

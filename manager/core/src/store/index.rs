@@ -79,6 +79,7 @@ fn queue(task: &Task) -> Option<bool> {
 fn failed_on(task: &Task) -> Option<NodeId> {
     task.node_id
         .filter(|_| matches!(task.status.state, TaskState::Failed | TaskState::Rejected))
+        .filter(|_| !task.status.is_interrupted)
 }
 
 impl Index {

@@ -85,6 +85,7 @@ struct TaskRecord {
     restart: RestartTrack,
     endpoint_mode: EndpointMode,
     by_update: bool,
+    is_on_standby: bool,
     running_since: Timestamp,
     ended_at: Timestamp,
     default_log_driver: Option<Arc<LogDriver>>,
@@ -101,7 +102,7 @@ sparse_fields! {
     id => Sparse, meta, service_id => Sparse, service_name, slot, node_id => Sparse, spec,
     spec_version, desired_state, status => Sparse, networks, ports, not_before, restart,
     endpoint_mode, by_update, running_since, ended_at, default_log_driver, service_labels,
-    data_left_on, awaits_port, stop_delay_ms, by_move, named_resources
+    data_left_on, awaits_port, stop_delay_ms, by_move, named_resources, is_on_standby
 }
 
 impl TaskRecord {
@@ -123,6 +124,7 @@ impl TaskRecord {
             restart,
             endpoint_mode,
             by_update,
+            is_on_standby,
             running_since,
             ended_at,
             default_log_driver,
@@ -151,6 +153,7 @@ impl TaskRecord {
             restart,
             endpoint_mode,
             by_update,
+            is_on_standby,
             running_since,
             ended_at,
             default_log_driver,
@@ -181,6 +184,7 @@ impl TaskRecord {
             restart: self.restart,
             endpoint_mode: self.endpoint_mode,
             by_update: self.by_update,
+            is_on_standby: self.is_on_standby,
             running_since: self.running_since,
             ended_at: self.ended_at,
             default_log_driver: self.default_log_driver,

@@ -11,6 +11,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::{config, is_of_update, is_running};
+use crate::restart::should_restart;
 use crate::slot::{self, is_alive, is_finished, is_runnable, newest};
 
 /// A task of an update fails if no node begins to prepare it within this time.
@@ -136,6 +137,8 @@ pub(super) fn counts_as_failed(
     let early = task.running_since == Timestamp::ZERO
         || task.ended_at.since(task.running_since) <= monitor.saturating_add(stop);
     match task.status.state {
+        // Without a restart, nobody learns whether the new version works.
+        _ if task.status.is_interrupted => early && !should_restart(task, now),
         TaskState::Failed | TaskState::Rejected => early,
         TaskState::Running if !task.status.can_serve() => {
             task.meta.updated_at.since(task.running_since) <= monitor

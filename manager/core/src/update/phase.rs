@@ -8,6 +8,7 @@ use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
 use super::failure::{counts_as_failed, deadline, first_new, probation};
+use super::losses::watched_since;
 use super::{config, is_of_update};
 use crate::plan::SlotKey;
 use crate::slot::{
@@ -195,12 +196,16 @@ impl Classifier<'_> {
     fn has_passed(&self, task: &Task) -> bool {
         is_of_update(self.service, task)
             && !task.running_since.is_zero()
+            && !task.status.is_interrupted
             && task.ended_at.since(task.running_since) > probation(&self.config)
     }
 
     fn phase_of(&self, task: &Task) -> (Phase<'static>, Option<Timestamp>) {
         let since = task.running_since;
-        let until = since.after(self.config.monitor);
+        let Some(watched) = watched_since(self.store, task, self.now) else {
+            return (Phase::Starting, None);
+        };
+        let until = watched.after(self.config.monitor);
         match task.status.state {
             TaskState::Running if until > self.now => (Phase::Monitored { until }, Some(since)),
             TaskState::Running => (Phase::Done, Some(since)),

@@ -8,7 +8,7 @@ use shoal_proto::spec::FailureAction;
 use shoal_proto::time::Timestamp;
 
 use super::queue::missing_canaries;
-use super::{Phase, SlotState, config, is_running, reason, survey};
+use super::{Phase, SlotState, config, is_running, losses, reason, survey};
 use crate::allocator;
 use crate::change::ServicePatch;
 use crate::direction::{has_failed, is_going_back};
@@ -39,6 +39,10 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
     let Some(mut service) = begin(draft, &service, slots) else {
         return service;
     };
+    if let Some(status) = losses::judge(draft, &service, slots) {
+        service = set_status(draft, &service, status);
+    }
+
     let mut status = service.update_status.clone().unwrap_or_default();
     let states = survey(&draft.store, &service, slots, draft.now);
     let culprits = Vec::from_iter(states.iter().filter_map(SlotState::culprit));

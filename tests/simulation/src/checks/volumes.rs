@@ -56,7 +56,7 @@ impl Volumes {
             }
             let has_started = matches!(task.status.state, TaskState::Running | TaskState::Complete)
                 && before.is_some_and(|old| old.status.state < TaskState::Running);
-            if has_started && task.desired_state <= TaskState::Running {
+            if has_started && (task.desired_state <= TaskState::Running || task.is_on_standby) {
                 self.data.insert(slot, node);
             }
         }

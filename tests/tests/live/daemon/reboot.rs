@@ -138,6 +138,25 @@ fn a_task_that_ends_cleanly_with_its_node_is_replaced() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_task_is_replaced_without_its_restart_delay_after_a_power_cut() -> anyhow::Result<()> {
+    let lab = Lab::up("powercut", 1, 0)?;
+    lab.load_image(&["m1"])?;
+    lab.service("m1", "db", "--init --restart-delay 1h", &["sleep", "1000"])?;
+    crate::service::converged(&lab, "m1", "db", "1/1")?;
+    let old = lab.ok("m1", "ps -q")?;
+    lab.shoal(&["kill", "m1", "-9"])?.ok()?;
+    std::fs::remove_dir_all("/run/shoal-lab/powercut/m1/exec/shim")?;
+
+    lab.shoal(&["start", "m1"])?.ok()?;
+    until(30, "another container runs", || {
+        let new = lab.ok("m1", "ps -q")?;
+        ensure!(!new.is_empty() && new != old, "{new}");
+        Ok(())
+    })?;
+    lab.down()
+}
+
+#[test]
 fn a_node_that_stops_its_containers_is_down_at_once() -> anyhow::Result<()> {
     let lab = Lab::up_with("absent", 1, 1, &["--daemon-argument=--live-restore=false"])?;
     lab.shoal(&["kill", "w1"])?.ok()?;

@@ -107,3 +107,25 @@ fn an_optional_dependency_may_fail() {
     assert!(shop.has("app"));
     assert!(shop.stack().revision.message.contains("No such image"));
 }
+
+#[test]
+fn a_power_cut_fails_no_deployment() {
+    let mut shop = Shop::deployed();
+    shop.set_image("db", "db:2");
+    shop.set_image("app", "app:2");
+    shop.send().unwrap();
+    shop.world.run();
+    shop.world.interrupt(shop.service("db").id);
+    shop.succeed();
+    assert_eq!(shop.image("app"), "app:2");
+}
+
+#[test]
+fn a_power_cut_repeats_no_migration() {
+    let mut shop = Shop::deployed();
+    shop.set_image("migrate", "long");
+    shop.begin();
+    shop.world.interrupt(shop.service("migrate").id);
+    shop.fail_with("migrate");
+    assert_eq!(shop.tasks("migrate"), []);
+}

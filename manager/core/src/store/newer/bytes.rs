@@ -50,6 +50,7 @@ fn cluster() -> Object {
 fn node() -> Object {
     let mut node = Node::default();
     node.status.silent = true;
+    node.status.cut_off_at = Timestamp(1);
     node.description = Some(NodeDescription {
         exchanges_images: true,
         has_disk_pressure: true,
@@ -93,6 +94,7 @@ fn service() -> Object {
     service.image_since = Timestamp(2);
     service.previous_image_since = Timestamp(1);
     service.update_status = Some(UpdateStatus {
+        node_lost_at: Timestamp(1),
         rollback_reason: "a crash".into(),
         hold: Some(Hold::Canary),
         is_promoted: true,
@@ -103,6 +105,8 @@ fn service() -> Object {
 
 fn task() -> Object {
     let mut task = Task::default();
+    task.is_on_standby = true;
+    task.status.is_interrupted = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
     task.status.has_shared_volumes = true;

@@ -201,6 +201,9 @@ impl Restrict for NodeStatus {
         if !Feature::SuspectNodes.is_in(level) {
             self.silent = false;
         }
+        if !Feature::ReturningNodes.is_in(level) {
+            self.cut_off_at = Timestamp::ZERO;
+        }
     }
 }
 
@@ -219,6 +222,9 @@ impl Restrict for Task {
         if !Feature::StopDelay.is_in(level) {
             self.stop_delay_ms = None;
         }
+        if !Feature::ReturningNodes.is_in(level) {
+            self.is_on_standby = false;
+        }
         if !Feature::Rollouts.is_in(level) {
             self.by_move = None;
         }
@@ -234,6 +240,9 @@ impl Restrict for TaskStatus {
             self.cause = None;
             self.cause_since = Timestamp::ZERO;
         }
+        if !Feature::Interruptions.is_in(level) {
+            self.is_interrupted = false;
+        }
         if !Feature::VolumeAffinity.is_in(level) {
             self.has_shared_volumes = false;
         }
@@ -244,6 +253,9 @@ impl Restrict for UpdateStatus {
     fn restrict(&mut self, level: u32) {
         if !Feature::ServiceDetails.is_in(level) {
             self.rollback_reason.clear();
+        }
+        if !Feature::Interruptions.is_in(level) {
+            self.node_lost_at = Timestamp::ZERO;
         }
         if !Feature::Rollouts.is_in(level) {
             self.hold = None;
