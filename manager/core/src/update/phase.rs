@@ -203,7 +203,7 @@ impl Classifier<'_> {
     fn phase_of(&self, task: &Task) -> (Phase<'static>, Option<Timestamp>) {
         let since = task.running_since;
         let Some(watched) = watched_since(self.store, task, self.now) else {
-            return (Phase::Starting, None);
+            return (Phase::Starting, Some(since));
         };
         let until = watched.after(self.config.monitor);
         match task.status.state {
