@@ -13,6 +13,7 @@ use shoal_proto::assignment::AssignmentSet;
 use shoal_proto::flaw::Flaw;
 use shoal_proto::id::TaskId;
 use shoal_proto::object::Task;
+use shoal_proto::task_state::TaskState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -145,11 +146,16 @@ impl<E: Executor> Worker<E> {
         let actor = self.actors.get(&task.id).filter(|actor| !actor.is_closed());
         let known_stop = actor.and_then(|actor| actor.borrow().stop_at);
         let stop_at = || known_stop.unwrap_or_else(|| Instant::now() + task.stop_delay());
+        // After a restart of the daemon, the rest of a delay is unknown. The successor would not wait for a second one.
+        let is_delayed = task.stop_delay_ms.is_some()
+            && actor.is_some_and(|actor| {
+                known_stop.is_some() || actor.borrow().desired <= TaskState::Running
+            });
         let wanted = Wanted {
             desired: task.desired_state,
             forgotten: false,
             believed: task.status.state,
-            stop_at: task.stop_delay_ms.is_some().then(stop_at),
+            stop_at: is_delayed.then(stop_at),
         };
         if let Some(actor) = actor {
             actor.send_replace(wanted);

@@ -106,6 +106,22 @@ pub(crate) fn holds_host_port(task: &Task, ports: &[PortConfig]) -> bool {
     host_ports(&task.ports).any(|held| host_ports(ports).any(|port| port == held))
 }
 
+/// Returns whether both tasks of a slot write to one local volume.
+pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
+    let is_written = |name: &str| {
+        new.spec
+            .container
+            .local_volumes()
+            .any(|one| one.source == name)
+    };
+    old.node_id == new.node_id
+        && old
+            .spec
+            .container
+            .local_volumes()
+            .any(|one| is_written(&one.source))
+}
+
 /// Returns whether the slot needs no further task: no task is runnable, and the restart policy does
 /// not demand a replacement for the last one. A slot that is being removed does not count.
 pub(crate) fn is_finished(slot: &[Arc<Task>], now: Timestamp) -> bool {

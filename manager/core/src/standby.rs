@@ -15,10 +15,11 @@ use shoal_proto::flaw::Flaw;
 use shoal_proto::id::NodeId;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Node, NodeState, Task, UpdateState};
-use shoal_proto::spec::Availability;
+use shoal_proto::spec::{Availability, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 
 use crate::change::Standby;
+use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
 use crate::reaper;
@@ -77,8 +78,13 @@ fn may_return(store: &Store, task: &Task, slot: &[Arc<Task>]) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
     let is_superseded =
         state.is_some_and(UpdateState::is_completed) && !is_up_to_date(store, task, service);
+    // The new task of a start-first update may wait for a node, and then start beside the old one.
     let is_rival = |other: &Arc<Task>| {
-        other.desired_state == TaskState::Running && other.node_id != task.node_id
+        other.desired_state == TaskState::Running
+            && other.node_id != task.node_id
+            && (other.node_id.is_some()
+                || !other.by_update
+                || order(service) == UpdateOrder::StopFirst)
     };
 
     !service.spec.mode.is_job()

@@ -84,3 +84,11 @@ async fn a_stop_delay_counts_from_the_first_order_and_ends_with_the_container() 
         assert_eq!(bench.seconds_until(TaskState::Shutdown).await, rest);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_actor_does_not_begin_the_stop_delay_again() {
+    let mut bench = Bench::new();
+    bench.want(TaskState::Shutdown, false);
+    bench.want(TaskState::Remove, false);
+    assert_eq!(bench.worker.actors[&ONE].borrow().stop_at, None);
+}

@@ -62,7 +62,7 @@ impl Source {
         service: &Arc<Service>,
         slot: &[Arc<Task>],
     ) -> Self {
-        let ran = slot.iter().filter(|task| !task.running_since.is_zero());
+        let ran = slot.iter().filter(|task| may_have_run(task));
         let goes_on = !is_paused(service) && canaries(service).is_none();
         match ran.max_by_key(|task| task.spec_version) {
             _ if self == Self::Current => self,
@@ -102,6 +102,17 @@ impl Source {
         // The older spec may need addresses although the current one does not.
         task.status.state = TaskState::New;
     }
+}
+
+/// A program can migrate its data and end before its task counts as running.
+fn may_have_run(task: &Task) -> bool {
+    let container = task.status.container.as_ref();
+    !task.running_since.is_zero()
+        || matches!(
+            task.status.state,
+            TaskState::Starting | TaskState::Complete | TaskState::Failed
+        )
+        || container.is_some_and(|container| container.exit_code.is_some())
 }
 
 fn has_usable_proven_spec(store: &Store, service: &Service) -> bool {

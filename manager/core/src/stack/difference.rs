@@ -193,7 +193,10 @@ fn is_dead(store: &Store, stack: &Stack, service: &Service, now: Timestamp) -> b
     let slots = Slots::read(store, service.id);
     let finished = slots.iter().filter(|(_, slot)| is_finished(slot, now));
     let mut last_tasks = finished.filter_map(|(_, slot)| newest(slot));
-    !slots.tasks().iter().any(|task| is_runnable(task))
+    !slots
+        .tasks()
+        .iter()
+        .any(|task| is_runnable(task) || task.is_on_standby)
         && last_tasks.any(|task| task.status.state != TaskState::Complete)
 }
 

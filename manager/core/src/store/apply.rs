@@ -485,6 +485,9 @@ impl Store {
         }
         after.desired_state = desired;
         after.is_on_standby = is_on_standby;
+        after
+            .stop_delay_ms
+            .take_if(|_| desired <= TaskState::Running);
         if let Some(node) = node {
             after.node_id = Some(node);
         }

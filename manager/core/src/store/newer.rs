@@ -21,7 +21,8 @@ use shoal_proto::extension::{Extended, HOLD_LEVEL};
 use shoal_proto::level::Feature;
 pub use shoal_proto::level::{FIRST_LEVEL, LEVEL};
 use shoal_proto::object::{Cluster, Node, Service};
-use shoal_proto::spec::ContainerSpec;
+use shoal_proto::spec::{ContainerSpec, ServiceSpec};
+use shoal_proto::stack::Stack;
 use shoal_proto::template;
 
 pub use self::fields::Restrict;
@@ -145,6 +146,21 @@ fn raise_service(stored: &Service, level: u32) -> Option<Change> {
     (may_differ || raised != *stored).then(|| Change::update(raised))
 }
 
+/// Returns the specs of the services in all revisions.
+fn specs_of(stack: &mut Stack) -> impl Iterator<Item = &mut ServiceSpec> {
+    let revisions = stack.history.iter_mut().chain([&mut stack.revision]);
+    revisions
+        .map(|revision| Arc::make_mut(&mut revision.spec))
+        .flat_map(|file| file.services.values_mut().chain(file.orphans.values_mut()))
+        .map(|service| &mut service.spec)
+}
+
+fn raise_stack(stored: &Stack) -> Option<Change> {
+    let mut raised = stored.clone();
+    specs_of(&mut raised).for_each(|spec| *spec = extended(spec));
+    (raised != *stored).then(|| Change::update(raised))
+}
+
 /// Returns the changes that raise the level of the cluster. They have to be applied in one entry.
 /// Returns none if the cluster has the level.
 pub fn raise(store: &Store, level: u32) -> Vec<Change> {
@@ -176,6 +192,7 @@ pub fn raise(store: &Store, level: u32) -> Vec<Change> {
     std::iter::once(Change::update(raised))
         .chain(nodes)
         .chain(services)
+        .chain(store.stacks().filter_map(|stack| raise_stack(stack)))
         .collect()
 }
 

@@ -7,8 +7,14 @@ use shoal_proto::task_state::TaskState;
 
 use super::Store;
 use crate::restart::is_gone;
+use crate::slot::{outgoing, shares_volume};
 
 impl Store {
+    /// Returns whether a start-first update has already started another task on the volumes of `task`.
+    fn has_second_writer(&self, task: &Task) -> bool {
+        outgoing(self, task).is_some_and(|other| shares_volume(task, other))
+    }
+
     /// A task that got no requests needs no delay, and an older node would not keep it.
     pub(super) fn set_stop_delay(&self, before: &Task, after: &mut Task) {
         if before.desired_state == TaskState::Running
@@ -19,6 +25,7 @@ impl Store {
             && let Some(node) = after.node_id.and_then(|id| self.node(id))
             && node.supports(Feature::StopDelay)
             && !is_gone(Some(node))
+            && !self.has_second_writer(before)
         {
             after.stop_delay_ms = service.spec.stop_delay_ms;
         }

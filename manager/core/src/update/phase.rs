@@ -187,7 +187,9 @@ impl Classifier<'_> {
 
         match new.iter().find(|task| is_of_update(service, task)) {
             None if !old.is_empty() => (Phase::Starting, None),
-            Some(task) if !slot.iter().any(|one| self.has_passed(one)) => self.phase_of(task),
+            Some(task) if !old.is_empty() || !slot.iter().any(|one| self.has_passed(one)) => {
+                self.phase_of(task)
+            }
             None | Some(_) => (Phase::Done, None),
         }
     }

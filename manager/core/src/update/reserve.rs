@@ -8,11 +8,12 @@ use shoal_proto::spec::UpdateOrder;
 use shoal_proto::time::Timestamp;
 
 use super::config;
+use super::losses::watched_since;
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::drain::is_lost;
 use crate::plan::Due;
-use crate::slot::{Freshness, Slots, is_serving};
+use crate::slot::{Freshness, Slots, is_serving, shares_volume};
 
 /// The old task that stays. A pass selects it only once, and only if some new task is about to take over.
 #[derive(Debug, Default)]
@@ -58,7 +59,11 @@ fn select(draft: &Draft<'_>, service: &Arc<Service>) -> Option<(TaskId, Timestam
         if !old.is_empty() && new.is_empty() {
             return None;
         }
-        ends.extend(new.iter().map(|task| task.running_since.after(monitor)));
+        // A task on a silent node proves nothing for now.
+        let starts = new
+            .iter()
+            .map(|task| watched_since(store, task, draft.now).unwrap_or(draft.now));
+        ends.extend(starts.map(|start| start.after(monitor)));
         old.retain(|old| !new.iter().any(|new| shares_volume(old, new)));
         candidates.extend(old);
     }
@@ -66,20 +71,4 @@ fn select(draft: &Draft<'_>, service: &Arc<Service>) -> Option<(TaskId, Timestam
     let until = ends.into_iter().min().filter(|end| *end > draft.now)?;
     let kept = candidates.iter().min_by_key(|task| task.spec_version)?;
     Some((kept.id, until))
-}
-
-/// Returns whether both tasks of a slot write to one local volume.
-fn shares_volume(old: &Task, new: &Task) -> bool {
-    let is_written = |name: &str| {
-        new.spec
-            .container
-            .local_volumes()
-            .any(|one| one.source == name)
-    };
-    old.node_id == new.node_id
-        && old
-            .spec
-            .container
-            .local_volumes()
-            .any(|one| is_written(&one.source))
 }

@@ -129,3 +129,18 @@ fn a_power_cut_repeats_no_migration() {
     shop.fail_with("migrate");
     assert_eq!(shop.tasks("migrate"), []);
 }
+
+#[test]
+fn a_repeated_deployment_starts_no_second_copy_of_a_cut_off_task() {
+    let mut shop = Shop::new();
+    let restart = &mut Arc::make_mut(&mut shop.spec("app").task).restart;
+    restart.get_or_insert_default().condition = shoal_proto::spec::RestartCondition::None;
+    shop.deploy();
+    let task = shop.world.running(shop.service("app").id).remove(0);
+    shop.world.cut_off([task.node_id.unwrap().bits()]);
+    shop.world.run();
+
+    shop.send().unwrap();
+    shop.wait(60);
+    assert_eq!(shop.service("app").spec_version, task.spec_version);
+}

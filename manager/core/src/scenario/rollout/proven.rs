@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use shoal_proto::control::ControlRequest;
 use shoal_proto::rollout::Steering;
-use shoal_proto::spec::{FailureAction, Mount, MountKind, ServiceMode, ServiceSpec, UpdateOrder};
+use shoal_proto::spec::{
+    Availability, FailureAction, Mount, MountKind, ServiceMode, ServiceSpec, UpdateOrder,
+};
 use shoal_proto::task_state::TaskState;
 
 use super::{ORDERS, Web, spec};
@@ -220,16 +222,32 @@ fn a_stopped_service_starts_only_its_new_version() {
     assert!(tasks.all(|task| task.spec_version == 2));
 }
 
-#[test]
-fn a_slot_with_a_volume_does_not_return_to_an_older_version() {
+fn with_volume() -> ServiceSpec {
     let mut spec = spec(3, UpdateOrder::StopFirst);
-    spec.canaries = Some(2);
     Arc::make_mut(&mut spec.task).container.mounts = vec![Mount {
         kind: MountKind::Volume,
         source: "data-{{.Task.Slot}}".into(),
         target: "/data".into(),
         ..Mount::default()
     }];
+    spec
+}
+
+#[test]
+fn a_version_that_failed_on_a_volume_keeps_its_slot_over_a_drain() {
+    let mut spec = with_volume();
+    spec.mode = ServiceMode::Global;
+    let mut web = failed(spec);
+    web.drain(1);
+    web.world.availability(1, Availability::Active);
+    web.after(1);
+    assert_eq!(web.world.runnable(web.id)[0].spec_version, 2);
+}
+
+#[test]
+fn a_slot_with_a_volume_does_not_return_to_an_older_version() {
+    let mut spec = with_volume();
+    spec.canaries = Some(2);
     let mut web = Web::crowded(spec, 1);
     web.deploy("web:2");
     web.world.fates.insert("web:3".into(), UNHEALTHY);

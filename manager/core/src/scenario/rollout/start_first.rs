@@ -77,8 +77,15 @@ fn an_old_task_on_the_same_volume_stops_at_once() {
         target: "/data".into(),
         ..Mount::default()
     }];
+    spec.stop_delay_ms = std::num::NonZeroU32::new(20_000);
     let mut web = Web::crowded(spec, 2);
     web.deploy("web:2");
+    assert!(
+        web.world
+            .store
+            .tasks()
+            .all(|task| task.stop_delay_ms.is_none())
+    );
     assert_eq!(web.state(), "updating 2");
 }
 
@@ -113,4 +120,26 @@ fn a_host_port_gets_a_warning() {
         panic!("no service");
     };
     assert!(warnings[0].contains("80/tcp, so a start-first update is stop-first"));
+}
+
+#[test]
+fn a_task_on_a_silent_node_does_not_release_the_last_old_one() {
+    let mut web = Web::crowded(monitored(1), 2);
+    web.deploy("web:2");
+    web.world.silence([2], false);
+    web.after(30);
+    assert_eq!(web.state(), "updating 1 2");
+}
+
+#[test]
+fn a_returning_node_keeps_a_task_whose_successor_has_no_room() {
+    let mut spec = monitored(1);
+    Arc::make_mut(&mut spec.task).placement.max_replicas = 1;
+    let mut web = Web::crowded(spec, 1);
+    web.deploy("web:2");
+    web.world.cut_off([1]);
+    web.after(15);
+    web.world.back(1);
+    web.after(1);
+    assert_eq!(web.state(), "updating 1");
 }

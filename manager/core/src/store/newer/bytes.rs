@@ -143,6 +143,7 @@ fn network() -> Object {
 
 fn stack() -> Object {
     let mut service = StackService::default();
+    service.spec.skips_port_wait = true;
     service
         .depends_on
         .insert("db".into(), Dependency::default());

@@ -45,7 +45,11 @@ impl Restrict for Change {
             Self::Service { patch, .. } => patch.update_status.restrict(level),
             Self::NewTask(task) => task.status.restrict(level),
             Self::Task { patch, .. } => patch.status.restrict(level),
-            Self::Delete { .. } | Self::Stack { .. } => {}
+            Self::Stack { patch, .. } => patch
+                .changes
+                .iter_mut()
+                .for_each(|change| change.restrict(level)),
+            Self::Delete { .. } => {}
         }
     }
 }
@@ -54,7 +58,10 @@ impl Restrict for Object {
     fn restrict(&mut self, level: u32) {
         match self {
             // Requests for these objects are refused below their level.
-            Self::Tag(_) | Self::KeptImage(_) | Self::Stack(_) => {}
+            Self::Tag(_) | Self::KeptImage(_) => {}
+            Self::Stack(stack) => {
+                super::specs_of(Arc::make_mut(stack)).for_each(|spec| spec.restrict(level))
+            }
             Self::Cluster(cluster) => cluster.restrict(level),
             Self::Node(node) => node.restrict(level),
             Self::Service(service) => service.restrict(level),
@@ -143,6 +150,9 @@ impl Restrict for Service {
     fn restrict(&mut self, level: u32) {
         self.spec.restrict(level);
         self.previous_spec.restrict(level);
+        for former in &mut self.history {
+            Arc::make_mut(former).spec.restrict(level);
+        }
         self.update_status.restrict(level);
         if !Feature::ProvenSpecs.is_in(level) {
             self.proven = None;
