@@ -288,6 +288,26 @@ pub enum Standby {
     GiveUp,
 }
 
+/// The place from which a new task takes its spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Current,
+    Proven,
+    Task(TaskId),
+}
+
+impl Source {
+    pub(crate) fn mark(self, task: &mut NewTask) {
+        match self {
+            Self::Current => return,
+            Self::Proven => task.has_proven_spec = true,
+            Self::Task(id) => task.spec_of = Some(id),
+        }
+        // The older spec may need addresses although the current one does not.
+        task.status.state = TaskState::New;
+    }
+}
+
 /// Changes of one task. `None` leaves a field unchanged. States never move backwards: an older
 /// state is ignored.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

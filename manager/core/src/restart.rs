@@ -17,11 +17,10 @@ use shoal_proto::spec::{RestartCondition, RestartPolicy, UpdateOrder};
 use shoal_proto::task_state::TaskState;
 use shoal_proto::time::Timestamp;
 
-use crate::change::{NewTask, Object};
+use crate::change::{NewTask, Object, Source};
 use crate::direction::order;
 use crate::draft::Draft;
 use crate::plan::{Due, SlotKey};
-use crate::slot::Source;
 use crate::store::{Event, Store};
 
 /// A task that fails within this time after its start counts as crashed.

@@ -13,9 +13,8 @@ use shoal_proto::spec::{ServiceMode, ServiceSpec};
 use shoal_proto::time::Timestamp;
 
 use crate::direction::{canaries, changes_tasks, has_failed, is_unfinished};
-use crate::slot::{Slots, Source};
+use crate::slot::Source;
 use crate::store::Store;
-use crate::update::survey;
 use crate::{job, validate};
 pub(crate) use history::is_same;
 pub use history::{current, last_good, scaled_like};
@@ -101,28 +100,17 @@ pub(crate) fn check_growth(
 }
 
 /// Returns a replicated service with another number of replicas. Its update and its previous spec stay.
-pub(crate) fn scale(
-    store: &Store,
-    service: &Arc<Service>,
-    replicas: u64,
-    now: Timestamp,
-) -> Service {
-    let mut scaled = Service::clone(service);
+pub(crate) fn scale(service: &Service, replicas: u64) -> Service {
+    let mut scaled = service.clone();
     scaled.spec.mode = ServiceMode::Replicated { replicas };
+    // New slots get the old spec, so the update has to change them, too.
     if let ServiceMode::Replicated { replicas: before } = service.spec.mode
+        && replicas > before
         && let Some(status) = &mut scaled.update_status
         && !status.state.is_completed()
         && status.total_slots > 0
     {
-        if replicas < before {
-            // The delay follows from the task that was replaced last, whose slot may be removed now.
-            let slots = Slots::read(store, service.id);
-            let states = survey(store, service, &slots, now);
-            let ends = states.iter().filter_map(|state| state.rests_until);
-            status.next_batch_at = ends.fold(status.next_batch_at, Timestamp::max);
-        } else if replicas > before {
-            status.total_slots = status.total_slots.max(replicas);
-        }
+        status.total_slots = status.total_slots.max(replicas);
     }
     scaled
 }
@@ -136,7 +124,7 @@ pub(crate) fn update(
 ) -> Service {
     let difference = Difference::between(&service.spec, &spec);
     let mut updated = match spec.mode {
-        ServiceMode::Replicated { replicas } => scale(store, service, replicas, now),
+        ServiceMode::Replicated { replicas } => scale(service, replicas),
         _ => Service::clone(service),
     };
     if difference == Difference::Tasks {

@@ -21,12 +21,12 @@ use crate::plan::SlotKey;
 use crate::restart::{in_the_way, should_restart};
 use crate::store::{Store, host_ports};
 
+pub(crate) use crate::change::Source;
 pub(crate) use eligible::Eligible;
 pub(crate) use freshness::Freshness;
 pub use freshness::is_up_to_date;
 pub(crate) use origin::Origin;
 pub(crate) use slots::Slots;
-pub(crate) use source::Source;
 pub(crate) use steadiness::{has_taken_over, is_crash_looping};
 
 /// Returns all tasks of one slot, terminated ones included.
@@ -104,22 +104,6 @@ pub(crate) fn outgoing<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task
 /// Returns whether `task` holds one of these ports on its node.
 pub(crate) fn holds_host_port(task: &Task, ports: &[PortConfig]) -> bool {
     host_ports(&task.ports).any(|held| host_ports(ports).any(|port| port == held))
-}
-
-/// Returns whether both tasks of a slot write to one local volume.
-pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
-    let is_written = |name: &str| {
-        new.spec
-            .container
-            .local_volumes()
-            .any(|one| one.source == name)
-    };
-    old.node_id == new.node_id
-        && old
-            .spec
-            .container
-            .local_volumes()
-            .any(|one| is_written(&one.source))
 }
 
 /// Returns whether the slot needs no further task: no task is runnable, and the restart policy does

@@ -48,6 +48,7 @@ use shoal_proto::stack::Stack;
 pub use address::AddressSpace;
 pub use apply::Applied;
 pub use homes::Home;
+pub(crate) use homes::shares_volume;
 pub use index::{NodeUsage, PlacementCount};
 pub(crate) use index::{host_ports, ingress_ports};
 pub use log::Event;

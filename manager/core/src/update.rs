@@ -36,7 +36,7 @@ pub(crate) use queue::queue;
 pub(crate) use reason::{error, reason};
 pub(crate) use replace::{is_image_proven, keeps_old_task, replace};
 pub(crate) use reserve::Reserve;
-pub(crate) use status::{conclude, has_new_failures, judge};
+pub(crate) use status::{conclude, has_new_failures, judge, keep_delay};
 
 /// Returns whether an update or a rollback has neither completed nor failed. It may be held.
 pub(crate) fn is_running(service: &Service) -> bool {

@@ -109,19 +109,17 @@ fn change(
         Report::NodeRestarting {
             id,
             session_manager,
-        } => {
-            let old = &store.node(*id)?.status;
-            if old.state != NodeState::Ready {
-                return None;
-            }
-
-            let status = NodeStatus {
-                restarting: true,
-                ..old.clone()
-            };
-            Some(patch_session(*id, *session_manager, status))
-        }
+        } => restarting(store, *id, *session_manager),
     }
+}
+
+fn restarting(store: &Store, id: NodeId, session_manager: u64) -> Option<Change> {
+    let old = &store.node(id)?.status;
+    let status = NodeStatus {
+        restarting: true,
+        ..old.clone()
+    };
+    (old.state == NodeState::Ready).then(|| patch_session(id, session_manager, status))
 }
 
 /// Returns the status of a node if it is ready, and its last session was with this manager.

@@ -15,6 +15,7 @@ use crate::restart::{has_ended_by_itself, should_restart};
 use crate::scheduler::spread_value;
 use crate::slot::{Freshness, Origin, Slots, Source, fill, is_finished, is_runnable, newest};
 use crate::store::Store;
+use crate::update;
 
 /// Number of changes in a plan from which large services get their tasks in the next pass. A plan holds a copy of each
 /// new task, and no other work is planned until all of them are stored.
@@ -74,6 +75,7 @@ pub(crate) fn scale(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots
     }
 
     if count > replicas {
+        update::keep_delay(draft, service, slots);
         let filled = slots.iter().filter(|(_, slot)| is_filled(slot));
         for slot in surplus(&draft.store, service, filled, replicas) {
             remove(draft, slot, replicas);

@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use shoal_proto::id::TaskId;
 use shoal_proto::level::Feature;
 use shoal_proto::object::{Service, Task};
 use shoal_proto::spec::{PortConfig, TaskSpec};
@@ -17,18 +16,10 @@ use shoal_proto::time::Timestamp;
 
 use super::{Freshness, has_taken_over, is_alive};
 use crate::allocator::uses_ingress;
-use crate::change::NewTask;
+use crate::change::Source;
 use crate::direction::{canaries, has_failed, is_paused, withholds_spec};
 use crate::privileges::check_task;
 use crate::store::Store;
-
-/// The place from which a new task takes its spec.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
-    Current,
-    Proven,
-    Task(TaskId),
-}
 
 impl Source {
     /// Returns the source for new slots. [`Source::for_slot`] adapts it to a slot that has had tasks.
@@ -91,16 +82,6 @@ impl Source {
             return Self::Task(task.id);
         }
         Self::Current
-    }
-
-    pub(crate) fn mark(self, task: &mut NewTask) {
-        match self {
-            Self::Current => return,
-            Self::Proven => task.has_proven_spec = true,
-            Self::Task(id) => task.spec_of = Some(id),
-        }
-        // The older spec may need addresses although the current one does not.
-        task.status.state = TaskState::New;
     }
 }
 

@@ -29,6 +29,22 @@ fn has_run(task: &Task) -> bool {
     !task.running_since.is_zero() || task.status.state == TaskState::Complete
 }
 
+/// Returns whether both tasks of a slot write to one local volume.
+pub(crate) fn shares_volume(old: &Task, new: &Task) -> bool {
+    let is_written = |name: &str| {
+        new.spec
+            .container
+            .local_volumes()
+            .any(|one| one.source == name)
+    };
+    old.node_id == new.node_id
+        && old
+            .spec
+            .container
+            .local_volumes()
+            .any(|one| is_written(&one.source))
+}
+
 impl Store {
     /// Returns the home to which a task has to return, and how firmly; `None` if any node will do.
     pub fn home_of(&self, task: &Task) -> Option<(&Home, VolumeAffinity)> {

@@ -2,17 +2,21 @@
 //! task, and the agent, the load balancers and the planners all read one value.
 
 use shoal_proto::level::Feature;
-use shoal_proto::object::Task;
+use shoal_proto::object::{NodeState, Task};
 use shoal_proto::task_state::TaskState;
 
-use super::Store;
-use crate::restart::is_gone;
-use crate::slot::{outgoing, shares_volume};
+use super::{Store, shares_volume};
 
 impl Store {
     /// Returns whether a start-first update has already started another task on the volumes of `task`.
     fn has_second_writer(&self, task: &Task) -> bool {
-        outgoing(self, task).is_some_and(|other| shares_volume(task, other))
+        let node = task
+            .node_id
+            .filter(|_| task.spec.container.has_local_volumes());
+        node.into_iter()
+            .flat_map(|node| self.tasks_of_service_on(task.service_id, node))
+            .filter(|other| other.id != task.id && other.slot == task.slot)
+            .any(|other| other.desired_state == TaskState::Running && shares_volume(task, other))
     }
 
     /// A task that got no requests needs no delay, and an older node would not keep it.
@@ -24,7 +28,7 @@ impl Store {
             && service.spec.stop_delay_ms.is_some()
             && let Some(node) = after.node_id.and_then(|id| self.node(id))
             && node.supports(Feature::StopDelay)
-            && !is_gone(Some(node))
+            && node.status.state == NodeState::Ready
             && !self.has_second_writer(before)
         {
             after.stop_delay_ms = service.spec.stop_delay_ms;

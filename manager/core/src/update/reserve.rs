@@ -13,7 +13,8 @@ use crate::direction::order;
 use crate::draft::Draft;
 use crate::drain::is_lost;
 use crate::plan::Due;
-use crate::slot::{Freshness, Slots, is_serving, shares_volume};
+use crate::slot::{Freshness, Slots, is_serving};
+use crate::store::shares_volume;
 
 /// The old task that stays. A pass selects it only once, and only if some new task is about to take over.
 #[derive(Debug, Default)]

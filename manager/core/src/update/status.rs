@@ -64,6 +64,21 @@ pub(crate) fn judge(draft: &mut Draft<'_>, service: Arc<Service>, slots: &Slots)
     }
 }
 
+/// Stores the end of the running delay before slots are removed. It follows from the task that was replaced last.
+pub(crate) fn keep_delay(draft: &mut Draft<'_>, service: &Arc<Service>, slots: &Slots) {
+    let Some(mut status) = service
+        .update_status
+        .clone()
+        .filter(|_| is_running(service))
+    else {
+        return;
+    };
+    let states = survey(&draft.store, service, slots, draft.now);
+    let ends = states.iter().filter_map(|state| state.rests_until);
+    status.next_batch_at = ends.fold(status.next_batch_at, Timestamp::max);
+    set_status(draft, service, status);
+}
+
 /// Returns whether this pass has stopped a task that counts as failed. The next pass then decides what follows.
 pub(crate) fn has_new_failures(service: &Service, states: &[SlotState<'_>]) -> bool {
     let counted = service
