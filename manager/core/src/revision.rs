@@ -18,6 +18,7 @@ use crate::store::Store;
 use crate::{job, validate};
 pub(crate) use history::is_same;
 pub use history::{current, last_good, scaled_like};
+pub(crate) use proven::beyond_previous;
 
 /// The occasion of a rollback, which also names its target.
 #[derive(Debug, Clone, Copy)]
@@ -218,7 +219,7 @@ pub(crate) fn roll_back(
     if changes_tasks(&service.spec, &spec) {
         updated.proven = proven::for_next_update(store, service, now);
     }
-    match (rollback, proven::beyond_previous(service)) {
+    match (rollback, beyond_previous(service)) {
         (Rollback::To(former), _) => updated.set_spec(spec, former.image_since),
         (Rollback::AfterFailure(_), Some(proven)) => updated.set_spec(spec, proven.image_since),
         (Rollback::ToPrevious | Rollback::AfterFailure(_), _) => updated.restore_spec(spec),
@@ -235,7 +236,7 @@ fn target(
 ) -> Result<ServiceSpec, Failure> {
     let spec = match (rollback, &service.previous_spec) {
         (Rollback::To(former), _) => scaled_like(&former.spec, &service.spec),
-        (Rollback::AfterFailure(_), _) if let Some(proven) = proven::beyond_previous(service) => {
+        (Rollback::AfterFailure(_), _) if let Some(proven) = beyond_previous(service) => {
             scaled_like(&proven.spec, &service.spec)
         }
         (_, Some(previous)) => ServiceSpec::clone(previous),

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use shoal_proto::id::NodeId;
 use shoal_proto::job::RunState;
-use shoal_proto::object::{Node, Task, UpdateState, UpdateStatus};
+use shoal_proto::object::{Node, Service, Task, UpdateState, UpdateStatus};
 use shoal_proto::rollout::Hold;
 use shoal_proto::spec::Availability;
 
 use super::{Case, Finding, Kind, failure};
 use crate::hosts::problems;
 use crate::restart::has_ended_by_itself;
+use crate::revision::beyond_previous;
 use crate::scheduler::exclusions;
 use crate::slot::{Eligible, is_alive};
 
@@ -42,7 +43,7 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
     let mut findings = of_ports(case);
 
     if let Some(status) = &service.update_status {
-        findings.extend(of_update(&service.spec.name, status));
+        findings.extend(of_update(service, status));
         findings.extend(culprit(case, status).map(failure::describe));
     }
     if let Some(run) = service
@@ -63,7 +64,12 @@ pub(super) fn findings(case: Case<'_>, global_nodes: &BTreeSet<NodeId>) -> Vec<F
     findings
 }
 
-fn of_update(name: &str, status: &UpdateStatus) -> Option<Finding> {
+fn of_update(service: &Service, status: &UpdateStatus) -> Option<Finding> {
+    let name = &service.spec.name;
+    // After several failed updates, the previous spec is broken, too.
+    let target = beyond_previous(service)
+        .and(service.last_good())
+        .map_or("", |_| "--to last-good ");
     let message = &status.message;
     Some(match (status.hold, status.state) {
         (Some(Hold::Canary), _) => Finding::waiting(Kind::Canary, message),
@@ -72,7 +78,7 @@ fn of_update(name: &str, status: &UpdateStatus) -> Option<Finding> {
                 .advise(format!("`shoal service resume {name}` continues it"))
         }
         (None, UpdateState::Paused) => Finding::problem(Kind::UpdatePaused, message).advise(
-            format!("update the service again, or run `shoal service rollback {name}`"),
+            format!("update the service again, or run `shoal service rollback {target}{name}`"),
         ),
         (None, UpdateState::RollbackPaused) => Finding::problem(Kind::UpdatePaused, message)
             .advise(format!(

@@ -49,7 +49,7 @@ pub(super) fn for_next_update(
 }
 
 /// Returns the proven spec if the previous one is another, whose own update has never completed.
-pub(super) fn beyond_previous(service: &Service) -> Option<&ProvenSpec> {
+pub(crate) fn beyond_previous(service: &Service) -> Option<&ProvenSpec> {
     let previous = service.previous_spec.as_ref()?;
     let proven = service.proven.as_deref()?;
     (changes_tasks(&proven.spec, previous) && changes_tasks(&proven.spec, &service.spec))

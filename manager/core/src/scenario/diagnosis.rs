@@ -300,3 +300,19 @@ fn the_crashes_of_a_service_without_replicas_are_a_note() {
     world.run();
     assert_eq!(kinds(&world, id), ["note crashed 3"]);
 }
+
+#[test]
+fn the_advised_rollback_leads_past_failed_versions() {
+    let (mut world, web) = started(1, replicated("web", 2), Fate::Runs);
+    for (name, advice) in [
+        ("web:2", "rollback web"),
+        ("web:3", "rollback --to last-good web"),
+    ] {
+        world.pass(100);
+        world.fates.insert(name.into(), Fate::Rejected);
+        world.update(web, |spec| image(spec, name));
+        world.run();
+        let findings = format!("{:?}", diagnose(&world, web).findings);
+        assert!(findings.contains(advice), "{findings}");
+    }
+}

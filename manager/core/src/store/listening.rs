@@ -24,10 +24,7 @@ pub(crate) fn is_only_news(old: &TaskStatus, new: &TaskStatus) -> bool {
 
 fn is_completed(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(
-        state,
-        Some(UpdateState::Completed | UpdateState::RollbackCompleted)
-    )
+    state.is_some_and(UpdateState::is_completed)
 }
 
 impl Store {

@@ -104,8 +104,10 @@ fn service() -> Object {
 }
 
 fn task() -> Object {
-    let mut task = Task::default();
-    task.is_on_standby = true;
+    let mut task = Task {
+        is_on_standby: true,
+        ..Task::default()
+    };
     task.status.is_interrupted = true;
     task.status.cause = Some(Cause::Unhealthy);
     task.status.cause_since = Timestamp(1);
