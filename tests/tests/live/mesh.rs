@@ -393,6 +393,15 @@ fn a_client_that_only_writes_learns_that_its_task_has_ended_or_is_lost() -> anyh
 
     // For a moment after its exit, the network namespace of the task still resets connections.
     are_reset_after(&|| lab.ok("m1", "service update -q --force --update-monitor 1s sink"))?;
-    are_reset_after(&|| lab.shoal(&["cut", "w1"])?.ok())?;
+    // No other node may take the task, so it keeps its connections until a drain gives it up.
+    are_reset_after(&|| {
+        lab.shoal(&["cut", "w1"])?.ok()?;
+        until(40, "the node is down", || {
+            let state = lab.ok("m1", "node inspect -f {{.Status.State}} w1")?;
+            ensure!(state == "down", "{state}");
+            Ok(())
+        })?;
+        lab.ok("m1", "node update --availability drain w1")
+    })?;
     lab.down()
 }
