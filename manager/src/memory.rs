@@ -1,6 +1,8 @@
-//! Returns free memory to the system after a large deployment or removal.
+//! Returns free memory to the system.
 //!
-//! The release locks one heap of the process after the other, so it waits until the store is quiet.
+//! The C library keeps the peak of each thread's heap, so the process would grow with each snapshot and change of
+//! its role. The release locks one heap after the other. A large cluster therefore gets one only after a large
+//! deployment or removal, when the store is quiet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +14,8 @@ use tokio::time::sleep;
 use crate::inner::Inner;
 
 const QUIET: Duration = Duration::from_secs(2);
+/// Time between two releases in a small cluster.
+const PERIOD: Duration = Duration::from_secs(60);
 /// Change in the number of tasks that is worth a release.
 const MANY_TASKS: usize = 10_000;
 
@@ -27,7 +31,16 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             drop(blocking::run(inner.options.release_memory).await);
         }
     };
-    inner.stop.run_until_cancelled(releasing).await;
+    let regular = async {
+        loop {
+            sleep(PERIOD).await;
+            if cell.load().store.task_count() < MANY_TASKS {
+                drop(blocking::run(inner.options.release_memory).await);
+            }
+        }
+    };
+    let both = futures::future::join(releasing, regular);
+    inner.stop.run_until_cancelled(both).await;
 }
 
 /// Waits until many tasks have come or gone, and the store is quiet again.
