@@ -469,7 +469,7 @@ mod tests {
     #[test]
     fn the_manual_names_every_setting() {
         fn check<S: Extended>() {
-            let page = include_str!("../../deploy/docs/settings.md");
+            let page = include_str!("../../deploy/docs/reference/settings.md");
             for Extension { label, values, .. } in S::EXTENSIONS {
                 assert!(
                     page.contains(&format!("| `{label}` | {values} |")),

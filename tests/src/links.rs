@@ -59,7 +59,8 @@ fn resolves(page: &Path, link: &str) -> bool {
 #[test]
 fn every_relative_link_resolves() {
     let root = Path::new(ROOT).canonicalize().unwrap();
-    let manual = root.join("deploy/docs").read_dir().unwrap();
+    let folders = root.join("deploy/docs").read_dir().unwrap();
+    let manual = folders.flat_map(|folder| folder.unwrap().path().read_dir().unwrap());
     let examples = root.join("deploy/examples").read_dir().unwrap();
     let examples = examples
         .map(|entry| entry.unwrap().path().join("README.md"))

@@ -1,7 +1,7 @@
 //! Runs whole clusters in one process: the real code of nodes, managers and agents, with TLS and gRPC,
 //! on simulated networks, disks, clocks and containers. One seed decides everything that happens.
 //!
-//! `tests/run simulate` builds and starts this program; `deploy/docs/simulation.md` describes it.
+//! `tests/run simulate` builds and starts this program; `deploy/docs/develop/simulation.md` describes it.
 //!
 //! ## Design notes
 //! The simulation has a network and a scheduler of its own. It needs suspended daemons, changing

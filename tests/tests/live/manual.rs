@@ -35,7 +35,7 @@ fn the_tutorials_work_as_written() -> anyhow::Result<()> {
     let mut shell = Shell::new(&lab, &HOSTS)?;
 
     for name in TUTORIALS {
-        let path = format!("docs/{name}.md");
+        let path = format!("docs/learn/{name}.md");
         shell.follow(&path, &read(&path)?)?;
     }
     lab.down()
@@ -52,7 +52,7 @@ fn the_install_page_names_the_packages_of_the_quickstart() -> anyhow::Result<()>
         "util-linux",
     ];
 
-    let documented = arguments(&read("docs/install.md")?, "apt install ")?;
+    let documented = arguments(&read("docs/learn/install.md")?, "apt install ")?;
     for package in arguments(&read("quickstart")?, "need ")? {
         ensure!(
             documented.contains(&package) || LAB_ONLY.contains(&package.as_str()),

@@ -1,4 +1,4 @@
-//! Routes that steer updates, drains and rebalancing. Docker has no such routes; `docs/rollouts.md` lists them.
+//! Routes that steer updates, drains and rebalancing. Docker has no such routes; `docs/reference/api.md` lists them.
 
 use std::sync::Arc;
 

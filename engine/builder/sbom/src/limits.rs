@@ -1,4 +1,4 @@
-//! The limits that bound the time and memory for any image. deploy/docs/software.md states them.
+//! The limits that bound the time and memory for any image. deploy/docs/security/software.md states them.
 
 use std::io::{self, Read};
 

@@ -54,7 +54,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the name for scripts, which `docs/troubleshooting.md` explains.
+    /// Returns the name for scripts, which `docs/operate/troubleshooting.md` explains.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::JobFailed => "job-failed",
