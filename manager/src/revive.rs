@@ -14,6 +14,9 @@
 //! majority had confirmed them. A client may have been told so.
 //!
 //! The other managers may come back. [`fence`] tells them that they are no members any more.
+//!
+//! Of two recoveries, the later one by the clock is valid: the store version of a new group follows the
+//! clock, so agents refuse the earlier state.
 
 pub(crate) mod dropped;
 pub(crate) mod fence;

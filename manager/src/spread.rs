@@ -18,6 +18,7 @@
 //!   after a task or a node was removed, and nodes of older releases could not show any.
 //! - The leader keeps this in memory only. After a change of the leader, the tree begins again with
 //!   the nodes that have the whole image.
+//! - A node offers only images that a manager has asked for, or that it loads for a task itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;

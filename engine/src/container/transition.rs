@@ -1,5 +1,8 @@
 //! Changes of a container's state: every input goes through [`apply`], which carries out the
 //! commands that the state machine returns.
+//!
+//! An exit that the daemon causes, or finds at its start, is no failure. The container starts together
+//! with the daemon, and no restart begins before all containers are restored.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -4,6 +4,8 @@
 //! All three draw on one [`Budget`], so that together they take no more slots away than the service's parallelism.
 //! A drain comes first, because it has a deadline. A rebalancing comes last, because an update spreads the tasks
 //! anyway. If the update may replace a task on a drained node, the task is replaced only once.
+//!
+//! The budget follows from the phase of each slot (`update/phase.rs`). A moved task keeps its spec.
 
 mod budget;
 pub(crate) mod moves;

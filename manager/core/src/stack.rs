@@ -3,6 +3,7 @@
 //! ## Design notes
 //! A deployment is a finite piece of work, not a state that the leader maintains. It writes each service at most
 //! once, and does nothing after its end. So it never undoes `service scale`, `service rm` or `docker stack deploy`.
+//! A service and the progress of the deployment change together, so a new leader repeats no migration.
 //!
 //! A request rehearses all steps on a scratch copy of the store, with the function that later takes them
 //! (`difference`). This validates the whole stack before anything changes, and gives `stack plan` its answer.

@@ -7,6 +7,8 @@
 //! it resumes the task. So no node is ever told to run a task beside a resumed one.
 //!
 //! Jobs do not need this, because their tasks stay wanted while the node is down.
+//!
+//! Only this module moves the desired state of a task backwards.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,6 +9,8 @@
 //! No node is more than one step behind, so any two nodes accept each other, however long one of them was away. Swarm
 //! skips the first step by letting the old root sign the new one. That needs the old root's consent, which a lost or
 //! strict external CA does not give.
+//!
+//! A node takes its roots from its session, never from a renewal.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Decides when a silent node is suspect, and when it is down: traffic moves at once, and tasks move after a delay.
+//!
+//! The time until a node is down grows with the heartbeat period, so a longer period takes no patience from a node.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;

@@ -10,6 +10,7 @@
 //! - Turning autolock off opens the identity last.
 //!
 //! Steps can be repeated, so the next plan completes an interrupted one.
+//! The files follow only a store that a leader has confirmed.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,6 +2,9 @@
 //!
 //! Such a process needs no privileges to replace every file that an exec sees, including
 //! `/bin/sh` and `/etc/passwd`. An exec must therefore have no ids that the process lacks.
+//!
+//! An exec never joins a user namespace that the process has made. If the process is not root and
+//! controls the mounts, the exec gets only the ids of the process.
 
 use std::fs::File;
 use std::io;

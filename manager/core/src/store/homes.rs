@@ -3,6 +3,7 @@
 //! ## Design notes
 //! The tasks of a slot cannot tell its home, because the history is short and scaling deletes them. So the store
 //! records the home while it applies the changes of tasks, and keeps it until the service is deleted.
+//! A task that is placed elsewhere is marked, so no slot leaves its volumes unnoticed.
 
 use std::sync::Arc;
 
