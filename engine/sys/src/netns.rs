@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Mutex;
 
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -164,6 +165,10 @@ pub fn unbind(path: &Path) -> io::Result<()> {
 /// Without the private mount point, other mount namespaces would get copies of the bound
 /// namespaces. These copies would keep the namespaces alive after they are unbound.
 pub fn prepare_folder(folder: &Path) -> io::Result<()> {
+    // The first containers may start together. A second mount would hide the namespaces in the first one.
+    static PREPARING: Mutex<()> = Mutex::new(());
+    let _preparing = PREPARING.lock();
+
     std::fs::create_dir_all(folder)?;
     if is_mount_point(folder)? {
         return Ok(());
@@ -235,6 +240,21 @@ mod tests {
             .enter(|| Namespace::current().unwrap().identity().unwrap())
             .unwrap();
         assert_eq!(inside, namespace.identity().unwrap());
+    }
+
+    #[test]
+    fn as_root_a_folder_that_many_threads_prepare_is_mounted_once() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("netns");
+        let start = std::sync::Barrier::new(8);
+        let prepare = || {
+            start.wait();
+            prepare_folder(&folder).unwrap();
+        };
+        for _ in 0..100 {
+            std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(prepare))));
+            remove_folder(&folder).unwrap();
+        }
     }
 
     #[test]
