@@ -1,9 +1,25 @@
-//! Checks that the relative links of the documentation lead to files and headings that exist.
+//! Checks that the relative links of the documentation lead to files and headings that exist, and that
+//! the manual lists all its pages and all routes.
 
 use std::fs::read_to_string;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const MANUAL: &str = "deploy/docs";
+const MOST_PAGES_IN_A_FOLDER: usize = 12;
+
+fn pages_below(folder: &Path) -> Vec<PathBuf> {
+    let mut pages = Vec::new();
+    for entry in folder.read_dir().unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            pages.extend(pages_below(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
+        }
+    }
+    pages
+}
 
 /// Returns the lines outside of code blocks.
 fn prose(page: &str) -> Vec<&str> {
@@ -59,16 +75,13 @@ fn resolves(page: &Path, link: &str) -> bool {
 #[test]
 fn every_relative_link_resolves() {
     let root = Path::new(ROOT).canonicalize().unwrap();
-    let folders = root.join("deploy/docs").read_dir().unwrap();
-    let manual = folders.flat_map(|folder| folder.unwrap().path().read_dir().unwrap());
     let examples = root.join("deploy/examples").read_dir().unwrap();
     let examples = examples
         .map(|entry| entry.unwrap().path().join("README.md"))
         .filter(|path| path.exists());
     let indexes = ["README.md", "ARCHITECTURE.md", "deploy/examples/README.md"];
-    let pages = manual
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+    let pages = pages_below(&root.join(MANUAL))
+        .into_iter()
         .chain(examples)
         .chain(indexes.map(|name| root.join(name)));
 
@@ -81,6 +94,49 @@ fn every_relative_link_resolves() {
         }
     }
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let manual = Path::new(ROOT).join(MANUAL);
+    let index = manual.join("README.md");
+    let links = relative_links(&read_to_string(&index).unwrap());
+
+    for page in pages_below(&manual) {
+        let is_listed = links.iter().any(|link| manual.join(link) == page);
+        assert!(is_listed || page == index, "the index lacks {page:?}");
+    }
+}
+
+#[test]
+fn no_folder_has_too_many_pages() {
+    let pages = pages_below(&Path::new(ROOT).join(MANUAL));
+    for folder in pages.iter().map(|page| page.parent()) {
+        let count = pages.iter().filter(|page| page.parent() == folder).count();
+        assert!(count <= MOST_PAGES_IN_A_FOLDER, "{folder:?} has {count}");
+    }
+}
+
+#[test]
+fn the_api_page_lists_every_route() {
+    const PREFIX: &str = "\"/shoal/v1";
+
+    let root = Path::new(ROOT);
+    let table = read_to_string(root.join("deploy/api/src/routes.rs")).unwrap();
+    let page = read_to_string(root.join(MANUAL).join("reference/api.md")).unwrap();
+    let documented: Vec<&str> = page.split(['`', '?']).collect();
+
+    let routes: Vec<_> = table
+        .split("route!(")
+        .filter_map(|route| route.split_once("\",")?.0.split_once(PREFIX))
+        .map(|(method, path)| format!("{} {path}", method.trim()))
+        .collect();
+    assert!(!routes.is_empty());
+    assert_eq!(routes.len(), table.matches(PREFIX).count());
+
+    for route in routes {
+        assert!(documented.contains(&route.as_str()), "api.md lacks {route}");
+    }
 }
 
 #[test]
