@@ -1,6 +1,8 @@
 //! Types of the `/swarm` routes.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+use shoal_model::go_json::Folded;
 
 use super::{Driver, Labels, ObjectMeta, TlsInfo, is_default};
 
@@ -23,9 +25,15 @@ pub struct ClusterInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Swarm {
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "with_nulls")]
     pub info: ClusterInfo,
     pub join_tokens: JoinTokens,
+}
+
+/// Serde decodes flattened members without [`Folded`], and would refuse dockerd's `null` lists.
+fn with_nulls<'de, D: Deserializer<'de>>(members: D) -> Result<ClusterInfo, D::Error> {
+    let members = Folded::new(Value::deserialize(members)?);
+    ClusterInfo::deserialize(members).map_err(serde::de::Error::custom)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -35,6 +35,11 @@ impl<T: Serialize + DeserializeOwned> Document<T> {
             serde_json::to_value(changed)?,
         ))
     }
+
+    /// Returns the member `Spec` of [`Self::json_of`], which is the body of an update.
+    pub fn spec_json_of(&self, changed: &T) -> serde_json::Result<Value> {
+        Ok(self.json_of(changed)?["Spec"].take())
+    }
 }
 
 impl<T> Deref for Document<T> {

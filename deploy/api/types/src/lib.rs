@@ -15,12 +15,15 @@ use shoal_proto::object::Meta;
 
 mod admission;
 mod audit;
+mod backup;
 mod caller;
 pub mod capability;
 mod cluster;
 mod container;
+mod distribution;
 mod document;
 mod exposure;
+mod info;
 mod network;
 mod node;
 mod rollout;
@@ -37,11 +40,14 @@ mod why;
 
 pub use admission::*;
 pub use audit::*;
+pub use backup::*;
 pub use caller::*;
 pub use cluster::*;
 pub use container::*;
+pub use distribution::*;
 pub use document::Document;
 pub use exposure::*;
+pub use info::*;
 pub use network::*;
 pub use node::*;
 pub use rollout::*;
@@ -49,7 +55,9 @@ pub use scan::*;
 pub use secret::*;
 pub use service::*;
 pub use shoal_model::go_json::from_slice;
-pub use shoal_model::{BindOptions, HealthConfig, Mount, Ulimit, VolumeOptions};
+pub use shoal_model::{
+    BindOptions, HealthConfig, Mount, Ulimit, Volume, VolumeList, VolumeOptions,
+};
 pub use signature::*;
 pub use stack::*;
 pub use summary::*;
@@ -66,6 +74,16 @@ pub type Labels = BTreeMap<String, String>;
 pub struct Version {
     /// Version number, which an update request must repeat.
     pub index: u64,
+}
+
+/// The answer to the creation or update of a service, secret or config.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Accepted {
+    /// Empty after an update.
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub warnings: Vec<String>,
 }
 
 /// A driver and its options, for logs, networks and address management (IPAM).

@@ -1,8 +1,32 @@
-//! Types of cluster networks inside tasks. The `/networks` routes use the engine's types.
+//! Types of networks. Tasks contain a [`Network`]. The `/networks` routes use the engine's types.
 
 use serde::{Deserialize, Serialize};
+pub use shoal_model::network::{
+    ConfigReference as NetworkReference, Ipam, IpamPool, NetworkConnect, NetworkCreate,
+    NetworkCreateResponse, NetworkDisconnect, NetworksPruneReport,
+};
+pub use shoal_model::{EndpointIpamConfig, EndpointSettings};
 
 use super::{Driver, Labels, ObjectMeta, is_default};
+
+/// The members of a network in `/networks` that clients read, in any version of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct NetworkSummary {
+    pub id: String,
+    pub name: String,
+    pub created: String,
+    pub scope: String,
+    pub driver: String,
+    /// `None` from an older daemon, whose networks all have IPv4.
+    #[serde(rename = "EnableIPv4")]
+    pub enable_ipv4: Option<bool>,
+    #[serde(rename = "EnableIPv6")]
+    pub enable_ipv6: bool,
+    pub internal: bool,
+    /// `None` from dockerd for a network of the cluster without labels.
+    pub labels: Option<Labels>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

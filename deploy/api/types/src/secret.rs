@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use shoal_model::go_json::Folded;
 
 use super::{Driver, Labels, ObjectMeta};
 
@@ -27,4 +28,12 @@ pub struct PayloadSpec {
     pub driver: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub templating: Option<Driver>,
+}
+
+impl PayloadSpec {
+    /// Returns the name of a secret's driver, which only dockerd supports.
+    pub fn driver_name(&self) -> Option<String> {
+        let driver = Driver::deserialize(Folded::new(self.driver.clone()?));
+        Some(driver.ok()?.name)
+    }
 }

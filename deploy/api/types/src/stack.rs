@@ -13,9 +13,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-pub use shoal_model::network::{Ipam, IpamPool, NetworkCreate};
 
-use super::{PayloadSpec, ServiceSpec};
+use super::{NetworkCreate, PayloadSpec, ServiceSpec};
 
 /// The desired objects of a stack. All names are those in the cluster, such as `shop_web`. External networks, secrets
 /// and configs are not listed. The daemon gives each object the label with the name of the stack.
