@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde_json::Value;
-use shoal_api_types::{Document, Node, Service, Task};
+use shoal_api_types::{Document, Info, Node, Service, Swarm, Task};
 
 use super::client::{Client, escape};
 use super::credentials::Logins;
@@ -37,6 +37,18 @@ impl Context {
     /// Sends `GET /{kind}/{name}` and returns the response.
     pub(crate) async fn object(&self, kind: &str, name: &str) -> anyhow::Result<Value> {
         self.client.fetch(format!("/{kind}/{}", escape(name))).await
+    }
+
+    pub(crate) async fn info(&self) -> anyhow::Result<Info> {
+        self.client.get("/info").decode().await
+    }
+
+    pub(crate) async fn swarm(&self) -> anyhow::Result<Document<Swarm>> {
+        Ok(Document::new(self.client.fetch("/swarm").await?)?)
+    }
+
+    pub(crate) async fn node(&self, name: &str) -> anyhow::Result<Document<Node>> {
+        Ok(Document::new(self.object("nodes", name).await?)?)
     }
 
     pub(crate) async fn service(&self, name: &str) -> anyhow::Result<Document<Service>> {

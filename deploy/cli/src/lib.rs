@@ -7,14 +7,16 @@
 //!   `service/create.rs`.
 //! - `service/create.rs` is a typical command: it declares the flags, builds the body of the
 //!   request in a pure function, sends the request and prints the result.
-//! - `host.rs` selects the daemon, `client.rs` speaks HTTP with it, `look.rs` reads its JSON,
+//! - `host.rs` selects the daemon, `client.rs` speaks HTTP with it, `context.rs` fetches objects,
 //!   `listing.rs` prints tables, and `parse/` holds the parsers of flag values.
 //! - clap prints the doc comments of the structs and their fields as the text of `--help`.
 //!
 //! ## Design notes
 //! - Pure functions build the bodies of requests, so that tests compare them with golden JSON.
-//! - Responses stay JSON values ([`look::Look`]). A command prints the fields that a response has
-//!   and skips absent ones. It therefore works with older and newer daemons, and with dockerd.
+//! - Commands decode responses into the types of `shoal_api_types`. Absent and `null` members read
+//!   as empty, so a command works with older and newer daemons, and with dockerd. Unknown members
+//!   survive, because `inspect` prints the JSON itself and an update goes through a `Document`.
+//! - The commands for containers and images read JSON by path ([`look`]). New commands must not.
 //! - Exit codes are docker's: 125 for a usage error, 1 for an unknown command.
 
 mod advisory;
@@ -63,6 +65,8 @@ mod system;
 pub(crate) mod table;
 pub(crate) mod tasks;
 pub(crate) mod terminal;
+#[cfg(test)]
+mod testing;
 mod user;
 mod volume;
 

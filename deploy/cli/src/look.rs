@@ -1,5 +1,8 @@
 //! Lenient access to the API's JSON. Absent, null and empty values give the same result, because
 //! commands do not distinguish them.
+//!
+//! A misspelt path also gives an empty value. So new commands use `shoal_api_types`, and a test
+//! lists the files that may use this module.
 
 use serde_json::{Map, Value};
 
@@ -107,13 +110,6 @@ pub(crate) fn set_some<T: Into<Value>>(root: &mut Value, path: &str, value: Opti
     }
 }
 
-/// Sets a label of a spec if `value` is present. The name may contain dots.
-pub(crate) fn set_label(spec: &mut Value, name: &str, value: Option<String>) {
-    if let Some(value) = value {
-        object_at(spec, "Labels").insert(name.to_owned(), value.into());
-    }
-}
-
 /// Sets the list at a path unless `values` is empty.
 pub(crate) fn set_list<T: Into<Value>>(root: &mut Value, path: &str, values: Vec<T>) {
     if !values.is_empty() {
@@ -125,17 +121,57 @@ pub(crate) fn set_list<T: Into<Value>>(root: &mut Value, path: &str, values: Vec
     }
 }
 
-/// Converts the JSON of a test into a type of the API.
-#[cfg(test)]
-pub(crate) fn typed<T: serde::de::DeserializeOwned>(json: Value) -> T {
-    serde_json::from_value(json).expect("JSON of the type")
+/// Prints the warnings of a response to standard error.
+pub(crate) fn warn(answer: &Value) {
+    let mut warnings = answer.texts("Warnings");
+    warnings.push(answer.text("Warning").to_owned());
+    crate::output::warnings(&warnings);
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
     use serde_json::json;
 
     use super::*;
+
+    /// The files that may use this module. The list only shrinks.
+    const USERS: &str = "
+        builder/cache checkpoint compose/access compose/config compose/control compose/converge
+        compose/create compose/down compose/hooks compose/images compose/list compose/logs
+        compose/monitor compose/resources compose/run compose/watch/sync container/body
+        container/copy container/exec container/files container/lifecycle container/list
+        container/run container/stats container/view contexts/archive contexts/change
+        contexts/show contexts/store contexts/tests credentials/config_file credentials/helper
+        image image/list image/platform image/progress image/search image/tree image/verify
+        image_build/result login manifest manifest/lists proxies system system/df system/info
+        system/prune system/verbose volume";
+
+    #[test]
+    fn only_the_listed_files_read_json_by_path() {
+        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        let mut found = BTreeSet::new();
+        let mut paths = vec![src.clone()];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(fs::read_dir(path).unwrap().map(|one| one.unwrap().path()));
+            } else if path.extension() == Some("rs".as_ref())
+                && fs::read_to_string(&path).unwrap().contains("look::")
+            {
+                found.insert(path.strip_prefix(&src).unwrap().with_extension(""));
+            }
+        }
+        found.remove(Path::new("look"));
+
+        let listed = USERS.split_whitespace().map(Into::into).collect();
+        let new = Vec::from_iter(found.difference(&listed));
+        assert!(new.is_empty(), "use shoal_api_types instead in {new:?}");
+        let stale = Vec::from_iter(listed.difference(&found));
+        assert!(stale.is_empty(), "remove {stale:?} from the list");
+    }
 
     #[test]
     fn absent_null_and_wrong_kind_read_as_empty() {

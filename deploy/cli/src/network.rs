@@ -2,7 +2,12 @@
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
+use shoal_api_types::{
+    EndpointIpamConfig, EndpointSettings, Ipam, IpamPool, NetworkConnect, NetworkCreate,
+    NetworkCreateResponse, NetworkDisconnect, NetworkReference, NetworkSummary,
+    NetworksPruneReport,
+};
 
 use super::client::{Filters, escape};
 use super::container::lifecycle::{self, PruneArgs};
@@ -10,7 +15,6 @@ use super::context::Context;
 use super::exit::Failures;
 use super::human::short_id;
 use super::listing::{Listing, Row, row, with_labels};
-use super::look::{Look as _, set, set_list, set_some};
 use super::output;
 use super::parse::pair;
 
@@ -63,12 +67,7 @@ impl NetworkArgs {
             NetworkCommand::Disconnect(args) => args.run(context).await,
             NetworkCommand::Inspect(args) => args.run(context).await,
             NetworkCommand::Ls(args) => args.run(context).await,
-            NetworkCommand::Prune(args) => {
-                let warning =
-                    "This will remove all custom networks not used by at least one container.";
-                args.run(context, "networks", warning, "NetworksDeleted")
-                    .await
-            }
+            NetworkCommand::Prune(args) => prune(context, &args).await,
             NetworkCommand::Rm(args) => args.run(context).await,
         }
     }
@@ -149,102 +148,104 @@ struct CreateArgs {
 
 impl CreateArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let answer = context
+        let answer: NetworkCreateResponse = context
             .client
             .post("/networks/create")
-            .body(self.body()?)
-            .json()
+            .body(json!(self.body()?))
+            .decode()
             .await?;
-        super::service::warn(&answer);
-        output::line(answer.text("Id"))
+        output::warnings(&[answer.warning]);
+        output::line(answer.id)
     }
 
-    fn body(&self) -> anyhow::Result<Value> {
-        let mut body = json!({
-            "Name": self.network,
-            "Driver": self.driver,
-            "CheckDuplicate": true,
-            "Internal": self.internal,
-            "Attachable": self.attachable,
-            "Ingress": self.ingress,
-            "ConfigOnly": self.config_only,
-            "Labels": pair::map(&self.label),
-            "Options": pair::map(&self.opt),
-            "IPAM": {"Driver": self.ipam_driver, "Options": pair::map(&self.ipam_opt), "Config": self.pools()?},
-        });
-        set_some(&mut body, "Scope", self.scope.clone());
-        set_some(&mut body, "EnableIPv4", self.ipv4);
-        set_some(&mut body, "EnableIPv6", self.ipv6);
-        if let Some(network) = &self.config_from {
-            set(&mut body, "ConfigFrom", json!({"Network": network}));
-        }
-        Ok(body)
+    fn body(&self) -> anyhow::Result<NetworkCreate> {
+        let config_from = self.config_from.clone();
+        Ok(NetworkCreate {
+            name: self.network.clone(),
+            driver: self.driver.clone(),
+            check_duplicate: true,
+            scope: self.scope.clone().unwrap_or_default(),
+            enable_ipv4: self.ipv4,
+            enable_ipv6: self.ipv6,
+            internal: self.internal,
+            attachable: self.attachable,
+            ingress: self.ingress,
+            config_only: self.config_only,
+            config_from: config_from.map(|network| NetworkReference { network }),
+            labels: Some(pair::labels(&self.label)),
+            options: Some(pair::labels(&self.opt)),
+            ipam: Some(Ipam {
+                driver: self.ipam_driver.clone(),
+                options: Some(pair::labels(&self.ipam_opt)),
+                config: Some(self.pools()?),
+            }),
+        })
     }
 
     /// Returns the API's address pools, one for each subnet. A range, gateway or auxiliary address
     /// is added to the pool whose subnet contains it.
-    fn pools(&self) -> anyhow::Result<Vec<Value>> {
+    fn pools(&self) -> anyhow::Result<Vec<IpamPool>> {
         if self.subnet.is_empty()
             && !(self.gateway.is_empty() && self.ip_range.is_empty() && self.aux_address.is_empty())
         {
             bail!("every ip-range, gateway or aux-address must have a corresponding subnet");
         }
 
-        let mut pools: Vec<(Subnet, Value)> = Vec::new();
+        let mut pools: Vec<(Subnet, IpamPool)> = Vec::new();
         for subnet in &self.subnet {
             let parsed = Subnet::parse(subnet)?;
             if pools.iter().any(|(other, _)| other.overlaps(&parsed)) {
                 bail!("multiple overlapping subnet configuration is not supported");
             }
-            pools.push((parsed, json!({"Subnet": subnet})));
+            let pool = IpamPool {
+                subnet: subnet.clone(),
+                ..IpamPool::default()
+            };
+            pools.push((parsed, pool));
         }
 
         for range in &self.ip_range {
-            add_to_pool(&mut pools, "IPRange", range, range)?;
+            let pool = pool_of(&mut pools, "iprange", range, range)?;
+            set_once(&mut pool.ip_range, "iprange", range)?;
         }
 
         for gateway in &self.gateway {
-            add_to_pool(&mut pools, "Gateway", gateway, gateway)?;
+            let pool = pool_of(&mut pools, "gateway", gateway, gateway)?;
+            set_once(&mut pool.gateway, "gateway", gateway)?;
         }
 
         for auxiliary in &self.aux_address {
-            let (_, address) = auxiliary
+            let (name, address) = auxiliary
                 .split_once('=')
                 .with_context(|| format!("aux-address '{auxiliary}' must be name=ip"))?;
-            add_to_pool(&mut pools, "AuxiliaryAddresses", auxiliary, address)?;
+            let pool = pool_of(&mut pools, "auxiliaryaddresses", auxiliary, address)?;
+            let addresses = pool.auxiliary_addresses.get_or_insert_default();
+            addresses.insert(name.to_owned(), address.to_owned());
         }
 
         Ok(pools.into_iter().map(|(_, pool)| pool).collect())
     }
 }
 
-/// Sets `field` to `text` in the pool whose subnet contains `address`. For an auxiliary address,
-/// `text` is `name=address`.
-fn add_to_pool(
-    pools: &mut [(Subnet, Value)],
-    field: &str,
+/// Returns the pool whose subnet contains `address`. The error names the flag's `kind` and `text`.
+fn pool_of<'a>(
+    pools: &'a mut [(Subnet, IpamPool)],
+    kind: &str,
     text: &str,
     address: &str,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<&'a mut IpamPool> {
     let address = Subnet::parse(address)?;
-    let (_, pool) = pools
+    pools
         .iter_mut()
-        .find(|(subnet, _)| subnet.contains(&address))
-        .with_context(|| format!("no matching subnet for {} {text}", field.to_lowercase()))?;
-    if !pool.at(field).is_null() && field != "AuxiliaryAddresses" {
-        bail!(
-            "cannot configure multiple {}s ({text}) on the same subnet",
-            field.to_lowercase()
-        );
-    }
+        .find_map(|(subnet, pool)| subnet.contains(&address).then_some(pool))
+        .with_context(|| format!("no matching subnet for {kind} {text}"))
+}
 
-    match text.split_once('=') {
-        Some((name, address)) => {
-            super::look::object_at(pool, field).insert(name.to_owned(), Value::from(address));
-        }
-        None => set(pool, field, text),
+fn set_once(field: &mut String, kind: &str, text: &str) -> anyhow::Result<()> {
+    if !field.is_empty() {
+        bail!("cannot configure multiple {kind}s ({text}) on the same subnet");
     }
-
+    text.clone_into(field);
     Ok(())
 }
 
@@ -334,22 +335,29 @@ struct ConnectArgs {
 
 impl ConnectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let mut endpoint = json!({});
-        set_some(&mut endpoint, "GwPriority", self.gw_priority);
-        set_list(&mut endpoint, "Aliases", self.alias);
-        set_list(&mut endpoint, "Links", self.link);
-        set_some(&mut endpoint, "IPAMConfig.IPv4Address", self.ip);
-        set_some(&mut endpoint, "IPAMConfig.IPv6Address", self.ip6);
-        set_list(&mut endpoint, "IPAMConfig.LinkLocalIPs", self.link_local_ip);
-        if !self.driver_opt.is_empty() {
-            set(&mut endpoint, "DriverOpts", pair::map(&self.driver_opt));
-        }
+        let given = |list: Vec<String>| (!list.is_empty()).then_some(list);
+        let addresses = EndpointIpamConfig {
+            ipv4_address: self.ip.unwrap_or_default(),
+            ipv6_address: self.ip6.unwrap_or_default(),
+            link_local_ips: given(self.link_local_ip),
+        };
+        let endpoint = EndpointSettings {
+            gw_priority: self.gw_priority.unwrap_or_default(),
+            aliases: given(self.alias),
+            links: given(self.link),
+            ipam_config: (addresses != EndpointIpamConfig::default()).then_some(addresses),
+            driver_opts: given(self.driver_opt).as_deref().map(pair::labels),
+            ..EndpointSettings::default()
+        };
 
-        let body = json!({"Container": self.container, "EndpointConfig": endpoint});
+        let body = NetworkConnect {
+            container: self.container,
+            endpoint_config: Some(endpoint),
+        };
         context
             .client
             .post(format!("/networks/{}/connect", escape(&self.network)))
-            .body(body)
+            .body(json!(body))
             .done()
             .await
     }
@@ -371,11 +379,14 @@ struct DisconnectArgs {
 
 impl DisconnectArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let body = json!({"Container": self.container, "Force": self.force});
+        let body = NetworkDisconnect {
+            container: self.container,
+            force: self.force,
+        };
         context
             .client
             .post(format!("/networks/{}/disconnect", escape(&self.network)))
-            .body(body)
+            .body(json!(body))
             .done()
             .await
     }
@@ -434,46 +445,51 @@ struct ListArgs {
 
 impl ListArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let networks = context
+        let mut networks: Vec<NetworkSummary> = context
             .client
             .get("/networks")
             .filters(&Filters::parse(&self.filter)?)
-            .json()
+            .list()
             .await?;
-        let mut sorted = Vec::from_iter(networks.items(""));
-        sorted.sort_by_cached_key(|one| (crate::order::natural(one.text("Name")), one.text("Id")));
+        networks.sort_by_cached_key(|one| (crate::order::natural(&one.name), one.id.clone()));
 
         LISTING.print(
             self.format.as_deref(),
             self.quiet,
-            sorted
-                .into_iter()
+            networks
+                .iter()
                 .map(|network| network_row(network, self.no_trunc))
                 .collect(),
         )
     }
 }
 
-fn network_row(network: &Value, no_trunc: bool) -> Row {
-    let id = network.text("Id");
+fn network_row(network: &NetworkSummary, no_trunc: bool) -> Row {
+    let id = network.id.as_str();
     let row = row([
         ("ID", if no_trunc { id } else { short_id(id) }.to_owned()),
-        ("Name", network.text("Name").to_owned()),
-        ("Driver", network.text("Driver").to_owned()),
-        ("Scope", network.text("Scope").to_owned()),
-        (
-            "IPv4",
-            network
-                .at("EnableIPv4")
-                .as_bool()
-                .unwrap_or(true)
-                .to_string(),
-        ),
-        ("IPv6", network.truth("EnableIPv6").to_string()),
-        ("Internal", network.truth("Internal").to_string()),
-        ("CreatedAt", network.text("Created").to_owned()),
+        ("Name", network.name.clone()),
+        ("Driver", network.driver.clone()),
+        ("Scope", network.scope.clone()),
+        ("IPv4", network.enable_ipv4.unwrap_or(true).to_string()),
+        ("IPv6", network.enable_ipv6.to_string()),
+        ("Internal", network.internal.to_string()),
+        ("CreatedAt", network.created.clone()),
     ]);
-    with_labels(row, network.at("Labels"))
+    with_labels(row, &json!(network.labels))
+}
+
+async fn prune(context: &Context, args: &PruneArgs) -> anyhow::Result<()> {
+    let filters = Filters::parse(&context.logins.prune_filters(&args.filter)?)?;
+    let warning = "This will remove all custom networks not used by at least one container.";
+    if !args.force && !super::confirm(warning)? {
+        return Ok(());
+    }
+
+    let request = context.client.post("/networks/prune").filters(&filters);
+    let report: NetworksPruneReport = request.decode().await?;
+    let names = report.networks_deleted.unwrap_or_default();
+    output::text(lifecycle::deleted_list("networks", &names))
 }
 
 /// Remove one or more networks
@@ -512,6 +528,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+    use crate::testing::typed;
 
     #[derive(Parser)]
     struct Create {
@@ -519,7 +536,7 @@ mod tests {
         args: CreateArgs,
     }
 
-    fn body(words: &[&str]) -> anyhow::Result<Value> {
+    fn body(words: &[&str]) -> anyhow::Result<NetworkCreate> {
         Create::try_parse_from(std::iter::once("create").chain(words.iter().copied()))
             .unwrap()
             .args
@@ -540,14 +557,20 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(
-            (overlay.text("Driver"), overlay.truth("Attachable")),
+            (overlay.driver.as_str(), overlay.attachable),
             ("overlay", true)
         );
-        assert_eq!(overlay.at("Options"), &json!({"encrypted": ""}));
+        assert_eq!(json!(overlay.options), json!({"encrypted": ""}));
         assert_eq!(
-            overlay.at("IPAM"),
-            &json!({"Driver": "default", "Options": {}, "Config": []})
+            json!(overlay.ipam),
+            json!({"Driver": "default", "Options": {}, "Config": []})
         );
+    }
+
+    #[test]
+    fn a_network_of_an_older_daemon_has_ipv4() {
+        let network = typed(json!({"Id": "n", "Labels": null}));
+        assert_eq!(network_row(&network, false)["IPv4"], "true");
     }
 
     #[test]
@@ -567,8 +590,8 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(
-            two.at("IPAM.Config"),
-            &json!([{"Subnet": "10.1.0.0/16", "IPRange": "10.1.5.0/24", "AuxiliaryAddresses": {"x": "10.1.0.9"}}, {"Subnet": "10.2.0.0/16", "Gateway": "10.2.0.1"}])
+            json!(two.ipam.unwrap().config),
+            json!([{"Subnet": "10.1.0.0/16", "IPRange": "10.1.5.0/24", "AuxiliaryAddresses": {"x": "10.1.0.9"}}, {"Subnet": "10.2.0.0/16", "Gateway": "10.2.0.1"}])
         );
         assert!(body(&["--gateway", "10.0.0.1", "n"]).is_err());
         assert!(body(&["--subnet", "10.1.0.0/16", "--gateway", "10.2.0.1", "n"]).is_err());

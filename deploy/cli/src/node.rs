@@ -4,7 +4,7 @@ mod drain;
 mod stats;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use shoal_api_types::{Document, Info, Labels, Node, NodeSpec};
 use shoal_proto::level::release_of;
 
 use super::client::{Filters, escape};
@@ -12,7 +12,6 @@ use super::context::Context;
 use super::exit::{Failures, fail};
 use super::human::binary_size;
 use super::listing::{Listing, Row, row};
-use super::look::{Look as _, object_at, set, set_some};
 use super::order::natural;
 use super::output;
 use super::parse::pair;
@@ -188,8 +187,8 @@ async fn reference(context: &Context, name: &str) -> anyhow::Result<String> {
     if name != "self" {
         return Ok(name.to_owned());
     }
-    let info = context.client.fetch("/info").await?;
-    match info.text("Swarm.NodeID") {
+    let info = context.info().await?;
+    match info.swarm.node_id.as_str() {
         "" => Err(fail(
             1,
             "This node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" \
@@ -199,19 +198,21 @@ async fn reference(context: &Context, name: &str) -> anyhow::Result<String> {
     }
 }
 
-async fn node(context: &Context, name: &str) -> anyhow::Result<Value> {
-    context
-        .object("nodes", &reference(context, name).await?)
-        .await
+async fn node(context: &Context, name: &str) -> anyhow::Result<Document<Node>> {
+    context.node(&reference(context, name).await?).await
 }
 
-async fn update(context: &Context, node: &Value, spec: Value) -> anyhow::Result<()> {
+async fn update(context: &Context, node: &Document<Node>, spec: NodeSpec) -> anyhow::Result<()> {
+    let changed = Node {
+        spec,
+        ..Node::clone(node)
+    };
     let request = context
         .client
-        .post(format!("/nodes/{}/update", escape(node.text("ID"))));
+        .post(format!("/nodes/{}/update", escape(&node.id)));
     request
-        .query("version", node.number("Version.Index"))
-        .body(spec)
+        .query("version", node.meta.version.index)
+        .body(node.spec_json_of(&changed)?)
         .done()
         .await
 }
@@ -219,8 +220,8 @@ async fn update(context: &Context, node: &Value, spec: Value) -> anyhow::Result<
 /// Lets a drained or paused node take tasks again.
 pub(crate) async fn activate(context: &Context, name: &str) -> anyhow::Result<()> {
     let node = node(context, name).await?;
-    let mut spec = node.at("Spec").clone();
-    set(&mut spec, "Availability", "active");
+    let mut spec = node.spec.clone();
+    spec.availability = "active".to_owned();
     update(context, &node, spec).await
 }
 
@@ -229,11 +230,11 @@ async fn set_role(context: &Context, names: &[String], role: &str) -> anyhow::Re
     for name in names {
         let change = async {
             let node = node(context, name).await?;
-            if node.text("Spec.Role") == role {
+            if node.spec.role == role {
                 return output::line(format!("Node {name} is already a {role}."));
             }
-            let mut spec = node.at("Spec").clone();
-            set(&mut spec, "Role", role);
+            let mut spec = node.spec.clone();
+            spec.role = role.to_owned();
             update(context, &node, spec).await?;
             let done = if role == "manager" {
                 "promoted to a manager"
@@ -253,11 +254,17 @@ impl InspectArgs {
         let mut failures = Failures::default();
         let mut nodes = Vec::new();
         for name in &self.nodes {
-            nodes.extend(failures.keep(node(context, name).await));
+            let json = async {
+                context
+                    .object("nodes", &reference(context, name).await?)
+                    .await
+            };
+            nodes.extend(failures.keep(json.await));
         }
         if self.pretty || self.format.as_deref() == Some("pretty") {
-            for node in &nodes {
-                output::text(pretty(node))?;
+            for node in nodes {
+                let node = Document::<Node>::new(node)?;
+                output::text(pretty(&node))?;
             }
         } else {
             output::inspected(self.format.as_deref(), &nodes)?;
@@ -268,23 +275,22 @@ impl InspectArgs {
 
 impl ListArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let nodes = context
+        let mut nodes: Vec<Node> = context
             .client
             .get("/nodes")
             .filters(&Filters::parse(&self.filter)?)
-            .json()
+            .list()
             .await?;
-        let info = context.client.fetch("/info").await?;
-        let mut nodes: Vec<&Value> = nodes.items("").iter().collect();
-        nodes.sort_by_cached_key(|node| natural(node.text("Description.Hostname")));
-        let rows = nodes.into_iter().map(|node| node_row(node, &info));
-        output::text(self.render(rows.collect()).map_err(anyhow::Error::msg)?)
+        let info = context.info().await?;
+        nodes.sort_by_cached_key(|node| natural(&node.description.hostname));
+        output::text(self.render(&nodes, &info).map_err(anyhow::Error::msg)?)
     }
 
     /// The default table is docker's, and gains a column while a node has problems.
-    fn render(&self, rows: Vec<Row>) -> Result<String, String> {
+    fn render(&self, nodes: &[Node], info: &Info) -> Result<String, String> {
+        let rows = nodes.iter().map(|node| node_row(node, info)).collect();
         let is_default = !self.quiet && matches!(self.format.as_deref(), None | Some("" | "table"));
-        if is_default && rows.iter().any(|row| row["Problems"] != "") {
+        if is_default && nodes.iter().any(|node| !node.problems.is_empty()) {
             let format = format!("table {}\t{{{{.Problems}}}}", LISTING.table);
             return LISTING.render(Some(&format), false, rows);
         }
@@ -292,37 +298,36 @@ impl ListArgs {
     }
 }
 
-fn problems(node: &Value) -> Vec<&str> {
-    let all = node.items("Problems").iter();
-    all.map(|problem| problem.text("Message")).collect()
+fn problems(node: &Node) -> Vec<&str> {
+    let all = node.problems.iter();
+    all.map(|problem| problem.message.as_str()).collect()
 }
 
-fn node_row(node: &Value, info: &Value) -> Row {
-    let manager = node.at("ManagerStatus");
-    let manager = if manager.truth("Leader") {
-        "Leader".to_owned()
-    } else {
-        capitalized(manager.text("Reachability"))
+fn node_row(node: &Node, info: &Info) -> Row {
+    let manager = match &node.manager_status {
+        Some(manager) if manager.leader => "Leader".to_owned(),
+        Some(manager) => capitalized(&manager.reachability),
+        None => String::new(),
     };
 
-    let root = info.text("Swarm.Cluster.TLSInfo.TrustRoot");
-    let tls = match node.text("Description.TLSInfo.TrustRoot") {
+    let root = &info.swarm.cluster.tls_info.trust_root;
+    let tls = match node.description.tls_info.trust_root.as_str() {
         "" => "Unknown",
         theirs if theirs == root => "Ready",
         _ => "Needs Rotation",
     };
 
-    let level = node.at("Level").as_u64();
+    let level = node.level.map(u64::from);
     let release = level.map(|level| release_of(level).unwrap_or("newer"));
     let mut row = row([
-        ("ID", node.text("ID").to_owned()),
-        ("Hostname", node.text("Description.Hostname").to_owned()),
-        ("Status", capitalized(node.text("Status.State"))),
-        ("Availability", capitalized(node.text("Spec.Availability"))),
+        ("ID", node.id.clone()),
+        ("Hostname", node.description.hostname.clone()),
+        ("Status", capitalized(&node.status.state)),
+        ("Availability", capitalized(&node.spec.availability)),
         ("ManagerStatus", manager),
         (
             "EngineVersion",
-            node.text("Description.Engine.EngineVersion").to_owned(),
+            node.description.engine.engine_version.clone(),
         ),
         ("TLSStatus", tls.to_owned()),
         ("Release", release.unwrap_or_default().to_owned()),
@@ -333,14 +338,11 @@ fn node_row(node: &Value, info: &Value) -> Row {
         ("Problems", problems(node).join("; ")),
     ]);
     let is_suspect = node
-        .items("Problems")
+        .problems
         .iter()
-        .any(|problem| problem.text("Kind") == "suspect");
+        .any(|problem| problem.kind == "suspect");
     row.insert("Suspect".to_owned(), is_suspect.into());
-    row.insert(
-        "Self".to_owned(),
-        json!(node.text("ID") == info.text("Swarm.NodeID")),
-    );
+    row.insert("Self".to_owned(), (node.id == info.swarm.node_id).into());
     row
 }
 
@@ -350,7 +352,7 @@ impl PsArgs {
         let mut failures = Failures::default();
         for name in &self.nodes {
             if let Some(node) = failures.keep(node(context, name).await) {
-                filters.add("node", node.text("ID"));
+                filters.add("node", &node.id);
             }
         }
         if filters.has("node") {
@@ -379,24 +381,21 @@ impl RmArgs {
 impl UpdateArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         let node = node(context, &self.node).await?;
-        let mut spec = node.at("Spec").clone();
-        set_some(
-            &mut spec,
-            "Availability",
-            self.availability.map(|word| word.to_lowercase()),
-        );
-        set_some(&mut spec, "Role", self.role.map(|word| word.to_lowercase()));
-        if !self.label_add.is_empty() || !self.label_rm.is_empty() {
-            let labels = object_at(&mut spec, "Labels");
-            for key in &self.label_rm {
-                if labels.remove(key).is_none() {
-                    return Err(fail(1, format!("key {key} doesn't exist in node's labels")));
-                }
-            }
-            labels.extend(pair::map(&self.label_add));
+        let mut spec = node.spec.clone();
+        if let Some(availability) = &self.availability {
+            spec.availability = availability.to_lowercase();
         }
+        if let Some(role) = &self.role {
+            spec.role = role.to_lowercase();
+        }
+        for key in &self.label_rm {
+            if spec.labels.remove(key).is_none() {
+                return Err(fail(1, format!("key {key} doesn't exist in node's labels")));
+            }
+        }
+        spec.labels.extend(pair::labels(&self.label_add));
 
-        if spec.text("Availability") == "drain" {
+        if spec.availability == "drain" {
             tasks::data::warn_of_drain(context, &node).await?;
         }
         update(context, &node, spec).await?;
@@ -404,32 +403,30 @@ impl UpdateArgs {
     }
 }
 
-fn pretty(node: &Value) -> String {
-    let labels = |labels: &Value| {
+fn pretty(node: &Node) -> String {
+    let labels = |labels: &Labels| {
         labels
-            .entries("")
-            .into_iter()
-            .map(|(key, value)| format!(" - {key}={}\n", value.as_str().unwrap_or_default()))
+            .iter()
+            .map(|(key, value)| format!(" - {key}={value}\n"))
             .collect::<String>()
     };
 
-    let description = node.at("Description");
-    let mut text = format!("ID:\t\t\t{}\n", node.text("ID"));
-    if !node.entries("Spec.Labels").is_empty() {
-        text.push_str(&format!("Labels:\n{}", labels(node.at("Spec.Labels"))));
+    let description = &node.description;
+    let mut text = format!("ID:\t\t\t{}\n", node.id);
+    if !node.spec.labels.is_empty() {
+        text.push_str(&format!("Labels:\n{}", labels(&node.spec.labels)));
     }
 
     text.push_str(&format!(
         "Hostname:\t\t{}\nJoined at:\t\t{}\nStatus:\n",
-        description.text("Hostname"),
-        node.text("CreatedAt")
+        description.hostname, node.meta.created_at
     ));
     text.push_str(&format!(
         " State:\t\t\t{}\n",
-        capitalized(node.text("Status.State"))
+        capitalized(&node.status.state)
     ));
-    if !node.text("Status.Message").is_empty() {
-        text.push_str(&format!(" Message:\t\t{}\n", node.text("Status.Message")));
+    if !node.status.message.is_empty() {
+        text.push_str(&format!(" Message:\t\t{}\n", node.status.message));
     }
     for problem in problems(node) {
         text.push_str(&format!(" Problem:\t\t{problem}\n"));
@@ -437,41 +434,37 @@ fn pretty(node: &Value) -> String {
 
     text.push_str(&format!(
         " Availability:\t\t{}\n Address:\t\t{}\n",
-        capitalized(node.text("Spec.Availability")),
-        node.text("Status.Addr")
+        capitalized(&node.spec.availability),
+        node.status.addr
     ));
-    if !node.at("ManagerStatus").is_null() {
-        let leader = if node.truth("ManagerStatus.Leader") {
-            "Yes"
-        } else {
-            "No"
-        };
-        let address = node.text("ManagerStatus.Addr");
-        let raft = capitalized(node.text("ManagerStatus.Reachability"));
+    if let Some(manager) = &node.manager_status {
+        let leader = if manager.leader { "Yes" } else { "No" };
+        let address = &manager.addr;
+        let raft = capitalized(&manager.reachability);
         text.push_str(&format!(
             "Manager Status:\n Address:\t\t{address}\n Raft Status:\t\t{raft}\n Leader:\t\t\
              {leader}\n"
         ));
     }
 
-    let system = description.text("Platform.OS");
-    let machine = description.text("Platform.Architecture");
+    let system = &description.platform.os;
+    let machine = &description.platform.architecture;
     text.push_str(&format!(
         "Platform:\n Operating System:\t{system}\n Architecture:\t\t{machine}\n"
     ));
-    let cpus = description.number("Resources.NanoCPUs") / 1_000_000_000;
+    let cpus = description.resources.nano_cpus / 1_000_000_000;
     text.push_str(&format!(
         "Resources:\n CPUs:\t\t\t{cpus}\n Memory:\t\t{}\n",
-        binary_size(description.number("Resources.MemoryBytes"))
+        binary_size(description.resources.memory_bytes)
     ));
     text.push_str(&format!(
         "Engine Version:\t\t{}\n",
-        description.text("Engine.EngineVersion")
+        description.engine.engine_version
     ));
-    if !description.entries("Engine.Labels").is_empty() {
+    if !description.engine.labels.is_empty() {
         text.push_str(&format!(
             "Engine Labels:\n{}",
-            labels(description.at("Engine.Labels"))
+            labels(&description.engine.labels)
         ));
     }
 
@@ -480,7 +473,10 @@ fn pretty(node: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::testing::typed;
 
     #[test]
     fn the_table_reads_as_dockers() {
@@ -488,7 +484,7 @@ mod tests {
             json!({"ID": id, "Spec": {"Availability": "active"}, "Status": {"State": "ready"}, "ManagerStatus": manager,
                 "Description": {"Hostname": name, "Engine": {"EngineVersion": "28.5.2"}}})
         };
-        let info = json!({"Swarm": {"NodeID": "aaaaaaaaaaaaaaaaaaaaaaaaa"}});
+        let info = typed(json!({"Swarm": {"NodeID": "aaaaaaaaaaaaaaaaaaaaaaaaa"}}));
         let nodes = [
             node(
                 "aaaaaaaaaaaaaaaaaaaaaaaaa",
@@ -496,7 +492,8 @@ mod tests {
                 json!({"Leader": true, "Reachability": "reachable"}),
             ),
             node("bbbbbbbbbbbbbbbbbbbbbbbbb", "w1", Value::Null),
-        ];
+        ]
+        .map(typed::<Node>);
         let table = LISTING
             .render(
                 None,
@@ -513,12 +510,19 @@ mod tests {
     }
 
     #[test]
+    fn nulls_and_unknown_states_are_shown() {
+        let info = typed(json!({"Swarm": {"Cluster": null, "Warnings": null}}));
+        let node = typed(json!({"Spec": {"Labels": null}, "Status": {"State": "asleep"}}));
+        assert_eq!(node_row(&node, &info)["Status"], "Asleep");
+    }
+
+    #[test]
     fn the_level_of_a_node_tells_its_release() {
         let (own, _) = env!("CARGO_PKG_VERSION").rsplit_once('.').unwrap();
         let levels = [None, Some(3), Some(shoal_proto::level::LEVEL), Some(99)];
         for (level, release) in levels.into_iter().zip(["", "0.3", own, "newer"]) {
             assert_eq!(
-                node_row(&json!({"Level": level}), &Value::Null)["Release"],
+                node_row(&typed(json!({"Level": level})), &Info::default())["Release"],
                 release
             );
         }

@@ -22,6 +22,13 @@ pub fn note(text: impl AsRef<str>) {
     let _ = writeln!(std::io::stderr().lock(), "{}", text.as_ref());
 }
 
+/// Prints the warnings that are not empty on standard error.
+pub(crate) fn warnings(warnings: &[String]) {
+    for warning in warnings.iter().filter(|warning| !warning.is_empty()) {
+        note(format!("WARNING: {warning}"));
+    }
+}
+
 /// Prints objects as docker's `inspect` commands do: as an indented JSON list, or each object
 /// through the template `format`.
 pub(crate) fn inspected(format: Option<&str>, objects: &[Value]) -> anyhow::Result<()> {

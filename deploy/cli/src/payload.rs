@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use shoal_api_types::{Accepted, Document, Driver, Payload, PayloadSpec};
 
 use super::client::{Filters, escape};
 use super::container::lifecycle;
@@ -16,7 +17,6 @@ use super::context::Context;
 use super::exit::Failures;
 use super::human;
 use super::listing::{Listing, Row, row, with_labels};
-use super::look::{Look as _, set};
 use super::output;
 use super::parse::pair;
 
@@ -190,26 +190,25 @@ impl CreateArgs {
             ),
         }
 
-        let mut body = json!({
-            "Name": self.name,
-            "Labels": pair::map(&self.label),
-            "Data": STANDARD.encode(&data),
-        });
-        if let Some(driver) = self.driver {
-            set(&mut body, "Driver", json!({"Name": driver}));
-        }
+        let driver = |name| Driver {
+            name,
+            ..Driver::default()
+        };
+        let spec = PayloadSpec {
+            name: self.name,
+            labels: pair::labels(&self.label),
+            data: Some(STANDARD.encode(&data)),
+            driver: self.driver.map(|name| json!(driver(name))),
+            templating: self.template_driver.map(driver),
+        };
 
-        if let Some(driver) = self.template_driver {
-            set(&mut body, "Templating", json!({"Name": driver}));
-        }
-
-        let created = context
+        let created: Accepted = context
             .client
             .post(format!("/{}/create", kind.path()))
-            .body(body)
-            .json()
+            .body(json!(spec))
+            .decode()
             .await?;
-        output::line(created.text("ID"))
+        output::line(created.id)
     }
 }
 
@@ -221,8 +220,9 @@ impl InspectArgs {
             objects.extend(failures.keep(context.object(kind.path(), name).await));
         }
         if self.pretty || self.format.as_deref() == Some("pretty") {
-            for object in &objects {
-                output::text(pretty(object))?;
+            for object in objects {
+                let object = Document::<Payload>::new(object)?;
+                output::text(pretty(&object))?;
             }
         } else {
             let format = self.format.as_deref();
@@ -237,42 +237,44 @@ impl InspectArgs {
 
 /// Gives a template with `printf` the content of a config, as docker does. Other templates get Base64.
 fn decode_for(format: &str, object: &mut Value) -> anyhow::Result<()> {
-    if format.contains("printf")
+    let wants_content = format.contains("printf")
         && format.contains(".Data")
-        && !format.contains("json .Spec.Data")
-        && let Ok(data) = STANDARD.decode(object.text("Spec.Data"))
-        && let Some(encoded) = object.pointer_mut("/Spec/Data")
-    {
+        && !format.contains("json .Spec.Data");
+    if !wants_content {
+        return Ok(());
+    }
+
+    let config = Document::<Payload>::new(object.clone())?;
+    if let Some(data) = content(&config) {
         let Ok(text) = String::from_utf8(data) else {
             anyhow::bail!(
                 "the config is no UTF-8 text: use --format '{{{{.Spec.Data}}}}' and base64 -d"
             );
         };
-        *encoded = text.into();
+        let mut decoded = Payload::clone(&config);
+        decoded.spec.data = Some(text);
+        *object = config.json_of(&decoded)?;
     }
     Ok(())
 }
 
-fn pretty(object: &Value) -> String {
-    let mut text = format!(
-        "ID:\t\t\t{}\nName:\t\t\t{}\n",
-        object.text("ID"),
-        object.text("Spec.Name")
-    );
+/// Returns the content of a config; `None` for a secret.
+fn content(object: &Payload) -> Option<Vec<u8>> {
+    STANDARD.decode(object.spec.data.as_ref()?).ok()
+}
+
+fn pretty(object: &Payload) -> String {
+    let mut text = format!("ID:\t\t\t{}\nName:\t\t\t{}\n", object.id, object.spec.name);
     text.push_str("Labels:\n");
-    for (key, value) in object.entries("Spec.Labels") {
-        text.push_str(&format!(
-            " - {key}={}\n",
-            value.as_str().unwrap_or_default()
-        ));
+    for (key, value) in &object.spec.labels {
+        text.push_str(&format!(" - {key}={value}\n"));
     }
 
     text.push_str(&format!(
         "Created at:\t\t{}\nUpdated at:\t\t{}\n",
-        object.text("CreatedAt"),
-        object.text("UpdatedAt")
+        object.meta.created_at, object.meta.updated_at
     ));
-    if let Ok(data) = STANDARD.decode(object.text("Spec.Data"))
+    if let Some(data) = content(object)
         && !data.is_empty()
     {
         text.push_str(&format!("Data:\n{}\n", String::from_utf8_lossy(&data)));
@@ -283,14 +285,13 @@ fn pretty(object: &Value) -> String {
 
 impl ListArgs {
     async fn run(self, context: &Context, kind: Kind) -> anyhow::Result<()> {
-        let objects = context
+        let mut objects: Vec<Payload> = context
             .client
             .get(format!("/{}", kind.path()))
             .filters(&Filters::parse(&self.filter)?)
-            .json()
+            .list()
             .await?;
-        let mut objects: Vec<&Value> = objects.items("").iter().collect();
-        objects.sort_by_cached_key(|object| super::order::natural(object.text("Spec.Name")));
+        objects.sort_by_cached_key(|object| super::order::natural(&object.spec.name));
         let listing = if kind == Kind::Secret {
             SECRETS
         } else {
@@ -301,28 +302,26 @@ impl ListArgs {
             self.format.as_deref(),
             self.quiet,
             objects
-                .into_iter()
+                .iter()
                 .map(|object| payload_row(object, kind, context.now()))
                 .collect(),
         )
     }
 }
 
-fn payload_row(object: &Value, kind: Kind, now: Timestamp) -> Row {
-    let ago = |field: &str| format!("{} ago", human::since(object.text(field), now));
+fn payload_row(object: &Payload, kind: Kind, now: Timestamp) -> Row {
+    let ago = |time: &str| format!("{} ago", human::since(time, now));
     let mut row = row([
-        ("ID", object.text("ID").to_owned()),
-        ("Name", object.text("Spec.Name").to_owned()),
-        ("CreatedAt", ago("CreatedAt")),
-        ("UpdatedAt", ago("UpdatedAt")),
+        ("ID", object.id.clone()),
+        ("Name", object.spec.name.clone()),
+        ("CreatedAt", ago(&object.meta.created_at)),
+        ("UpdatedAt", ago(&object.meta.updated_at)),
     ]);
     if kind == Kind::Secret {
-        row.insert(
-            "Driver".to_owned(),
-            Value::from(object.text("Spec.Driver.Name")),
-        );
+        let driver = object.spec.driver_name().unwrap_or_default();
+        row.insert("Driver".to_owned(), driver.into());
     }
-    with_labels(row, object.at("Spec.Labels"))
+    with_labels(row, &json!(object.spec.labels))
 }
 
 #[cfg(test)]
@@ -338,7 +337,7 @@ mod tests {
         ] {
             let mut config = serde_json::json!({"Spec": {"Data": "az12Cg=="}});
             decode_for(format, &mut config).unwrap();
-            assert_eq!(config.text("Spec.Data"), expected, "{format}");
+            assert_eq!(config["Spec"]["Data"], expected, "{format}");
         }
         let mut binary = serde_json::json!({"Spec": {"Data": "/w=="}});
         assert!(decode_for(r#"{{printf "%s" .Spec.Data}}"#, &mut binary).is_err());

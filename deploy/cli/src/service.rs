@@ -25,8 +25,9 @@ mod update;
 mod why;
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
-use shoal_api_types::{Document, Platform, Service, ServiceSpec};
+use shoal_api_types::{
+    Distribution, Document, ImagePlatform, NetworkSummary, Platform, Service, ServiceSpec,
+};
 
 use super::client::{Filters, escape};
 use super::container::copy::CopyArgs;
@@ -36,7 +37,6 @@ use super::container::view::TopArgs;
 use super::context::Context;
 use super::credentials::AUTH_HEADER;
 use super::exit::Failures;
-use super::look::Look as _;
 use super::output;
 use super::tasks::{self, TaskListFlags};
 use flags::SpecFlags;
@@ -205,7 +205,7 @@ async fn registry_auth(context: &Context, flags: &SpecFlags, body: &ServiceSpec)
 /// image. Warns if the registry does not tell it.
 async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec) {
     if flags.no_resolve_image {
-        set_platforms(body, &Value::Null);
+        set_platforms(body, &Distribution::default());
     } else if let Some(warning) = resolve_image(context, body).await {
         output::note(warning);
     }
@@ -215,7 +215,7 @@ async fn pin_image(context: &Context, flags: &SpecFlags, body: &mut ServiceSpec)
 async fn resolve_image(context: &Context, body: &mut ServiceSpec) -> Option<String> {
     let image = body.task_template.image().to_owned();
     // The platforms of an earlier image must not stay if the lookup fails.
-    set_platforms(body, &Value::Null);
+    set_platforms(body, &Distribution::default());
     if image.contains('@') {
         return None;
     }
@@ -226,12 +226,12 @@ async fn resolve_image(context: &Context, body: &mut ServiceSpec) -> Option<Stri
         .get(format!("/distribution/{}/json", escape(&image)))
         .query("cluster-tags", 1)
         .header(AUTH_HEADER, login.header())
-        .json()
+        .decode::<Distribution>()
         .await;
     match found {
         Ok(found) => {
             // An image that is in no registry has no digest.
-            let digest = found.text("Descriptor.digest");
+            let digest = &found.descriptor.digest;
             if !digest.is_empty() {
                 body.container_mut().image = format!("{image}@{digest}");
             }
@@ -247,31 +247,18 @@ async fn resolve_image(context: &Context, body: &mut ServiceSpec) -> Option<Stri
 }
 
 /// Limits a service to the platforms that its image has, instead of those of an earlier image.
-fn set_platforms(body: &mut ServiceSpec, found: &Value) {
-    let platform = |platform: &Value| {
+fn set_platforms(body: &mut ServiceSpec, found: &Distribution) {
+    let platform = |platform: &ImagePlatform| {
         // As with docker, `arm` fits all nodes, because they report names such as `armv7l`.
-        let architecture = Some(platform.text("architecture")).filter(|name| *name != "arm");
+        let architecture = Some(platform.architecture.as_str()).filter(|name| *name != "arm");
         Platform {
             architecture: architecture.unwrap_or_default().to_owned(),
-            os: platform.text("os").to_owned(),
+            os: platform.os.clone(),
         }
     };
     spec::edit(&mut body.task_template.placement, |placement| {
-        placement.platforms = found.items("Platforms").iter().map(platform).collect();
+        placement.platforms = found.platforms.iter().map(platform).collect();
     });
-}
-
-/// Prints the warnings of a response to standard error.
-pub(crate) fn warn(answer: &Value) {
-    for warning in answer
-        .texts("Warnings")
-        .into_iter()
-        .chain(answer.at("Warning").as_str().map(str::to_owned))
-    {
-        if !warning.is_empty() {
-            output::note(format!("WARNING: {warning}"));
-        }
-    }
 }
 
 impl InspectArgs {
@@ -292,12 +279,9 @@ impl InspectArgs {
                 for id in pretty::networks(&service) {
                     // Show the id instead of the name if the network was removed or this node
                     // cannot read it.
-                    let network = context.object("networks", id).await.unwrap_or_default();
-                    networks.push(if network.is_null() {
-                        id.to_owned()
-                    } else {
-                        network.text("Name").to_owned()
-                    });
+                    let request = context.client.get(format!("/networks/{}", escape(id)));
+                    let network = request.decode::<NetworkSummary>().await;
+                    networks.push(network.map_or_else(|_| id.to_owned(), |found| found.name));
                 }
                 output::text(pretty::show(&service, &networks))?;
             }

@@ -16,7 +16,6 @@ use shoal_proto::stack::NAMESPACE_LABEL;
 
 use crate::client::{Filters, escape, is_not_found};
 use crate::context::Context;
-use crate::output;
 
 const STACKS: &str = "/shoal/v1/stacks";
 
@@ -111,10 +110,4 @@ async fn services(context: &Context, stack: &str) -> anyhow::Result<Vec<Service>
         .filters(&filters)
         .decode()
         .await
-}
-
-fn warn(warnings: &[String]) {
-    for warning in warnings {
-        output::note(format!("WARNING: {warning}"));
-    }
 }

@@ -9,16 +9,17 @@ use std::io::BufRead as _;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
+use shoal_api_types::{ClusterSpec, Document, InitBody, JoinBody, Swarm, UnlockBody};
 use shoal_proto::extension::host::SERVICE_PRIVILEGES;
 use shoal_proto::extension::{
     DRAIN_DEADLINE, ENCRYPT_NETWORKS, ENCRYPTION_KEY_GENERATION, ENCRYPTION_PORT, HEARTBEAT_RATE,
     HOLD_LEVEL, NODE_DOWN_AFTER, NODE_REMOVE_AFTER,
 };
 
+use super::client::Request;
 use super::context::Context;
 use super::exit::fail;
-use super::look::{Look as _, set, set_some};
 use super::output;
 use super::parse::duration;
 
@@ -116,52 +117,64 @@ struct SpecFlags {
 }
 
 impl SpecFlags {
-    fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
-        set_some(spec, "EncryptionConfig.AutoLockManagers", self.autolock);
-        set_some(spec, "CAConfig.NodeCertExpiry", self.cert_expiry);
-        set_some(
-            spec,
-            "Dispatcher.HeartbeatPeriod",
-            self.dispatcher_heartbeat,
-        );
-        super::look::set_label(
-            spec,
-            NODE_DOWN_AFTER,
-            self.node_down_after.map(duration::show),
-        );
-        super::look::set_label(
-            spec,
-            DRAIN_DEADLINE,
-            self.drain_deadline.map(duration::show),
-        );
-        crate::look::set_label(spec, HEARTBEAT_RATE, self.heartbeat_rate.clone());
-        crate::look::set_label(
-            spec,
-            HOLD_LEVEL,
-            self.hold_level.map(|is_on| is_on.to_string()),
-        );
-        crate::look::set_label(spec, SERVICE_PRIVILEGES, self.service_privileges.clone());
-        crate::look::set_label(
-            spec,
-            ENCRYPT_NETWORKS,
-            self.encrypt_networks.map(|is_on| is_on.to_string()),
-        );
-        crate::look::set_label(
-            spec,
-            ENCRYPTION_PORT,
-            self.encryption_port.map(|port| port.to_string()),
-        );
-        set_some(spec, "Raft.KeepOldSnapshots", self.max_snapshots);
-        set_some(spec, "Raft.SnapshotInterval", self.snapshot_interval);
-        set_some(
-            spec,
-            "Orchestration.TaskHistoryRetentionLimit",
-            self.task_history_limit,
-        );
-        super::look::set_label(spec, NODE_REMOVE_AFTER, self.node_remove_after.clone());
+    fn apply(&self, spec: &mut ClusterSpec) -> anyhow::Result<()> {
+        if let Some(is_on) = self.autolock {
+            spec.encryption_config.auto_lock_managers = Some(is_on);
+        }
+        if let Some(expiry) = self.cert_expiry {
+            spec.ca_config.node_cert_expiry = expiry;
+        }
+        if let Some(period) = self.dispatcher_heartbeat {
+            spec.dispatcher.heartbeat_period = period;
+        }
+        if let Some(count) = self.max_snapshots {
+            spec.raft.keep_old_snapshots = Some(count);
+        }
+        if let Some(interval) = self.snapshot_interval {
+            spec.raft.snapshot_interval = interval;
+        }
+        if let Some(limit) = self.task_history_limit {
+            spec.orchestration.task_history_retention_limit = Some(limit);
+        }
+
+        let switch = |is_on: bool| is_on.to_string();
+        let port = self.encryption_port.map(|port| port.to_string());
+        for (label, value) in [
+            (DRAIN_DEADLINE, self.drain_deadline.map(duration::show)),
+            (ENCRYPT_NETWORKS, self.encrypt_networks.map(switch)),
+            (ENCRYPTION_PORT, port),
+            (HEARTBEAT_RATE, self.heartbeat_rate.clone()),
+            (HOLD_LEVEL, self.hold_level.map(switch)),
+            (NODE_DOWN_AFTER, self.node_down_after.map(duration::show)),
+            (NODE_REMOVE_AFTER, self.node_remove_after.clone()),
+            (SERVICE_PRIVILEGES, self.service_privileges.clone()),
+        ] {
+            set_label(spec, label, value);
+        }
         self.policy.apply(spec)?;
-        ca::set_external(spec, &self.external_ca)
+        ca::set_external(&mut spec.ca_config, &self.external_ca)
     }
+}
+
+/// Sets a label if `value` is present.
+fn set_label(spec: &mut ClusterSpec, name: &str, value: Option<String>) {
+    if let Some(value) = value {
+        spec.labels.insert(name.to_owned(), value);
+    }
+}
+
+/// Returns the request that replaces the spec of `swarm`.
+fn update<'a>(
+    context: &'a Context,
+    swarm: &Document<Swarm>,
+    spec: ClusterSpec,
+) -> anyhow::Result<Request<'a>> {
+    let mut changed = Swarm::clone(swarm);
+    changed.info.spec = spec;
+
+    let request = context.client.post("/swarm/update");
+    let request = request.query("version", swarm.info.meta.version.index);
+    Ok(request.body(swarm.spec_json_of(&changed)?))
 }
 
 /// Initialize a swarm
@@ -208,39 +221,38 @@ struct InitArgs {
 }
 
 impl InitArgs {
-    fn body(&self) -> anyhow::Result<Value> {
-        let mut body = json!({
-            "ListenAddr": self.listen_addr,
-            "AdvertiseAddr": self.advertise_addr,
-            "DataPathAddr": self.data_path_addr,
-            "DataPathPort": self.data_path_port,
-            "DefaultAddrPool": self.default_addr_pool.iter().flat_map(|pools| pools.split(',')).collect::<Vec<_>>(),
-            "SubnetSize": self.default_addr_pool_mask_length,
-            "ForceNewCluster": self.force_new_cluster,
-            "AutoLockManagers": self.spec.autolock.unwrap_or_default(),
-            "Availability": self.availability,
-            "Spec": {"Labels": {}},
-        });
-        let mut spec = body.at("Spec").clone();
+    fn body(&self) -> anyhow::Result<InitBody> {
+        let mut spec = ClusterSpec::default();
         self.spec.apply(&mut spec)?;
-        set(&mut body, "Spec", spec);
-        Ok(body)
+
+        let lists = self.default_addr_pool.iter();
+        let pools = lists.flat_map(|list| list.split(','));
+        Ok(InitBody {
+            listen_addr: self.listen_addr.clone(),
+            advertise_addr: self.advertise_addr.clone(),
+            data_path_addr: self.data_path_addr.clone(),
+            data_path_port: self.data_path_port,
+            default_addr_pool: pools.map(str::to_owned).collect(),
+            subnet_size: self.default_addr_pool_mask_length,
+            force_new_cluster: self.force_new_cluster,
+            auto_lock_managers: self.spec.autolock.unwrap_or_default(),
+            availability: self.availability.clone(),
+            spec,
+        })
     }
 
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let answer = context
+        let node: String = context
             .client
             .post("/swarm/init")
-            .body(self.body()?)
-            .json()
+            .body(json!(self.body()?))
+            .decode()
             .await?;
         if self.force_new_cluster {
-            let info = context.client.fetch("/info").await?;
-            let warnings = info.items("Swarm.Warnings").iter();
-            warnings.filter_map(Value::as_str).for_each(output::note);
+            let info = context.info().await?;
+            info.swarm.warnings.iter().for_each(output::note);
         }
 
-        let node = answer.as_str().unwrap_or_default();
         output::line(format!(
             "Swarm initialized: current node ({node}) is now a manager.\n"
         ))?;
@@ -255,12 +267,17 @@ impl InitArgs {
              instructions.\n",
         )?;
         if self.spec.autolock == Some(true) {
-            let key = context.client.fetch("/swarm/unlockkey").await?;
-            print_unlock(key.text("UnlockKey"))?;
+            print_unlock(&unlock_key(context).await?)?;
         }
 
         Ok(())
     }
+}
+
+/// Returns the unlock key, which is empty without autolock.
+async fn unlock_key(context: &Context) -> anyhow::Result<String> {
+    let answer: UnlockBody = context.client.get("/swarm/unlockkey").decode().await?;
+    Ok(answer.unlock_key)
 }
 
 fn print_unlock(key: &str) -> anyhow::Result<()> {
@@ -312,17 +329,17 @@ struct JoinArgs {
 
 impl JoinArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let body = json!({
-            "ListenAddr": self.listen_addr,
-            "AdvertiseAddr": self.advertise_addr,
-            "DataPathAddr": self.data_path_addr,
-            "RemoteAddrs": [self.remote],
-            "JoinToken": self.token,
-            "Availability": self.availability,
+        let body = json!(JoinBody {
+            listen_addr: self.listen_addr,
+            advertise_addr: self.advertise_addr,
+            data_path_addr: self.data_path_addr,
+            remote_addrs: vec![self.remote],
+            join_token: self.token,
+            availability: self.availability,
         });
         context.client.post("/swarm/join").body(body).done().await?;
-        let info = context.client.fetch("/info").await?;
-        let role = if info.truth("Swarm.ControlAvailable") {
+        let info = context.info().await?;
+        let role = if info.swarm.control_available {
             "manager"
         } else {
             "worker"
@@ -359,26 +376,19 @@ struct UpdateArgs {
 
 impl UpdateArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let swarm = context.client.fetch("/swarm").await?;
-        let mut spec = swarm.at("Spec").clone();
-        let locked = spec.truth("EncryptionConfig.AutoLockManagers");
+        let swarm = context.swarm().await?;
+        let mut spec = swarm.info.spec.clone();
+        let locked = spec.encryption_config.auto_lock_managers == Some(true);
         self.spec.apply(&mut spec)?;
         if self.rotate_encryption_keys {
             // Each update raises the version, so no generation is used twice.
-            let generation = swarm.number("Version.Index").to_string();
-            crate::look::set_label(&mut spec, ENCRYPTION_KEY_GENERATION, Some(generation));
+            let generation = swarm.info.meta.version.index.to_string();
+            set_label(&mut spec, ENCRYPTION_KEY_GENERATION, Some(generation));
         }
-        context
-            .client
-            .post("/swarm/update")
-            .query("version", swarm.number("Version.Index"))
-            .body(spec)
-            .done()
-            .await?;
+        update(context, &swarm, spec)?.done().await?;
         output::line("Swarm updated.")?;
         if !locked && self.spec.autolock == Some(true) {
-            let key = context.client.fetch("/swarm/unlockkey").await?;
-            print_unlock(key.text("UnlockKey"))?;
+            print_unlock(&unlock_key(context).await?)?;
         }
 
         Ok(())
@@ -405,10 +415,11 @@ impl UnlockArgs {
             let read = std::io::stdin().lock().read_line(&mut key);
             read.context("cannot read the unlock key")?;
         }
+        let unlock_key = key.trim().to_owned();
         context
             .client
             .post("/swarm/unlock")
-            .body(json!({"UnlockKey": key.trim()}))
+            .body(json!(UnlockBody { unlock_key }))
             .done()
             .await
     }
@@ -430,17 +441,13 @@ struct UnlockKeyArgs {
 impl UnlockKeyArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
         if self.rotate {
-            let swarm = context.client.fetch("/swarm").await?;
-            if !swarm.truth("Spec.EncryptionConfig.AutoLockManagers") {
+            let swarm = context.swarm().await?;
+            let spec = swarm.info.spec.clone();
+            if spec.encryption_config.auto_lock_managers != Some(true) {
                 return Err(fail(1, "cannot rotate because autolock is not turned on"));
             }
-            let request = context
-                .client
-                .post("/swarm/update")
-                .query("version", swarm.number("Version.Index"));
-            request
+            update(context, &swarm, spec)?
                 .query("rotateManagerUnlockKey", "true")
-                .body(swarm.at("Spec").clone())
                 .done()
                 .await?;
             if !self.quiet {
@@ -451,8 +458,7 @@ impl UnlockKeyArgs {
             }
         }
 
-        let key = context.client.fetch("/swarm/unlockkey").await?;
-        let key = key.text("UnlockKey");
+        let key = unlock_key(context).await?;
         if key.is_empty() {
             return Err(fail(1, "no unlock key is set"));
         }
@@ -460,7 +466,7 @@ impl UnlockKeyArgs {
         if self.quiet {
             output::line(key)
         } else {
-            print_unlock(key)
+            print_unlock(&key)
         }
     }
 }
@@ -495,6 +501,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+    use crate::testing::typed;
 
     #[derive(Parser)]
     struct Init {
@@ -520,6 +527,25 @@ mod tests {
             "DefaultAddrPool": ["10.1.0.0/16", "10.2.0.0/16"], "SubnetSize": 24, "ForceNewCluster": false, "AutoLockManagers": true, "Availability": "active",
             "Spec": {"Labels": {}, "EncryptionConfig": {"AutoLockManagers": true}, "CAConfig": {"NodeCertExpiry": 3_600_000_000_000_i64}}
         });
-        assert_eq!(body, want);
+        assert_eq!(body, typed(want));
+    }
+
+    #[test]
+    fn an_update_keeps_the_nulls_and_unknown_members_of_dockerd() {
+        let spec = |interval: u64| {
+            let raft = json!({"SnapshotInterval": interval, "New": 1});
+            json!({"Labels": null, "Raft": raft, "CAConfig": {"ExternalCAs": null}, "New": 2})
+        };
+        let answer = json!({"Version": {"Index": 7}, "DefaultAddrPool": null, "Spec": spec(5)});
+        let swarm = Document::<Swarm>::new(answer).unwrap();
+        assert_eq!(swarm.info.meta.version.index, 7);
+
+        let flags = SpecFlags {
+            snapshot_interval: Some(9),
+            ..SpecFlags::default()
+        };
+        let mut changed = Swarm::clone(&swarm);
+        flags.apply(&mut changed.info.spec).unwrap();
+        assert_eq!(swarm.spec_json_of(&changed).unwrap(), spec(9));
     }
 }

@@ -200,7 +200,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn the_table_reads_as_dockers() {

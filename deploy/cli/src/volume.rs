@@ -193,7 +193,7 @@ impl ListArgs {
             .filters(&Filters::parse(&self.filter)?)
             .json()
             .await?;
-        crate::service::warn(&answer);
+        crate::look::warn(&answer);
         let mut volumes: Vec<&Value> = answer.items("Volumes").iter().collect();
         volumes.sort_by_cached_key(|volume| crate::order::natural(volume.text("Name")));
         LISTING.print(

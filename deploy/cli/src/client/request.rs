@@ -219,6 +219,11 @@ impl<'a> Request<'a> {
         shoal_api_types::from_slice(&bytes).context("cannot decode the daemon's response")
     }
 
+    /// Sends the request and decodes a list. Go writes `null` for some empty lists.
+    pub(crate) async fn list<T: DeserializeOwned>(self) -> anyhow::Result<Vec<T>> {
+        Ok(self.decode::<Option<_>>().await?.unwrap_or_default())
+    }
+
     /// Sends the request and discards the response's body.
     pub async fn done(self) -> anyhow::Result<()> {
         self.bytes().await.map(drop)

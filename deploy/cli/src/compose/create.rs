@@ -67,7 +67,7 @@ pub(super) async fn container(
     let created = request.json().await;
     drop(permit);
     let created = created.with_context(|| format!("cannot create a container of {service}"))?;
-    crate::service::warn(&created);
+    crate::look::warn(&created);
 
     let id = created.text("Id");
     if let Err(error) = copy_files(compose, project, service, id).await {

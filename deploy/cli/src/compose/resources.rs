@@ -204,6 +204,6 @@ async fn create(
     let created = request.body(body).json().await;
     let created =
         created.with_context(|| project.diagnostic(&[section, key], "cannot be created"))?;
-    crate::service::warn(&created);
+    crate::look::warn(&created);
     Ok(created)
 }

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::exit::Failures;
 use crate::look::{Look as _, set, set_some};
 use crate::parse::size;
-use crate::{human, output, service};
+use crate::{human, look, output};
 
 /// Runs an action for each name, prints the names for which it succeeded, and reports all failures
 /// at the end.
@@ -289,7 +289,7 @@ impl UpdateArgs {
                 .body(body.clone())
                 .json()
                 .await?;
-            service::warn(&answer);
+            look::warn(&answer);
             Ok(())
         })
         .await
@@ -334,10 +334,10 @@ impl UpdateArgs {
 pub(crate) struct PruneArgs {
     /// Do not prompt for confirmation
     #[arg(short, long)]
-    force: bool,
+    pub(crate) force: bool,
     /// Provide filter values (e.g., until=24h)
     #[arg(long, value_name = "NAME=VALUE")]
-    filter: Vec<String>,
+    pub(crate) filter: Vec<String>,
 }
 
 impl PruneArgs {
@@ -426,16 +426,21 @@ pub(crate) async fn prune_kind(
         .iter()
         .map(|item| item.as_str().map_or_else(|| image(item), str::to_owned))
         .collect();
-    let text = match names.is_empty() {
-        true => String::new(),
-        false => format!("Deleted {}:\n{}\n\n", capital(kind), names.join("\n")),
-    };
+    let text = deleted_list(kind, &names);
 
     let reclaimed = answer
         .get("SpaceReclaimed")
         .is_some()
         .then(|| answer.number("SpaceReclaimed"));
     Ok(Pruned { text, reclaimed })
+}
+
+/// Lists the removed objects of a kind in docker's format.
+pub(crate) fn deleted_list(kind: &str, names: &[String]) -> String {
+    match names.is_empty() {
+        true => String::new(),
+        false => format!("Deleted {}:\n{}\n\n", capital(kind), names.join("\n")),
+    }
 }
 
 fn capital(kind: &str) -> String {

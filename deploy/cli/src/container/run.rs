@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::exit::{fail, is_silent, silent};
 use crate::look::{Look as _, set};
 use crate::parse::optional::given;
-use crate::{output, service, terminal};
+use crate::{look, output, terminal};
 
 /// Create and run a new container from an image
 #[derive(Debug, Args)]
@@ -155,7 +155,7 @@ async fn create(
             result => result?,
         }
     };
-    service::warn(&created);
+    look::warn(&created);
     let id = created.text("Id").to_owned();
     if let Some(path) = given(options.cidfile.as_ref())
         && let Err(error) = write_id_file(path, &id)

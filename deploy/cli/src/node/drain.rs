@@ -6,7 +6,6 @@ use shoal_proto::duration;
 
 use crate::context::Context;
 use crate::exit::fail;
-use crate::look::Look as _;
 use crate::output;
 use crate::service::progress::POLL;
 use crate::tasks::data::warn_of_drain;
@@ -34,7 +33,7 @@ impl DrainArgs {
     pub(super) async fn run(self, context: &Context) -> anyhow::Result<()> {
         let node = super::node(context, &self.node).await?;
         warn_of_drain(context, &node).await?;
-        let path = format!("/shoal/v1/nodes/{}/drain", node.text("ID"));
+        let path = format!("/shoal/v1/nodes/{}/drain", node.id);
         let deadline = self.deadline.map(duration::show);
         context
             .client

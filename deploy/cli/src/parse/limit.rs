@@ -64,7 +64,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn ulimits() {

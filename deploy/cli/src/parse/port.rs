@@ -226,7 +226,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     fn show(text: &str) -> Vec<String> {
         let line = |m: Mapping| {

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::Args;
 use shoal_api_types::{
-    ConfigReference, ContainerSpec, EndpointSpec, Global, Mount, NetworkAttachmentConfig,
+    Accepted, ConfigReference, ContainerSpec, EndpointSpec, Global, Mount, NetworkAttachmentConfig,
     Replicated, ReplicatedJob, SecretReference, ServiceMode, ServiceSpec, TaskSpec, Ulimit,
     capability,
 };
@@ -13,7 +13,6 @@ use super::references;
 use super::spec::{self, edit, parse_all};
 use crate::context::Context;
 use crate::credentials::AUTH_HEADER;
-use crate::look::Look as _;
 use crate::output;
 use crate::parse::{limit, mount, pair};
 
@@ -131,16 +130,16 @@ impl CreateArgs {
         let mut body = self.body(&resolved)?;
         super::pin_image(context, &self.spec, &mut body).await;
         let login = super::registry_auth(context, &self.spec, &body).await;
-        let created = context
+        let created: Accepted = context
             .client
             .post("/services/create")
             .query("cluster-tags", 1)
             .header(AUTH_HEADER, login)
             .body(serde_json::to_value(body)?)
-            .json()
+            .decode()
             .await?;
-        super::warn(&created);
-        let id = created.text("ID");
+        output::warnings(&created.warnings);
+        let id = &created.id;
         output::line(id)?;
         if self.spec.detach {
             return Ok(());

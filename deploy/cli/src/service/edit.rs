@@ -4,7 +4,6 @@ use super::create::with_tag;
 use super::scale::scaled;
 use super::update::submit;
 use crate::context::Context;
-use crate::look::Look as _;
 
 pub(crate) async fn scale(
     context: &Context,
@@ -13,9 +12,7 @@ pub(crate) async fn scale(
 ) -> anyhow::Result<Vec<String>> {
     let service = context.service(name).await?;
     let spec = scaled(&service.spec, name, replicas)?;
-    Ok(warnings(
-        &submit(context, &service, spec, false, None).await?,
-    ))
+    submit(context, &service, spec, false, None).await
 }
 
 pub(crate) async fn set_image(
@@ -28,15 +25,7 @@ pub(crate) async fn set_image(
     spec.container_mut().image = with_tag(image);
     let unresolved = super::resolve_image(context, &mut spec).await;
 
-    let mut warnings = warnings(&submit(context, &service, spec, false, None).await?);
+    let mut warnings = submit(context, &service, spec, false, None).await?;
     warnings.extend(unresolved);
     Ok(warnings)
-}
-
-fn warnings(answer: &serde_json::Value) -> Vec<String> {
-    let texts = answer
-        .items("Warnings")
-        .iter()
-        .filter_map(|text| text.as_str());
-    texts.map(str::to_owned).collect()
 }

@@ -199,7 +199,7 @@ fn ports(service: &Service) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn a_service_as_docker_lists_it() {

@@ -348,7 +348,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn mounts_share_a_heading_and_log_options_need_no_driver() {

@@ -2,14 +2,13 @@
 //! contains their ids.
 
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use shoal_api_types::{
-    ConfigReference, FileTarget, NetworkAttachmentConfig, Payload, SecretReference, ServiceSpec,
+    ConfigReference, FileTarget, NetworkAttachmentConfig, NetworkSummary, Payload, SecretReference,
+    ServiceSpec,
 };
 
 use crate::client::Filters;
 use crate::context::Context;
-use crate::look::Look as _;
 use crate::parse::csv;
 
 /// Reference of a service to a secret or config, before the id is known.
@@ -178,8 +177,7 @@ pub(super) async fn networks(
     for flag in flags {
         let mut attachment = network(flag).map_err(anyhow::Error::msg)?;
         let name = attachment.target.clone();
-        let found = cluster_network(context, &name).await?;
-        found.text("Id").clone_into(&mut attachment.target);
+        attachment.target = cluster_network(context, &name).await?.id;
         if attachments
             .iter()
             .any(|other| other.target == attachment.target)
@@ -193,13 +191,13 @@ pub(super) async fn networks(
 }
 
 /// Looks up a network of the cluster. `host` and `bridge` have other ids there than on the node.
-async fn cluster_network(context: &Context, name: &str) -> anyhow::Result<Value> {
+async fn cluster_network(context: &Context, name: &str) -> anyhow::Result<NetworkSummary> {
     let path = format!("/networks/{}", crate::client::escape(name));
     context
         .client
         .get(path)
         .query("scope", "swarm")
-        .json()
+        .decode()
         .await
 }
 
@@ -217,7 +215,7 @@ pub(super) async fn ids_of_networks(
     let mut ids = names.to_vec();
     for name in names {
         match cluster_network(context, name).await {
-            Ok(found) => ids.push(found.text("Id").to_owned()),
+            Ok(found) => ids.push(found.id),
             Err(_) if attached.iter().any(|one| one.target == *name) => {}
             Err(error) => return Err(error),
         }
@@ -265,7 +263,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn file_references() {

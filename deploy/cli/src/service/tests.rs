@@ -7,7 +7,7 @@ use shoal_api_types::{Document, ServiceSpec};
 use super::create::{CreateArgs, Resolved};
 use super::references::{FileReference, network};
 use super::update::UpdateArgs;
-use crate::look::typed;
+use crate::testing::typed;
 
 #[derive(Parser)]
 struct Create {
@@ -334,10 +334,10 @@ fn the_platforms_of_a_new_image_replace_those_of_the_old_one() {
     };
     let mut body = placed(json!([{"Architecture": "arm64", "OS": "linux"}]));
     let found = ["amd64", "arm"].map(|name| json!({"architecture": name, "os": "linux"}));
-    super::set_platforms(&mut body, &json!({ "Platforms": found }));
+    super::set_platforms(&mut body, &typed(json!({ "Platforms": found })));
     let wanted = ["amd64", ""].map(|name| json!({"Architecture": name, "OS": "linux"}));
     assert_eq!(body, placed(json!(wanted)));
-    super::set_platforms(&mut body, &json!({}));
+    super::set_platforms(&mut body, &typed(json!({})));
     assert_eq!(body, placed(json!([])));
 }
 

@@ -6,8 +6,8 @@ use anyhow::bail;
 use clap::Args;
 use shoal_api_types::capability::{self, is_reset};
 use shoal_api_types::{
-    ContainerSpec, Document, FileTarget, GenericResource, Labels, Mount, PortConfig, Preference,
-    Service, ServiceSpec, TaskSpec, Ulimit,
+    Accepted, ContainerSpec, Document, FileTarget, GenericResource, Labels, Mount, PortConfig,
+    Preference, Service, ServiceSpec, TaskSpec, Ulimit,
 };
 
 use super::create::{Resolved, with_tag};
@@ -464,23 +464,23 @@ pub(super) async fn send(
     rollback: bool,
     login: Option<String>,
 ) -> anyhow::Result<()> {
-    super::warn(&submit(context, service, spec, rollback, login).await?);
+    output::warnings(&submit(context, service, spec, rollback, login).await?);
     Ok(())
 }
 
-/// Like [`send`], but returns the daemon's answer instead of printing its warnings.
+/// Like [`send`], but returns the daemon's warnings instead of printing them.
 pub(super) async fn submit(
     context: &Context,
     service: &Document<Service>,
     spec: ServiceSpec,
     rollback: bool,
     login: Option<String>,
-) -> anyhow::Result<serde_json::Value> {
+) -> anyhow::Result<Vec<String>> {
     let changed = Service {
         spec,
         ..Service::clone(service)
     };
-    let body = service.json_of(&changed)?["Spec"].take();
+    let body = service.spec_json_of(&changed)?;
 
     let request = context
         .client
@@ -489,5 +489,6 @@ pub(super) async fn submit(
         .query("version", service.meta.version.index)
         .query("cluster-tags", 1)
         .query_some("rollback", rollback.then_some("previous"));
-    request.header(AUTH_HEADER, login).body(body).json().await
+    let request = request.header(AUTH_HEADER, login).body(body);
+    Ok(request.decode::<Accepted>().await?.warnings)
 }

@@ -138,7 +138,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     #[test]
     fn long_lists_are_cut_and_the_output_of_containers_stays_text() {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use serde_json::{Value, json};
-use shoal_api_types::{ResolveImage, ServiceSpec, StackRequest, StackState};
+use serde_json::json;
+use shoal_api_types::{NetworkSummary, ResolveImage, ServiceSpec, StackRequest, StackState};
 use shoal_compose::{Project, stack};
 
 use super::files::FileFlags;
@@ -14,7 +14,7 @@ use super::progress::WaitFlags;
 use crate::compose::build;
 use crate::context::Context;
 use crate::credentials::Registry;
-use crate::look::Look as _;
+use crate::output;
 use crate::project::{self, Disk};
 
 /// Deploy a new stack or update an existing stack
@@ -89,7 +89,7 @@ impl RequestFlags {
 
         let existing = super::find(context, &self.stack, None).await?;
         if existing.is_none() {
-            super::warn(&super::volumes::warnings(context, &request).await?);
+            output::warnings(&super::volumes::warnings(context, &request).await?);
         }
         let is_takeover = existing.is_some_and(|stack| stack.state == StackState::Unmanaged);
         if is_takeover && !self.accept_changes {
@@ -113,12 +113,8 @@ impl RequestFlags {
 
 /// Returns the specs of a stack's services, with the names of their networks in place of the ids.
 async fn running_specs(context: &Context, stack: &str) -> anyhow::Result<Vec<ServiceSpec>> {
-    let networks: Vec<Value> = context.client.get("/networks").decode().await?;
-    let names = BTreeMap::from_iter(
-        networks
-            .iter()
-            .map(|one| (one.text("Id"), one.text("Name"))),
-    );
+    let networks: Vec<NetworkSummary> = context.client.get("/networks").decode().await?;
+    let names = BTreeMap::from_iter(networks.into_iter().map(|one| (one.id, one.name)));
 
     let services = super::services(context, stack).await?;
     let mut specs = Vec::from_iter(services.into_iter().map(|service| service.spec));
@@ -127,7 +123,7 @@ async fn running_specs(context: &Context, stack: &str) -> anyhow::Result<Vec<Ser
         .flat_map(|spec| &mut spec.task_template.networks)
     {
         if let Some(name) = names.get(attachment.target.as_str()) {
-            attachment.target = (*name).to_owned();
+            attachment.target.clone_from(name);
         }
     }
     Ok(specs)

@@ -50,7 +50,7 @@ impl PlanArgs {
         let call = context.client.post(super::path(&project.name) + "/plan");
         let answer = call.body(json!(request)).decode().await;
         let plan: StackPlan = super::explained(context, answer).await?;
-        super::warn(&plan.warnings);
+        output::warnings(&plan.warnings);
 
         let rows = Vec::from_iter(plan.changes.iter().filter_map(change_row));
         if rows.is_empty() && self.format.is_none() {

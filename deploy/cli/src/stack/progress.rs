@@ -49,7 +49,7 @@ impl WaitFlags {
         call: Request<'_>,
     ) -> anyhow::Result<()> {
         let accepted: StackAccepted = super::explained(context, call.decode().await).await?;
-        super::warn(&accepted.warnings);
+        output::warnings(&accepted.warnings);
         let revision = accepted.revision;
         let state = if self.detach {
             "accepted"

@@ -45,7 +45,7 @@ impl RemoveArgs {
                 output::note(format!("Nothing found in stack: {name}"));
                 return Ok(());
             }
-            answer => super::warn(&answer?.warnings),
+            answer => output::warnings(&answer?.warnings),
         }
 
         if !self.detach {

@@ -1,11 +1,9 @@
 //! Warns if a new stack could miss the data that `compose up` or an earlier stack has left on this node.
 
-use serde_json::{Value, json};
-use shoal_api_types::StackRequest;
+use shoal_api_types::{Labels, ServiceSpec, StackRequest, Volume, VolumeList};
 
 use crate::client::status_of;
 use crate::context::Context;
-use crate::look::Look as _;
 
 pub(super) async fn warnings(
     context: &Context,
@@ -13,36 +11,30 @@ pub(super) async fn warnings(
 ) -> anyhow::Result<Vec<String>> {
     let mut mounted = Vec::new();
     for service in &request.services {
-        let names = of_unconstrained(&json!(service.spec));
+        let names = of_unconstrained(&service.spec);
         mounted.extend(names.into_iter().map(|name| (&service.spec.name, name)));
     }
     if mounted.is_empty() {
         return Ok(Vec::new());
     }
 
-    let info = context.client.get("/info").json().await?;
-    if info.number("Swarm.Nodes") < 2 {
+    let info = context.info().await?;
+    if info.swarm.nodes < 2 {
         return Ok(Vec::new());
     }
 
     // A volume with options is usually a mount of a file server, which all nodes reach.
     let is_local =
-        |one: &&Value| one.text("Driver") == "local" && one.entries("Options").is_empty();
-    let volumes = match context.client.get("/volumes").json().await {
+        |one: &Volume| one.driver == "local" && one.options.as_ref().is_none_or(Labels::is_empty);
+    let mut list: VolumeList = match context.client.get("/volumes").decode().await {
         // A deployer may not list the volumes of a node.
         Err(error) if status_of(&error) == Some(403) => return Ok(Vec::new()),
         answer => answer?,
     };
-    let local = Vec::from_iter(
-        volumes
-            .items("Volumes")
-            .iter()
-            .filter(is_local)
-            .map(|one| one.text("Name")),
-    );
-    mounted.retain(|(_, name)| local.contains(&name.as_str()));
+    list.volumes.retain(is_local);
+    mounted.retain(|(_, name)| list.volumes.iter().any(|one| one.name == *name));
 
-    let node = info.text("Name");
+    let node = info.name;
     Ok(Vec::from_iter(mounted.iter().map(|(service, name)| {
         format!(
             "{node} has the volume {name}, but {service} may start elsewhere with an empty one: to use \
@@ -52,15 +44,13 @@ pub(super) async fn warnings(
 }
 
 /// Returns the volumes of a service whose tasks may go to any node.
-fn of_unconstrained(spec: &Value) -> Vec<String> {
-    if !spec.at("Mode.Global").is_null()
-        || !spec.items("TaskTemplate.Placement.Constraints").is_empty()
-    {
+fn of_unconstrained(spec: &ServiceSpec) -> Vec<String> {
+    let placement = spec.task_template.placement.as_ref();
+    if spec.mode.global.is_some() || placement.is_some_and(|one| !one.constraints.is_empty()) {
         return Vec::new();
     }
-    let mounts = spec.items("TaskTemplate.ContainerSpec.Mounts").iter();
-    let volumes = mounts.filter(|mount| mount.text("Type") == "volume");
-    volumes
-        .map(|mount| mount.text("Source").to_owned())
-        .collect()
+    let container = spec.task_template.container_spec.iter();
+    let mounts = container.flat_map(|container| &container.mounts);
+    let volumes = mounts.filter(|mount| mount.kind == "volume");
+    volumes.map(|mount| mount.source.clone()).collect()
 }

@@ -6,13 +6,12 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use serde_json::Value;
+use shoal_api_types::{CheckedBackup, NeededImage};
 
 use crate::archive_file::{Keep, save_to};
 use crate::context::Context;
 use crate::exit::fail;
 use crate::image::content;
-use crate::look::Look as _;
 use crate::output;
 
 /// The header with the passphrase, see the routes of the API.
@@ -51,15 +50,15 @@ impl BackupArgs {
         let file = (self.file != "-").then(|| Path::new(&self.file));
         save_to(request, file, "back up", Keep::Synced).await?;
 
-        let swarm = context.client.fetch("/swarm").await;
-        if swarm.is_ok_and(|swarm| swarm.truth("RootRotationInProgress")) {
+        let swarm = context.swarm().await;
+        if swarm.is_ok_and(|swarm| swarm.info.root_rotation_in_progress) {
             output::note(
                 "The root certificate is being rotated. Make another backup when the rotation has ended.",
             );
         }
 
         // The backup is complete even if the daemon is too old for this question.
-        match context.client.get("/shoal/v1/images").json().await {
+        match context.client.get("/shoal/v1/images").list().await {
             Ok(images) => name_images(&images),
             Err(error) => output::note(format!(
                 "Cannot name the images that a restore needs: {error}"
@@ -70,23 +69,20 @@ impl BackupArgs {
 }
 
 /// Prints the images that a restore needs. Standard output may carry the backup, so the list goes to standard error.
-fn name_images(images: &Value) {
-    let Some(images) = images.as_array().filter(|all| !all.is_empty()) else {
+fn name_images(images: &[NeededImage]) {
+    if images.is_empty() {
         return;
-    };
+    }
     output::note(
         "A restore needs these images, which are neither in the backup nor in a registry. Save them with `shoal save`:",
     );
     for image in images {
-        let services = image.texts("Services").join(", ");
-        let nodes = match image.texts("Nodes").as_slice() {
+        let services = image.services.join(", ");
+        let nodes = match image.nodes.as_slice() {
             [] => "no confirmed copy".to_owned(),
             nodes => format!("on {}", nodes.join(", ")),
         };
-        output::note(format!(
-            "  {} (for {services}; {nodes})",
-            image.text("Image")
-        ));
+        output::note(format!("  {} (for {services}; {nodes})", image.image));
     }
 }
 
@@ -146,17 +142,17 @@ impl RestoreArgs {
             .query("advertiseAddr", &self.advertise_addr)
             .query("listenAddr", &self.listen_addr)
             .query("dataPathAddr", &self.data_path_addr);
-        let answer = request.tar(content(file).await?).json().await?;
+        let request = request.tar(content(file).await?);
         if self.check {
-            name_images(answer.at("Images"));
+            let backup: CheckedBackup = request.decode().await?;
+            name_images(&backup.images);
             return output::line(format!(
                 "The backup of swarm {} from {} is complete.",
-                answer.text("Cluster"),
-                answer.text("CreatedAt")
+                backup.cluster, backup.created_at
             ));
         }
 
-        let node = answer.as_str().unwrap_or_default();
+        let node: String = request.decode().await?;
         output::line(format!(
             "Swarm restored: current node ({node}) is now its only manager."
         ))?;
@@ -167,8 +163,7 @@ impl RestoreArgs {
         );
 
         // The backup may bring back a key that the operator no longer has.
-        let key = context.client.fetch("/swarm/unlockkey").await?;
-        match key.text("UnlockKey") {
+        match super::unlock_key(context).await?.as_str() {
             "" => Ok(()),
             key => super::print_unlock(key),
         }

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use serde_json::{Value, json};
-use shoal_api_types::{RootRotation, RotationStep};
+use shoal_api_types::{CaConfig, ExternalCa, RootRotation, RotationStep};
 
 use crate::client::status_of;
 use crate::context::Context;
-use crate::look::{Look as _, object_at, set, set_list, set_some};
 use crate::output;
 use crate::parse::{csv, duration};
 
@@ -62,47 +60,35 @@ impl CaArgs {
             anyhow::bail!("--ca-cert and --cert-expiry require the --rotate flag to update the CA");
         }
 
-        let swarm = context.client.fetch("/swarm").await?;
-        if swarm.truth("RootRotationInProgress")
+        let swarm = context.swarm().await?;
+        if swarm.info.root_rotation_in_progress
             && !self.quiet
             && let Some(text) = progress(context).await?
         {
             output::note(text);
         }
-        output::line(swarm.text("TLSInfo.TrustRoot").trim_end())
+        output::line(swarm.info.tls_info.trust_root.trim_end())
     }
 
     async fn begin(&self, context: &Context) -> anyhow::Result<()> {
-        let swarm = context.client.fetch("/swarm").await?;
-        let mut spec = swarm.at("Spec").clone();
-        for (member, path) in [
-            ("CAConfig.SigningCACert", &self.ca_cert),
-            ("CAConfig.SigningCAKey", &self.ca_key),
-        ] {
-            set_some(
-                &mut spec,
-                member,
-                path.as_deref().map(read_pem).transpose()?,
-            );
+        let swarm = context.swarm().await?;
+        let mut spec = swarm.info.spec.clone();
+        let config = &mut spec.ca_config;
+        match &self.ca_cert {
+            Some(path) => config.signing_ca_cert = read_pem(path)?,
+            None => config.force_rotate = config.force_rotate.saturating_add(1),
         }
-        if self.ca_cert.is_none() {
-            set(
-                &mut spec,
-                "CAConfig.ForceRotate",
-                swarm.number("Spec.CAConfig.ForceRotate").saturating_add(1),
-            );
+        if let Some(path) = &self.ca_key {
+            config.signing_ca_key = read_pem(path)?;
         }
-        set_some(&mut spec, "CAConfig.NodeCertExpiry", self.cert_expiry);
+        if let Some(expiry) = self.cert_expiry {
+            config.node_cert_expiry = expiry;
+        }
         // Only the flags decide who signs for the new root.
-        object_at(&mut spec, "CAConfig").remove("ExternalCAs");
-        set_external(&mut spec, &self.external_ca)?;
+        config.external_cas.clear();
+        set_external(config, &self.external_ca)?;
 
-        let request = context.client.post("/swarm/update");
-        request
-            .query("version", swarm.number("Version.Index"))
-            .body(spec)
-            .done()
-            .await
+        super::update(context, &swarm, spec)?.done().await
     }
 
     async fn wait(&self, context: &Context) -> anyhow::Result<()> {
@@ -125,11 +111,7 @@ async fn progress(context: &Context) -> anyhow::Result<Option<String>> {
         Ok(rotation) => Ok(describe(&rotation)),
         // dockerd lacks the route.
         Err(error) if status_of(&error) == Some(404) => {
-            let is_running = context
-                .client
-                .fetch("/swarm")
-                .await?
-                .truth("RootRotationInProgress");
+            let is_running = context.swarm().await?.info.root_rotation_in_progress;
             Ok(is_running.then(|| "rotating the root".to_owned()))
         }
         Err(error) => Err(error),
@@ -163,32 +145,28 @@ fn read_pem(path: &str) -> anyhow::Result<String> {
 }
 
 /// Replaces the external CAs of a spec, unless there is no flag.
-pub(super) fn set_external(spec: &mut Value, flags: &[String]) -> anyhow::Result<()> {
-    let servers = flags.iter().map(|flag| external_ca(flag));
-    set_list(
-        spec,
-        "CAConfig.ExternalCAs",
-        servers.collect::<anyhow::Result<Vec<_>>>()?,
-    );
+pub(super) fn set_external(config: &mut CaConfig, flags: &[String]) -> anyhow::Result<()> {
+    if !flags.is_empty() {
+        let servers = flags.iter().map(|flag| external_ca(flag));
+        config.external_cas = servers.collect::<anyhow::Result<_>>()?;
+    }
     Ok(())
 }
 
-fn external_ca(flag: &str) -> anyhow::Result<Value> {
-    let mut authority = json!({"Options": {}});
+fn external_ca(flag: &str) -> anyhow::Result<ExternalCa> {
+    let mut authority = ExternalCa::default();
     for (key, value) in csv::pairs(flag).map_err(anyhow::Error::msg)? {
         let value =
             value.with_context(|| format!("invalid field '{key}' must be a key=value pair"))?;
         match key.as_str() {
-            "protocol" => set(&mut authority, "Protocol", value),
-            "url" => set(&mut authority, "URL", value),
-            "cacert" => set(&mut authority, "CACert", read_pem(&value)?),
-            _ => object_at(&mut authority, "Options")
-                .insert(key, Value::from(value))
-                .map_or((), drop),
+            "protocol" => authority.protocol = value,
+            "url" => authority.url = value,
+            "cacert" => authority.ca_cert = read_pem(&value)?,
+            _ => drop(authority.options.insert(key, value)),
         }
     }
 
-    if authority.text("Protocol").is_empty() || authority.text("URL").is_empty() {
+    if authority.protocol.is_empty() || authority.url.is_empty() {
         anyhow::bail!("the external-ca option needs a protocol= and a url= parameter");
     }
 
@@ -197,13 +175,18 @@ fn external_ca(flag: &str) -> anyhow::Result<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::testing::typed;
 
     #[test]
     fn external_authorities() {
         assert_eq!(
             external_ca("protocol=cfssl,url=https://ca,profile=node").unwrap(),
-            json!({"Protocol": "cfssl", "URL": "https://ca", "Options": {"profile": "node"}})
+            typed(
+                json!({"Protocol": "cfssl", "URL": "https://ca", "Options": {"profile": "node"}})
+            )
         );
         assert!(external_ca("protocol=cfssl").is_err());
     }

@@ -1,11 +1,11 @@
 //! The flags for the cluster's image policy.
 
 use clap::Args;
-use serde_json::Value;
+use shoal_api_types::ClusterSpec;
 use shoal_proto::extension::images::{EXCEPTIONS, KEYS, MAX_SEVERITY, OR, POLICY, REGISTRIES};
 
+use super::set_label;
 use crate::image::key::read_public;
-use crate::look::set_label;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct PolicyFlags {
@@ -27,7 +27,7 @@ pub(super) struct PolicyFlags {
 }
 
 impl PolicyFlags {
-    pub(super) fn apply(&self, spec: &mut Value) -> anyhow::Result<()> {
+    pub(super) fn apply(&self, spec: &mut ClusterSpec) -> anyhow::Result<()> {
         let list = |items: &[String]| (!items.is_empty()).then(|| items.join(","));
         let keys = self.image_keys.iter().map(|group| read_group(group));
         let keys = keys.collect::<anyhow::Result<Vec<_>>>()?;
@@ -47,11 +47,7 @@ impl PolicyFlags {
         set_label(spec, EXCEPTIONS, list(&self.image_exceptions));
         set_label(spec, POLICY, self.image_policy.clone());
 
-        if sets_rule
-            && spec["Labels"][POLICY]
-                .as_str()
-                .is_none_or(|mode| mode == "off")
-        {
+        if sets_rule && spec.labels.get(POLICY).is_none_or(|mode| mode == "off") {
             eprintln!(
                 "WARNING: the rules have no effect until you set --image-policy warn or refuse"
             );

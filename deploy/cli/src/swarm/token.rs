@@ -9,7 +9,6 @@ use crate::client::escape;
 use crate::context::Context;
 use crate::exit::{Failures, fail};
 use crate::listing::{Listing, Row, row, with_labels};
-use crate::look::Look as _;
 use crate::parse::{duration, pair};
 use crate::{human, output};
 
@@ -127,13 +126,9 @@ impl JoinTokenArgs {
             _ => return Err(fail(1, format!("unknown role {role} (worker or manager)"))),
         };
         if self.rotate {
-            let swarm = context.client.fetch("/swarm").await?;
-            let request = context
-                .client
-                .post("/swarm/update")
-                .query("version", swarm.number("Version.Index"))
-                .query(flag, "true");
-            request.body(swarm.at("Spec").clone()).done().await?;
+            let swarm = context.swarm().await?;
+            let request = super::update(context, &swarm, swarm.info.spec.clone())?;
+            request.query(flag, "true").done().await?;
             if !self.quiet {
                 output::line(format!("Successfully rotated {role} join token.\n"))?;
             }
@@ -149,17 +144,11 @@ impl JoinTokenArgs {
 
 /// Returns the token that every cluster has for a role.
 pub(super) async fn standing(context: &Context, role: &str) -> anyhow::Result<String> {
-    let member = if role == "manager" {
-        "JoinTokens.Manager"
-    } else {
-        "JoinTokens.Worker"
-    };
-    Ok(context
-        .client
-        .fetch("/swarm")
-        .await?
-        .text(member)
-        .to_owned())
+    let tokens = context.swarm().await?.join_tokens.clone();
+    Ok(match role {
+        "manager" => tokens.manager,
+        _ => tokens.worker,
+    })
 }
 
 pub(super) async fn print_join_command(
@@ -167,9 +156,10 @@ pub(super) async fn print_join_command(
     role: &str,
     token: &str,
 ) -> anyhow::Result<()> {
-    let info = context.client.fetch("/info").await?;
-    let node = context.object("nodes", info.text("Swarm.NodeID")).await?;
-    let address = node.text("ManagerStatus.Addr");
+    let info = context.info().await?;
+    let node = context.node(&info.swarm.node_id).await?;
+    let manager = node.manager_status.as_ref();
+    let address = manager.map_or("", |manager| &manager.addr);
     output::line(format!(
         "To add a {role} to this swarm, run the following command:\n\n    shoal swarm join \
          --token {token} {address}\n"

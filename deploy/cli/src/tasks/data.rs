@@ -1,13 +1,11 @@
 //! Tells the user when a command separates tasks from the data in their volumes.
 
-use serde_json::Value;
-use shoal_api_types::{Service, Task};
+use shoal_api_types::{Node, Service, Task};
 use shoal_proto::spec::VolumeAffinity;
 
 use super::Names;
 use crate::client::Filters;
 use crate::context::Context;
-use crate::look::Look as _;
 use crate::output;
 
 /// Returns a warning for each running task of a service that has left its data behind.
@@ -27,13 +25,13 @@ pub(crate) fn left_behind(service: &Service, tasks: &[Task]) -> Vec<String> {
 }
 
 /// Warns of the tasks whose data is on a node that is about to be drained.
-pub(crate) async fn warn_of_drain(context: &Context, node: &Value) -> anyhow::Result<()> {
+pub(crate) async fn warn_of_drain(context: &Context, node: &Node) -> anyhow::Result<()> {
     let filters = Filters::default()
-        .with("node", node.text("ID"))
+        .with("node", &node.id)
         .with("desired-state", "running");
     let tasks = super::fetch(context, &filters).await?;
     let names = Names::fetch(context, false).await?;
-    let host = names.node(node.text("ID"));
+    let host = names.node(&node.id);
     for task in &tasks {
         let fate = match task.volume_affinity {
             Some(VolumeAffinity::Preferred) => "moves, but",

@@ -300,7 +300,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::look::typed;
+    use crate::testing::typed;
 
     fn service(replicas: u64) -> Service {
         typed(json!({"ID": "s", "Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}}))
