@@ -19,7 +19,7 @@ use super::definition::{
     Bridge, Driver, GATEWAY_NETWORK, LocalNetwork, RequestedBridge, gateway_options, read_request,
 };
 use super::error::Result;
-use super::host_settings::has_ipv6;
+use super::host::settings::has_ipv6;
 use super::layout::RequestedSubnet;
 use super::state::State;
 

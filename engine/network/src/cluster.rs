@@ -15,7 +15,7 @@ use shoal_proto::id::{NetworkId, NodeId};
 use super::addresses::{overlap, overlay_subnets};
 use super::core::Core;
 use super::error::{Collected, Result};
-use super::host_settings::has_ipv6;
+use super::host::settings::has_ipv6;
 use super::mesh::INGRESS_PORT;
 use super::overlay::device::Overlay;
 use super::overlay::encrypted::desired_tunnel;

@@ -46,7 +46,7 @@ mod firewalls;
 mod gateway_mode;
 #[cfg(test)]
 mod golden;
-mod host_settings;
+mod host;
 mod host_table;
 mod inspect;
 mod instances;

@@ -14,7 +14,7 @@ use crate::addresses::{last_bytes, mac_of};
 use crate::core::Core;
 use crate::definition::Bridge;
 use crate::error::Result;
-use crate::host_settings::has_ipv6;
+use crate::host::settings::has_ipv6;
 use crate::layout::Subnet;
 use crate::overlay::device::vanished;
 

@@ -10,7 +10,7 @@ use crate::addresses::{format_mac, parse_mac};
 use crate::definition::LocalNetwork;
 use crate::endpoint_addresses::EndpointAddresses;
 use crate::error::Result;
-use crate::host_settings::has_ipv6;
+use crate::host::settings::has_ipv6;
 use crate::layout::{AddressRequest, Layout};
 use crate::state::{Endpoint, SandboxRecord, State, Target};
 use crate::types::{EndpointInfo, EndpointOptions, SandboxOptions};

@@ -8,14 +8,14 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::foreign;
 
-use super::core::{Core, SETTING_FORWARD};
-use super::error::{NetworkError, Result};
-use super::rules::legacy;
+use crate::core::{Core, SETTING_FORWARD};
+use crate::error::{NetworkError, Result};
+use crate::rules::legacy;
 
 const IPV6_LINKS: &str = "/proc/sys/net/ipv6/conf";
 
 /// Returns whether the kernel has IPv6. It may still be switched off on all links.
-pub(super) fn has_ipv6() -> bool {
+pub(crate) fn has_ipv6() -> bool {
     static FOUND: LazyLock<bool> = LazyLock::new(|| Path::new(IPV6_LINKS).exists());
     *FOUND
 }
@@ -41,7 +41,7 @@ fn keep_router_advertisements() -> io::Result<()> {
 
 impl Core {
     /// Returns whether the daemon writes packet filter rules for an IP version.
-    pub(super) fn writes_rules(&self, version: IpVersion) -> bool {
+    pub(crate) fn writes_rules(&self, version: IpVersion) -> bool {
         match version {
             IpVersion::V4 => self.options.local.rules,
             IpVersion::V6 => self.options.local.ipv6_rules && has_ipv6(),
@@ -49,7 +49,7 @@ impl Core {
     }
 
     /// Enables the forwarding that the bridges and the routing mesh need. Returns whether that changed a setting.
-    pub(super) fn ensure_needed_forwarding(&self) -> Result<bool> {
+    pub(crate) fn ensure_needed_forwarding(&self) -> Result<bool> {
         let mut is_changed = false;
         for version in IpVersion::BOTH {
             let is_needed = self.state.lock().bridges().any(|(network, bridge)| {
@@ -66,7 +66,7 @@ impl Core {
     ///
     /// The host must not become a router for everyone. Therefore forwarded packets are first dropped by
     /// default, as dockerd does.
-    pub(super) fn ensure_forwarding(&self, version: IpVersion) -> Result<bool> {
+    pub(crate) fn ensure_forwarding(&self, version: IpVersion) -> Result<bool> {
         if !self.options.local.forwarding {
             return Ok(false);
         }
@@ -101,7 +101,7 @@ impl Core {
         Ok(true)
     }
 
-    pub(super) fn disable_ipv6(&self, link: &str) -> Result<()> {
+    pub(crate) fn disable_ipv6(&self, link: &str) -> Result<()> {
         // Ignore the error, because kernels without IPv6 do not have this setting.
         let disable = || netns::write_setting(&format!("ipv6/conf/{link}/disable_ipv6"), "1");
         self.in_host_namespace(disable).map(drop)
@@ -109,7 +109,7 @@ impl Core {
 
     /// Enables IPv6 on a link of the host. On a link of the daemon, containers cannot announce themselves as the host's
     /// routers, and the link-local address is usable at once.
-    pub(super) fn enable_ipv6(&self, link: &str, is_own: bool) -> Result<()> {
+    pub(crate) fn enable_ipv6(&self, link: &str, is_own: bool) -> Result<()> {
         let own = ["accept_ra", "accept_dad"].into_iter().filter(|_| is_own);
         let clear = |name| netns::write_setting(&format!("ipv6/conf/{link}/{name}"), "0");
         self.in_host_namespace(|| own.chain(["disable_ipv6"]).try_for_each(clear))?
@@ -119,7 +119,7 @@ impl Core {
     /// Switches the routing of loopback addresses on a link of the host. Rules for ports that are published on
     /// 127.0.0.1 need it. Without the daemon's rules it stays off: the link's neighbours would reach all programs
     /// that listen on 127.0.0.1.
-    pub(super) fn route_loopback(&self, name: &str, is_needed: bool) -> Result<()> {
+    pub(crate) fn route_loopback(&self, name: &str, is_needed: bool) -> Result<()> {
         let value = if is_needed && self.options.local.rules {
             "1"
         } else {

@@ -1,0 +1,3 @@
+//! The network namespace of the host.
+
+pub(crate) mod settings;
