@@ -98,7 +98,7 @@ impl Core {
     }
 
     fn default_mtu(&self) -> Result<u32> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         let mut default = address::find_default_route(&mut route, IpVersion::V4)?;
         if default.is_none() && has_ipv6() {
             default = address::find_default_route(&mut route, IpVersion::V6)?;
@@ -155,7 +155,7 @@ impl Core {
         self.insert_network(network)?;
         if let Err(error) = forwarded
             .into_iter()
-            .try_for_each(|version| self.ensure_forwarding(version).map(drop))
+            .try_for_each(|version| self.host.ensure_forwarding(version).map(drop))
             .and_then(|_| self.ensure_bridge(&bridge))
             .and_then(|_| self.sync_host_rules())
             // A bridge of the administrator may have needed no other change.
@@ -185,7 +185,7 @@ impl Core {
             return Err(Failure::new(ErrorKind::PermissionDenied, message).into());
         }
 
-        match link::find(&mut self.route.lock(), name)? {
+        match link::find(&mut self.host.route.lock(), name)? {
             Some(found) if found.kind != "bridge" => Err(Failure::new(
                 ErrorKind::PermissionDenied,
                 format!("link {name} exists and is not a bridge"),
@@ -214,7 +214,7 @@ impl Core {
             ..RequestedBridge::default()
         };
 
-        let link = self.link_name("shoal_gwbridge", "gw");
+        let link = self.host.link_name("shoal_gwbridge", "gw");
         match self.define(
             self.plain(GATEWAY_NETWORK, Driver::Bridge),
             requested,

@@ -1,5 +1,7 @@
 //! Applies the overlay networks of the cluster to the kernel.
 
+mod mesh;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -16,7 +18,7 @@ use super::addresses::{overlap, overlay_subnets};
 use super::core::Core;
 use super::error::{Collected, Result};
 use super::host::settings::has_ipv6;
-use super::mesh::INGRESS_PORT;
+use super::mesh::{INGRESS_PORT, Ingress};
 use super::overlay::device::Overlay;
 use super::overlay::encrypted::desired_tunnel;
 use super::overlay::plan::{Action, Desired, Device, Observed, desired, plan};
@@ -93,7 +95,7 @@ impl Core {
         let mut errors = Collected::default();
         // The managers would refuse the key while they know it from this node's former membership.
         if old.as_ref().is_some_and(|old| old.node_id != new.node_id) {
-            errors.note(self.forget_tunnel_keys());
+            errors.note(self.tunnel.forget_keys());
         }
         // After a crash, an older state would bring back a plain device, a removed peer or a replaced key.
         if changed
@@ -103,7 +105,10 @@ impl Core {
             errors.note(self.save_cluster());
         }
         errors.note(self.sync_overlays(Scope::Changed(&changed)));
-        errors.note(self.update_ingress());
+        let ingress = Ingress::wanted(&self.state.lock());
+        if !self.mesh.is_applied(ingress) {
+            errors.note(self.sync_ingress());
+        }
 
         if mesh {
             errors.note(self.sync_mesh_ports());
@@ -257,12 +262,14 @@ impl Core {
     }
 
     fn overlay_path(&self, id: NetworkId) -> PathBuf {
-        self.netns_folder().join(format!("{OVERLAY_PREFIX}{id}"))
+        self.host
+            .netns_folder()
+            .join(format!("{OVERLAY_PREFIX}{id}"))
     }
 
     /// Opens the overlay networks that an earlier daemon left in the kernel.
     pub(super) fn adopt_overlays(&self) {
-        let Ok(entries) = std::fs::read_dir(self.netns_folder()) else {
+        let Ok(entries) = std::fs::read_dir(self.host.netns_folder()) else {
             return;
         };
 
@@ -274,7 +281,7 @@ impl Core {
                 .and_then(|id| id.parse().ok());
 
             let Some(id) = id else { continue };
-            match Overlay::open(&entry.path(), ETHERNET_MTU - VXLAN_BYTES, self.group) {
+            match Overlay::open(&entry.path(), ETHERNET_MTU - VXLAN_BYTES, self.host.group) {
                 Ok(overlay) => {
                     self.overlays.lock().insert(id, overlay);
                 }
@@ -478,7 +485,9 @@ impl Core {
         let cluster = self.state.lock().cluster.clone();
         let mtu = self.overlays.underlay_mtu();
         let tunnel = cluster.and_then(|cluster| desired_tunnel(&cluster, mtu));
-        self.sync_tunnel(tunnel.as_ref(), matches!(scope, Scope::Kernel))
+        let reads_kernel = matches!(scope, Scope::Kernel);
+        self.tunnel
+            .sync(&self.host, &self.companion, tunnel.as_ref(), reads_kernel)
     }
 
     /// Returns the encrypted networks on which the managers have not announced this node yet.
@@ -566,14 +575,14 @@ impl Core {
         overlays: &mut BTreeMap<NetworkId, Overlay>,
     ) -> Result<()> {
         if let std::collections::btree_map::Entry::Vacant(entry) = overlays.entry(id) {
-            self.prepare_netns_folder()?;
+            self.host.prepare_netns_folder()?;
             // The new bridge has no port for the host yet. So the next update has to
             // connect the host to the routing mesh again.
             self.mesh.invalidate();
             entry.insert(Overlay::open(
                 &self.overlay_path(id),
                 device.mtu,
-                self.group,
+                self.host.group,
             )?);
         }
 

@@ -56,7 +56,7 @@ impl NetworkController {
         let every = options.resync;
         let open = move || {
             let core = Core::new(options)?;
-            core.in_host_namespace(crate::neighbours::raise_limits)?;
+            core.host.enter(crate::neighbours::raise_limits)?;
             core.take_over()?;
             Ok(core)
         };
@@ -488,7 +488,7 @@ impl NetworkController {
 
     /// Returns this node's public key for encrypted networks. A new `generation` gets a new key.
     pub async fn tunnel_key(&self, generation: u64) -> Result<[u8; 32], Failure> {
-        self.run(move |core| core.tunnel_key(generation)).await
+        self.run(move |core| core.tunnel.key(generation)).await
     }
 
     /// Returns the MTU in bytes of the link that carries overlay traffic from the address `local`.
@@ -513,7 +513,7 @@ impl NetworkController {
         scopes: Vec<PortScope>,
     ) -> Result<BTreeSet<IpAddr>, Failure> {
         self.run(move |core| {
-            Ok(HostAddresses::read(&mut core.route.lock(), &scopes)?.select(&scopes))
+            Ok(HostAddresses::read(&mut core.host.route.lock(), &scopes)?.select(&scopes))
         })
         .await
     }
@@ -544,7 +544,7 @@ impl NetworkController {
 
     /// Returns the warnings about the host's firewall for `docker info`.
     pub fn firewall_warnings(&self) -> Vec<&'static str> {
-        self.core.firewall_warnings()
+        self.core.firewalls.warnings()
     }
 
     /// Returns the result of the last comparison with the kernel.

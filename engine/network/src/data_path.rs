@@ -145,7 +145,7 @@ impl Round {
         let underlay_mtu = core.overlays.underlay_mtu();
         let peers = peers(&cluster, underlay_mtu, is_encrypted);
         let transit = is_encrypted
-            .then(|| core.with_transit(|transit| transit.id))
+            .then(|| core.tunnel.with_transit(|transit| transit.id))
             .flatten();
         if peers.is_empty() || is_encrypted && transit.is_none() {
             return Ok(None);

@@ -39,8 +39,8 @@ impl Core {
                 .chain(ended.iter().copied().map(IpAddr::from))
                 .collect();
             if network.record.ingress {
-                let ended = ended.iter().map(|addr| self.mesh_address(*addr)).collect();
-                forget(self.rules.lock().table.socket(), &ended);
+                let ended = ended.iter().map(|addr| self.mesh.address(*addr)).collect();
+                forget(self.host.rules.lock().table.socket(), &ended);
                 continue;
             }
 

@@ -1,7 +1,8 @@
 //! Lets the packets of containers pass the firewalls of other programs: nftables, `iptables-legacy` and firewalld.
 
-pub(super) mod mesh_guard;
+mod mesh_guard;
 mod refusals;
+pub(super) mod wanted;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use shoal_engine_sys::ip::IpVersion;
-use shoal_engine_sys::netlink::{NetlinkSocket, link};
+use shoal_engine_sys::netlink::link;
 use shoal_engine_sys::nft::foreign::{self, Links, user_chain};
 use shoal_engine_sys::process;
 
-use super::core::Core;
 use super::error::{Collected, NetworkError, Result};
+use super::host::Host;
 use super::rules::firewalld::Firewalld;
 use super::rules::legacy;
 
@@ -25,9 +26,10 @@ const FIREWALLD_TABLE: &str = "firewalld";
 const LEFTOVERS: &str = "The firewall has rules of a Docker that does not run. They can expose containers \
     or cut them off: remove them, also from the saved rules (see \"Moving from Docker and Swarm\")";
 
-/// Returns whether the thread's network namespace, to which `socket` belongs, has Docker's rules for published ports.
-pub(super) fn has_docker_rules(socket: &mut NetlinkSocket) -> bool {
-    foreign::has_chain(socket, "nat", "DOCKER") || legacy::has_chain("nat", "DOCKER")
+/// Returns whether the host has Docker's rules for published ports.
+fn has_docker_rules(host: &Host) -> Result<bool> {
+    let in_nftables = foreign::has_chain(host.rules.lock().table.socket(), "nat", "DOCKER");
+    Ok(in_nftables || host.enter(|| legacy::has_chain("nat", "DOCKER"))?)
 }
 
 /// The daemon's knowledge of the firewalls of other programs.
@@ -50,25 +52,22 @@ pub(super) struct Firewalls {
 }
 
 impl Firewalls {
-    pub(super) fn new(had_docker_rules: bool) -> Self {
-        Self {
+    pub(super) fn new(host: &Host) -> Result<Self> {
+        let had_docker_rules = host.options.rules && has_docker_rules(host)?;
+        Ok(Self {
             had_docker_rules,
             has_docker_leftovers: AtomicBool::new(had_docker_rules),
             ..Self::default()
-        }
+        })
     }
-}
 
-impl Core {
     /// Returns the warnings that the last checks of the firewalls have left.
-    pub(super) fn firewall_warnings(&self) -> Vec<&'static str> {
+    pub(super) fn warnings(&self) -> Vec<&'static str> {
         let leftovers = self
-            .firewalls
             .has_docker_leftovers
             .load(Ordering::Relaxed)
             .then_some(LEFTOVERS);
         let open_mesh = self
-            .firewalls
             .mesh_guard
             .lock()
             .is_missing
@@ -76,168 +75,56 @@ impl Core {
         leftovers.into_iter().chain(open_mesh).collect()
     }
 
-    fn has_ingress_network(&self) -> bool {
-        self.state
-            .lock()
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.networks.values().any(|n| n.record.ingress))
-    }
-
     /// Checks whether Docker's rules are still there without its bridge. Logs this if the check `is_first`.
-    pub(super) fn check_docker_leftovers(&self, is_first: bool) -> Result<usize> {
-        if !self.firewalls.has_docker_leftovers.load(Ordering::Relaxed) {
+    pub(super) fn check_docker_leftovers(&self, host: &Host, is_first: bool) -> Result<usize> {
+        if !self.has_docker_leftovers.load(Ordering::Relaxed) {
             return Ok(0);
         }
 
-        let has_bridge = link::find(&mut self.route.lock(), "docker0")?.is_some();
-        let are_left = !has_bridge
-            && self.in_host_namespace(|| has_docker_rules(self.rules.lock().table.socket()))?;
-        self.firewalls
-            .has_docker_leftovers
-            .store(are_left, Ordering::Relaxed);
+        let has_bridge = link::find(&mut host.route.lock(), "docker0")?.is_some();
+        let are_left = !has_bridge && has_docker_rules(host)?;
+        self.has_docker_leftovers.store(are_left, Ordering::Relaxed);
         if are_left && is_first {
             tracing::warn!("{LEFTOVERS}");
         }
         Ok(0)
     }
 
-    pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
+    /// Lets the packets of the `wanted` links pass. Returns the number of changes.
+    pub(super) fn sync(&self, host: &Host, wanted: impl FnOnce() -> Links) -> Result<usize> {
         // With this lock, no call removes the rules of a network that a later call knows.
-        let mut firewalld = self.firewalls.firewalld.lock();
-        let links = self.passing_links();
+        let mut firewalld = self.firewalld.lock();
+        let links = wanted();
 
         // With its zone, firewalld needs no rules of Shoal. If the zone cannot be changed, the rules may
         // still help.
-        let zone = self.sync_firewalld(&mut firewalld, &links.both);
+        let zone = sync_firewalld(host, &mut firewalld, &links.both);
         let skipped = match &zone {
             Ok(Some(_)) => FIREWALLD_TABLE,
             _ => "",
         };
 
-        let changed = foreign::accept_forwarding(&mut self.rules.lock().table, &links, skipped);
-        self.name_opened_chains();
-        let is_first = !self.firewalls.were_updated.swap(true, Ordering::Relaxed);
-        let mut in_iptables = self.update_iptables(IpVersion::V4, &links.ipv4, is_first);
+        let changed = foreign::accept_forwarding(&mut host.rules.lock().table, &links, skipped);
+        self.name_opened_chains(host);
+        let is_first = !self.were_updated.swap(true, Ordering::Relaxed);
+        let mut in_iptables = update_iptables(host, IpVersion::V4, &links.ipv4, is_first);
         // A host without IPv6 networks needs one more call, which removes the rules of the last one.
         let had_ipv6 = self
-            .firewalls
             .has_ipv6_rules
             .swap(!links.ipv6.is_empty(), Ordering::Relaxed);
         if !links.ipv6.is_empty() {
-            let more = self.update_iptables(IpVersion::V6, &links.ipv6, !had_ipv6);
+            let more = update_iptables(host, IpVersion::V6, &links.ipv6, !had_ipv6);
             in_iptables = in_iptables.and_then(|count| Ok(count + more?));
         } else if had_ipv6 {
-            in_iptables = self.clear_iptables(IpVersion::V6).and(in_iptables);
+            in_iptables = clear_iptables(host, IpVersion::V6).and(in_iptables);
         }
         Ok(zone?.unwrap_or(0) + changed? + in_iptables?)
     }
 
-    /// Returns the links whose packets have to pass the firewalls. Where the daemon writes no rules for an IP version,
-    /// those of the administrator are the only guard, and must stay in force.
-    fn passing_links(&self) -> Links {
-        let state = self.state.lock();
-        let bridges = state
-            .bridges()
-            .map(|(_, bridge)| (bridge.link.clone(), bridge.layout.has(IpVersion::V6)));
-        let mut networks = state
-            .cluster
-            .iter()
-            .flat_map(|cluster| cluster.networks.values());
-        let mesh = networks.any(|network| network.record.ingress).then(|| {
-            (
-                self.ingress_link(),
-                self.mesh_subnet(&state, IpVersion::V6).is_some(),
-            )
-        });
-
-        let [guards_ipv4, guards_ipv6] = IpVersion::BOTH.map(|version| self.writes_rules(version));
-        let mut links = Links::default();
-        for (link, has_ipv6) in bridges.chain(mesh) {
-            if guards_ipv4 {
-                links.ipv4.insert(link.clone());
-            }
-            if guards_ipv6 && has_ipv6 {
-                links.ipv6.insert(link.clone());
-            }
-            if guards_ipv4 && (guards_ipv6 || !has_ipv6) {
-                links.both.insert(link);
-            }
-        }
-        links
-    }
-
-    /// Updates the legacy rules of an IP version, and the jumps to its chain `DOCKER-USER`.
-    fn update_iptables(
-        &self,
-        version: IpVersion,
-        links: &BTreeSet<String>,
-        is_first: bool,
-    ) -> Result<usize> {
-        let in_legacy = self.change_legacy_rules(version, |owner| {
-            legacy::accept_forwarding(version, owner, links, is_first)
-        });
-        let connected = self.connect_user_chain(version, is_first);
-        Ok(in_legacy? + connected?)
-    }
-
-    /// Undoes [`Self::update_iptables`].
-    fn clear_iptables(&self, version: IpVersion) -> Result<()> {
-        let in_legacy =
-            self.change_legacy_rules(version, |owner| legacy::clear(version, owner).map(|()| 0));
-        user_chain::remove_if_unused(&mut self.rules.lock().table, version)?;
-        in_legacy.map(drop)
-    }
-
-    /// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
-    /// nftables need an empty one.
-    fn connect_user_chain(&self, version: IpVersion, is_first: bool) -> Result<usize> {
-        if !self.writes_rules(version) {
-            return Ok(0);
-        }
-
-        let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
-        Ok(user_chain::connect(
-            &mut self.rules.lock().table,
-            version,
-            creates,
-            is_first,
-        )?)
-    }
-
-    /// Runs `change` on the host with the name of this daemon's rules.
-    fn change_legacy_rules(
-        &self,
-        version: IpVersion,
-        change: impl FnOnce(&str) -> io::Result<usize> + Send,
-    ) -> Result<usize> {
-        if !self.writes_rules(version) {
-            return Ok(0);
-        }
-
-        let owner = self.rules.lock().table.name().to_owned();
-        self.in_host_namespace(|| change(&owner))?
-            .map_err(NetworkError::io("change the rules of iptables-legacy"))
-    }
-
-    /// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
-    fn sync_firewalld(
-        &self,
-        firewalld: &mut Firewalld,
-        links: &BTreeSet<String>,
-    ) -> Result<Option<usize>> {
-        let read_table = || {
-            let rules = &mut self.rules.lock().table;
-            Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
-        };
-
-        firewalld.sync(links, read_table)
-    }
-
     /// Warns once of each chain that may have been written to guard the published ports of dockerd.
-    fn name_opened_chains(&self) {
-        let chains = foreign::opened_chains(&self.rules.lock().table).clone();
-        let mut named = self.firewalls.opened_chains.lock();
+    fn name_opened_chains(&self, host: &Host) {
+        let chains = foreign::opened_chains(&host.rules.lock().table).clone();
+        let mut named = self.opened_chains.lock();
         for chain in chains {
             if named.insert(chain.clone()) {
                 tracing::warn!(
@@ -250,15 +137,86 @@ impl Core {
     }
 
     /// Removes what this daemon has added to the firewalls.
-    pub(super) fn clear_foreign_chains(&self, errors: &mut Collected) {
+    pub(super) fn clear(&self, host: &Host, errors: &mut Collected) {
         errors.note(foreign::accept_forwarding(
-            &mut self.rules.lock().table,
+            &mut host.rules.lock().table,
             &Links::default(),
             "",
         ));
-        errors.note(self.sync_firewalld(&mut self.firewalls.firewalld.lock(), &BTreeSet::new()));
+        errors.note(sync_firewalld(
+            host,
+            &mut self.firewalld.lock(),
+            &BTreeSet::new(),
+        ));
         for version in IpVersion::BOTH {
-            errors.note(self.clear_iptables(version));
+            errors.note(clear_iptables(host, version));
         }
     }
+}
+
+/// Updates the legacy rules of an IP version, and the jumps to its chain `DOCKER-USER`.
+fn update_iptables(
+    host: &Host,
+    version: IpVersion,
+    links: &BTreeSet<String>,
+    is_first: bool,
+) -> Result<usize> {
+    let in_legacy = change_legacy_rules(host, version, |owner| {
+        legacy::accept_forwarding(version, owner, links, is_first)
+    });
+    let connected = connect_user_chain(host, version, is_first);
+    Ok(in_legacy? + connected?)
+}
+
+/// Undoes [`update_iptables`].
+fn clear_iptables(host: &Host, version: IpVersion) -> Result<()> {
+    let in_legacy = change_legacy_rules(host, version, |owner| {
+        legacy::clear(version, owner).map(|()| 0)
+    });
+    user_chain::remove_if_unused(&mut host.rules.lock().table, version)?;
+    in_legacy.map(drop)
+}
+
+/// Makes forwarded packets pass the chain `DOCKER-USER` of nftables. Only hosts whose `iptables` writes to
+/// nftables need an empty one.
+fn connect_user_chain(host: &Host, version: IpVersion, is_first: bool) -> Result<usize> {
+    if !host.writes_rules(version) {
+        return Ok(0);
+    }
+
+    let creates = process::find_program("iptables").is_some() && !legacy::is_selected();
+    Ok(user_chain::connect(
+        &mut host.rules.lock().table,
+        version,
+        creates,
+        is_first,
+    )?)
+}
+
+/// Runs `change` on the host with the name of this daemon's rules.
+fn change_legacy_rules(
+    host: &Host,
+    version: IpVersion,
+    change: impl FnOnce(&str) -> io::Result<usize> + Send,
+) -> Result<usize> {
+    if !host.writes_rules(version) {
+        return Ok(0);
+    }
+
+    host.enter(|| change(&host.owner))?
+        .map_err(NetworkError::io("change the rules of iptables-legacy"))
+}
+
+/// Puts the links of networks into firewalld's zone. Returns `None` if firewalld does not run.
+fn sync_firewalld(
+    host: &Host,
+    firewalld: &mut Firewalld,
+    links: &BTreeSet<String>,
+) -> Result<Option<usize>> {
+    let read_table = || {
+        let rules = &mut host.rules.lock().table;
+        Ok(foreign::table_handle(rules.socket(), FIREWALLD_TABLE)?)
+    };
+
+    firewalld.sync(links, read_table)
 }

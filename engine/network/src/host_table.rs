@@ -11,6 +11,7 @@ use shoal_proto::spec::Protocol;
 use super::core::Core;
 use super::definition::{Bridge, LocalNetwork};
 use super::error::Result;
+use super::mesh;
 use super::ports::PortKey;
 use super::rules::bridge_sets::BridgeSets;
 use super::rules::host::{BridgeRules, HostRules};
@@ -103,7 +104,7 @@ impl Core {
             published: published.collect(),
             relayed: relayed_ports(state, version),
             proxy: self.options.local.proxy,
-            rotation: rotation(&self.owner),
+            rotation: rotation(&self.host.owner),
             bridge_netfilter: std::path::Path::new("/proc/sys/net/bridge").exists(),
             has_docker_rules: self.firewalls.had_docker_rules,
             accepted_mark: self.options.local.accepted_mark,
@@ -111,11 +112,11 @@ impl Core {
         };
 
         if let Some((cluster, _)) = state.joined_ingress()
-            && let Some(subnet) = self.mesh_subnet(state, version)
+            && let Some(subnet) = mesh::subnet(&self.host, state, version)
         {
-            rules.mesh = self.mesh_ports(state, version);
+            rules.mesh = self.mesh.ports(&self.host, state, version);
             let node = rotation(&cluster.node_id.to_string());
-            rules.ingress = Some((self.ingress_link(), subnet));
+            rules.ingress = Some((mesh::ingress_link(&self.host), subnet));
             rules.rotation = rules.rotation.wrapping_add(node);
         }
         rules
@@ -123,7 +124,7 @@ impl Core {
 
     /// Updates the host's nftables rules.
     pub(super) fn sync_host_rules(&self) -> Result<()> {
-        let mut host = self.rules.lock();
+        let mut host = self.host.rules.lock();
         let HostTable {
             table,
             bridge_sets,
@@ -132,7 +133,7 @@ impl Core {
         let [ipv4, ipv6] = {
             let state = self.state.lock();
             // The daemon may have written rules before its options changed, so it still applies empty ones.
-            IpVersion::BOTH.map(|version| match self.writes_rules(version) {
+            IpVersion::BOTH.map(|version| match self.host.writes_rules(version) {
                 true => self.host_rules(&state, version),
                 false => HostRules {
                     version,
@@ -188,7 +189,7 @@ impl Core {
             return;
         }
 
-        let table = &mut self.rules.lock().table;
+        let table = &mut self.host.rules.lock().table;
         let forgotten = conntrack::forget(table.socket(), |connection| {
             connection.protocol == 17
                 && (udp.contains(&connection.destination_port)

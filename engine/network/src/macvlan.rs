@@ -154,7 +154,11 @@ impl Core {
         let _defining = self.bridges.defining.lock();
         self.state.lock().check_free(&network)?;
         let parent = match &requested.parent {
-            Some(name) => Parent::find(name, &link::list(&mut self.route.lock())?, self.group)?,
+            Some(name) => Parent::find(
+                name,
+                &link::list(&mut self.host.route.lock())?,
+                self.host.group,
+            )?,
             None => Parent::Closed {
                 name: closed_name(&network.id),
             },
@@ -170,8 +174,8 @@ impl Core {
         self.insert_network(network)?;
 
         // The parent of another network must neither be removed nor make this request fail.
-        let links = link::list(&mut self.route.lock())?;
-        let mut actions = plan(&wanted, &links, self.group);
+        let links = link::list(&mut self.host.route.lock())?;
+        let mut actions = plan(&wanted, &links, self.host.group);
         actions.retain(|action| !matches!(action, Action::Remove(_)));
         self.change_parents(&actions)
             .inspect_err(|_| drop(self.forget_network(&id)))
@@ -182,8 +186,8 @@ impl Core {
     pub(super) fn sync_parents(&self) -> Result<usize> {
         let parent = |macvlan: &Macvlan| macvlan.parent.clone();
         let wanted = self.state.lock().macvlans().map(parent).collect();
-        let links = link::list(&mut self.route.lock())?;
-        let actions = plan(&wanted, &links, self.group);
+        let links = link::list(&mut self.host.route.lock())?;
+        let actions = plan(&wanted, &links, self.host.group);
         self.change_parents(&actions).map(|()| actions.len())
     }
 
@@ -209,21 +213,26 @@ impl Core {
     }
 
     fn change_parent(&self, action: &Action<'_>) -> Result<()> {
-        let request = |request| self.route.lock().request(request);
+        let request = |request| self.host.route.lock().request(request);
         let name = match *action {
             Action::Remove(index) => return Ok(request(link::delete(index))?),
             Action::Activate(index) => return Ok(request(link::set_up(index))?),
             Action::CreateVlan { name, trunk, id } => {
-                request(stacked::create_vlan(name, trunk, id, self.group))
+                request(stacked::create_vlan(name, trunk, id, self.host.group))
                     .map_err(|error| with_module("8021q", error))?;
                 name
             }
             Action::CreateClosed(name) => {
-                match request(stacked::create_dummy(name, self.group)) {
+                match request(stacked::create_dummy(name, self.host.group)) {
                     // A bridge without ports drops all frames, too. It is the second choice, because it loses
                     // its carrier when udev changes its MAC address.
                     Err(error) if is_unknown_kind(&error) => {
-                        request(link::create_bridge(name, None, ETHERNET_MTU, self.group))?;
+                        request(link::create_bridge(
+                            name,
+                            None,
+                            ETHERNET_MTU,
+                            self.host.group,
+                        ))?;
                     }
                     created => created?,
                 }
@@ -232,7 +241,7 @@ impl Core {
         };
 
         // The host would otherwise take addresses and routes from the routers of the containers' LAN.
-        self.disable_ipv6(name)
+        self.host.disable_ipv6(name)
     }
 }
 

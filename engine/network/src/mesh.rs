@@ -31,11 +31,14 @@ use shoal_proto::error::Failure;
 use shoal_proto::id::NetworkId;
 
 use super::addresses::{mac_of, overlap, routed_networks};
-use super::core::Core;
 use super::error::{NetworkError, Result};
+use super::host::Host;
+use super::overlay::Overlays;
 use super::overlay::device::{BRIDGE, vanished};
 use super::rules::router::{alias, aliases};
-pub(super) use ports::MeshPorts;
+use super::state::State;
+pub(super) use backends::subnet;
+pub(super) use ports::{MeshPorts, WantedPorts};
 use router::{Links, Router};
 pub(super) use scopes::HostAddresses;
 
@@ -46,7 +49,7 @@ pub(super) const ROUTER_FILE: &str = "mesh";
 
 /// This node's connection to the routing mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ingress {
+pub(super) struct Ingress {
     network: NetworkId,
     /// The node's address, with the prefix length of the mesh's subnet.
     addr: Ipv4Net,
@@ -55,6 +58,17 @@ struct Ingress {
 }
 
 impl Ingress {
+    /// Returns the wanted connection; `None` if the node needs none.
+    pub(super) fn wanted(state: &State) -> Option<Self> {
+        let record = &state.joined_ingress()?.1.record;
+        let addr = record.node_address?;
+        Some(Self {
+            network: record.id,
+            addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
+            ipv6: record.subnets()?.ipv6_of(addr),
+        })
+    }
+
     fn addresses(self) -> Vec<IpNet> {
         let ipv6 = self.ipv6.map(IpNet::from);
         std::iter::once(self.addr.into()).chain(ipv6).collect()
@@ -77,42 +91,15 @@ impl Mesh {
     pub(super) fn invalidate(&self) {
         *self.applied.lock() = None;
     }
-}
 
-impl Core {
-    /// Applies the wanted connection, unless it is the one that was last applied.
-    pub(super) fn update_ingress(&self) -> Result<bool> {
-        let wanted = self.ingress();
-        if *self.mesh.applied.lock() == wanted {
-            return Ok(false);
-        }
-        self.sync_ingress()
-    }
-
-    /// Returns the wanted connection; `None` if the node needs none.
-    fn ingress(&self) -> Option<Ingress> {
-        let state = self.state.lock();
-        let record = &state.joined_ingress()?.1.record;
-        let addr = record.node_address?;
-        Some(Ingress {
-            network: record.id,
-            addr: Ipv4Net::new(addr, record.subnet?.prefix_len()).ok()?,
-            ipv6: record.subnets()?.ipv6_of(addr),
-        })
-    }
-
-    /// Returns the name of the host's link to the routing mesh.
-    pub(super) fn ingress_link(&self) -> String {
-        self.link_name("shoal_ingress", "ing")
-    }
-
-    pub(super) fn router_path(&self) -> PathBuf {
-        self.netns_folder().join(ROUTER_FILE)
+    /// Returns whether `wanted` is the connection that was last applied.
+    pub(super) fn is_applied(&self, wanted: Option<Ingress>) -> bool {
+        *self.applied.lock() == wanted
     }
 
     /// Returns the address by which the host knows an address of the routing mesh.
-    pub(super) fn mesh_address(&self, addr: impl Into<IpAddr>) -> IpAddr {
-        if self.mesh.is_direct.load(Ordering::Acquire) {
+    pub(super) fn address(&self, addr: impl Into<IpAddr>) -> IpAddr {
+        if self.is_direct.load(Ordering::Acquire) {
             addr.into()
         } else {
             alias(addr.into())
@@ -125,93 +112,106 @@ impl Core {
         let aliases = aliases(IpVersion::of(own.addr()));
         Address {
             link,
-            addr: self.mesh_address(own.addr()),
+            addr: self.address(own.addr()),
             prefix_len: own.prefix_len().max(aliases.prefix_len()),
         }
     }
 
-    fn has_address(&self, own: Address) -> Result<bool> {
-        let found = address::list_of(&mut self.route.lock(), IpVersion::of(own.addr), own.link)?;
-        Ok(found.contains(&own))
-    }
-
     /// Gives the host's link its IPv6 address, if it needs one. The connections of IPv4 do not depend on this. Returns
     /// whether the address was missing.
-    fn sync_host_ipv6(&self, link: &Link, wanted: Ingress) -> Result<bool> {
-        let Some(own) = wanted.ipv6.filter(|_| self.writes_rules(IpVersion::V6)) else {
+    fn sync_host_ipv6(&self, host: &Host, link: &Link, wanted: Ingress) -> Result<bool> {
+        let Some(own) = wanted.ipv6.filter(|_| host.writes_rules(IpVersion::V6)) else {
             return Ok(false);
         };
         let own = self.host_address(link.index, own);
-        let is_missing = !self.has_address(own)?;
+        let is_missing = !has_address(host, own)?;
         if is_missing {
-            self.enable_ipv6(&link.name, true)?;
-            self.route.lock().request(address::add(own))?;
-            self.ensure_forwarding(IpVersion::V6)?;
+            host.enable_ipv6(&link.name, true)?;
+            host.route.lock().request(address::add(own))?;
+            host.ensure_forwarding(IpVersion::V6)?;
         }
-        self.write_route(own)?;
+        write_route(host, own)?;
         Ok(is_missing)
     }
 
     /// Runs `work` on the router. Returns `None` if the host is connected without one.
-    fn with_router<T>(&self, work: impl FnOnce(&mut Router) -> Result<T>) -> Result<Option<T>> {
-        if self.mesh.is_direct.load(Ordering::Acquire) {
+    fn with_router<T>(
+        &self,
+        host: &Host,
+        work: impl FnOnce(&mut Router) -> Result<T>,
+    ) -> Result<Option<T>> {
+        if self.is_direct.load(Ordering::Acquire) {
             return Ok(None);
         }
-        let mut known = self.mesh.router.lock();
+        let mut known = self.router.lock();
         let router = match known.take() {
             Some(router) => router,
-            None => Router::open(&self.router_path())?,
+            None => Router::open(&router_path(host))?,
         };
         work(known.insert(router)).map(Some)
     }
 
     /// Notices whether an earlier daemon has connected the host without a router.
-    pub(super) fn take_over_ingress(&self) -> Result<()> {
-        let mut route = self.route.lock();
-        let Some(found) = link::find(&mut route, &self.ingress_link())? else {
+    pub(super) fn take_over(&self, host: &Host) -> Result<()> {
+        let mut route = host.route.lock();
+        let Some(found) = link::find(&mut route, &ingress_link(host))? else {
             return Ok(());
         };
 
         let addresses = address::list_of(&mut route, IpVersion::V4, found.index)?;
         let is_direct = addresses.iter().any(|own| !is_alias(own.addr));
-        self.mesh.is_direct.store(is_direct, Ordering::Release);
+        self.is_direct.store(is_direct, Ordering::Release);
         Ok(())
     }
 
     /// Connects the host to the network of the routing mesh. If this node has no such network,
     /// disconnects the host. Returns whether anything was changed.
-    pub(super) fn sync_ingress(&self) -> Result<bool> {
-        let wanted = self.ingress();
-        self.mesh.invalidate();
-        let changed = self.apply_ingress(wanted)?;
-        *self.mesh.applied.lock() = wanted;
+    ///
+    /// If a direct link is removed, the results of [`Self::address`] change. `readdress` then has to
+    /// pass them on, before the router is connected.
+    pub(super) fn sync(
+        &self,
+        host: &Host,
+        overlays: &Overlays,
+        wanted: Option<Ingress>,
+        readdress: impl FnOnce() -> Result<()>,
+    ) -> Result<bool> {
+        self.invalidate();
+        let changed = self.apply(host, overlays, wanted, readdress)?;
+        *self.applied.lock() = wanted;
         Ok(changed)
     }
 
-    fn apply_ingress(&self, wanted: Option<Ingress>) -> Result<bool> {
-        let found = link::find(&mut self.route.lock(), &self.ingress_link())?;
+    fn apply(
+        &self,
+        host: &Host,
+        overlays: &Overlays,
+        wanted: Option<Ingress>,
+        readdress: impl FnOnce() -> Result<()>,
+    ) -> Result<bool> {
+        let found = link::find(&mut host.route.lock(), &ingress_link(host))?;
         match (&found, wanted) {
-            (Some(found), Some(wanted)) if self.is_connected(found, wanted)? => {
-                let repaired = self.with_router(|router| router.update(&wanted.addresses()))?;
-                self.write_route(self.host_address(found.index, wanted.addr))?;
-                let has_new_mtu = self.follow_mtu(found, wanted.network)?;
-                let has_new_ipv6 = self.sync_host_ipv6(found, wanted)?;
+            (Some(found), Some(wanted)) if self.is_connected(host, overlays, found, wanted)? => {
+                let repaired =
+                    self.with_router(host, |router| router.update(&wanted.addresses()))?;
+                write_route(host, self.host_address(found.index, wanted.addr))?;
+                let has_new_mtu = self.follow_mtu(host, overlays, found, wanted.network)?;
+                let has_new_ipv6 = self.sync_host_ipv6(host, found, wanted)?;
                 return Ok(has_new_mtu || has_new_ipv6 || repaired == Some(true));
             }
-            (None, None) if !self.router_path().exists() => return Ok(false),
+            (None, None) if !router_path(host).exists() => return Ok(false),
             _ => {}
         }
 
         if let Some(found) = found {
-            self.route.lock().request(link::delete(found.index))?;
+            host.route.lock().request(link::delete(found.index))?;
         }
-        self.remove_router()?;
-        if self.mesh.is_direct.swap(false, Ordering::AcqRel) {
-            self.sync_host_rules()?;
-            self.sync_mesh()?;
+        self.remove_router(host)?;
+        if self.is_direct.swap(false, Ordering::AcqRel) {
+            readdress()?;
         }
         if let Some(wanted) = wanted {
-            self.connect(wanted)?;
+            self.connect(host, overlays, wanted)?;
         }
 
         Ok(true)
@@ -219,45 +219,31 @@ impl Core {
 
     /// Returns whether the host's link `found` leads to the routing mesh. The link gets its address last, so the router
     /// is complete if the address is there. Older releases connect a mesh with IPv6 for IPv4 only.
-    fn is_connected(&self, found: &Link, wanted: Ingress) -> Result<bool> {
+    fn is_connected(
+        &self,
+        host: &Host,
+        overlays: &Overlays,
+        found: &Link,
+        wanted: Ingress,
+    ) -> Result<bool> {
         Ok(found.up
             && found.mac == mac_of(wanted.addr.addr())
-            && self.has_address(self.host_address(found.index, wanted.addr))?
-            && self.has_ingress_port(wanted.network)?
-            && (wanted.ipv6.is_none() || self.with_router(Router::has_ipv6)? == Some(true)))
-    }
-
-    /// Writes the route to the subnet of the host's link, which another program may have removed. This costs less
-    /// than searching a large routing table for it.
-    fn write_route(&self, own: Address) -> Result<()> {
-        // The route of a direct link could replace that to a network of the site.
-        if !is_alias(own.addr) {
-            return Ok(());
-        }
-
-        Ok(self
-            .route
-            .lock()
-            .request(address::put_route(Route::direct(own.link, own.net())))?)
-    }
-
-    /// Returns whether the network's bridge has a port for the host. The port is missing after the network was
-    /// created again.
-    fn has_ingress_port(&self, network: NetworkId) -> Result<bool> {
-        let mut overlays = self.overlays.lock();
-        let Some(overlay) = overlays.get_mut(&network) else {
-            return Ok(false);
-        };
-
-        let port = link::find(&mut overlay.route, INGRESS_PORT)?;
-        Ok(port.is_some_and(|port| port.master == overlay.bridge && port.up))
+            && has_address(host, self.host_address(found.index, wanted.addr))?
+            && has_ingress_port(overlays, wanted.network)?
+            && (wanted.ipv6.is_none() || self.with_router(host, Router::has_ipv6)? == Some(true)))
     }
 
     /// Gives the links from the host to the mesh the MTU of the mesh's bridge. New links would end the open
     /// connections. Returns whether anything was changed.
-    fn follow_mtu(&self, found: &Link, network: NetworkId) -> Result<bool> {
+    fn follow_mtu(
+        &self,
+        host: &Host,
+        overlays: &Overlays,
+        found: &Link,
+        network: NetworkId,
+    ) -> Result<bool> {
         let mtu = {
-            let mut overlays = self.overlays.lock();
+            let mut overlays = overlays.lock();
             let Some(overlay) = overlays.get_mut(&network) else {
                 return Ok(false);
             };
@@ -271,74 +257,114 @@ impl Core {
             overlay.route.request(link::set_mtu(port.index, mtu))?;
             mtu
         };
-        self.with_router(|router| router.set_mtu(mtu))?;
+        self.with_router(host, |router| router.set_mtu(mtu))?;
         // This link comes last, so an interrupted change is repeated.
-        self.route.lock().request(link::set_mtu(found.index, mtu))?;
+        host.route.lock().request(link::set_mtu(found.index, mtu))?;
         Ok(true)
     }
 
     /// Lets the kernel remove the router and its links, which takes a moment.
-    pub(super) fn remove_router(&self) -> Result<()> {
-        *self.mesh.router.lock() = None;
-        let path = self.router_path();
+    pub(super) fn remove_router(&self, host: &Host) -> Result<()> {
+        *self.router.lock() = None;
+        let path = router_path(host);
         netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
     }
 
-    fn connect(&self, wanted: Ingress) -> Result<()> {
-        self.ensure_forwarding(IpVersion::V4)?;
-        self.warn_of_hidden_network(wanted.addr.trunc());
-        let name = self.ingress_link();
+    fn connect(&self, host: &Host, overlays: &Overlays, wanted: Ingress) -> Result<()> {
+        host.ensure_forwarding(IpVersion::V4)?;
+        warn_of_hidden_network(host, wanted.addr.trunc());
+        let name = ingress_link(host);
         {
-            let mut overlays = self.overlays.lock();
+            let mut overlays = overlays.lock();
             let overlay = overlays.get_mut(&wanted.network).ok_or_else(|| {
                 NetworkError::Refused(Failure::unavailable(
                     "the routing mesh's network is not ready on this node yet",
                 ))
             })?;
 
-            self.prepare_netns_folder()?;
+            host.prepare_netns_folder()?;
             let addresses = wanted.addresses();
             let links = Links {
                 port: INGRESS_PORT,
                 on_host: &name,
                 mac: mac_of(wanted.addr.addr()),
-                group: self.group,
+                group: host.group,
             };
-            let mut router = Router::create(&self.router_path(), &addresses)?;
+            let mut router = Router::create(&router_path(host), &addresses)?;
             let mtu = router.connect_mesh(overlay, links, &addresses)?;
-            router.connect_host(&self.host_namespace, links, mtu)?;
+            router.connect_host(&host.namespace, links, mtu)?;
             router.update(&addresses)?;
-            *self.mesh.router.lock() = Some(router);
+            *self.router.lock() = Some(router);
         }
 
-        self.disable_ipv6(&name)?;
-        self.route_loopback(&name, true)?;
-        let mut route = self.route.lock();
+        host.disable_ipv6(&name)?;
+        host.route_loopback(&name, true)?;
+        let mut route = host.route.lock();
         let found = link::find(&mut route, &name)?.ok_or_else(|| vanished(&name))?;
         route.request(link::set_up_without_arp(found.index))?;
         route.request(address::add(self.host_address(found.index, wanted.addr)))?;
         drop(route);
-        self.sync_host_ipv6(&found, wanted).map(drop)
-    }
-
-    /// Warns if the containers in the routing mesh cannot reach a network of the host.
-    fn warn_of_hidden_network(&self, mesh: Ipv4Net) {
-        // The mesh has to work even if the kernel does not list the routes.
-        let Ok(routed) = routed_networks(&mut self.route.lock()) else {
-            return;
-        };
-        if let Some(network) = routed.iter().find(|network| overlap(*network, &mesh)) {
-            tracing::warn!(
-                %mesh,
-                %network,
-                "the routing mesh overlaps a network of this host, so tasks with published ports cannot \
-                 connect to machines in the mesh's subnet: if they have to, create the network ingress \
-                 again with another --subnet"
-            );
-        }
+        self.sync_host_ipv6(host, &found, wanted).map(drop)
     }
 }
 
 fn is_alias(addr: IpAddr) -> bool {
     aliases(IpVersion::of(addr)).contains(&addr)
+}
+
+/// Returns the name of the host's link to the routing mesh.
+pub(super) fn ingress_link(host: &Host) -> String {
+    host.link_name("shoal_ingress", "ing")
+}
+
+pub(super) fn router_path(host: &Host) -> PathBuf {
+    host.netns_folder().join(ROUTER_FILE)
+}
+
+fn has_address(host: &Host, own: Address) -> Result<bool> {
+    let found = address::list_of(&mut host.route.lock(), IpVersion::of(own.addr), own.link)?;
+    Ok(found.contains(&own))
+}
+
+/// Writes the route to the subnet of the host's link, which another program may have removed. This costs less
+/// than searching a large routing table for it.
+fn write_route(host: &Host, own: Address) -> Result<()> {
+    // The route of a direct link could replace that to a network of the site.
+    if !is_alias(own.addr) {
+        return Ok(());
+    }
+
+    Ok(host
+        .route
+        .lock()
+        .request(address::put_route(Route::direct(own.link, own.net())))?)
+}
+
+/// Warns if the containers in the routing mesh cannot reach a network of the host.
+fn warn_of_hidden_network(host: &Host, mesh: Ipv4Net) {
+    // The mesh has to work even if the kernel does not list the routes.
+    let Ok(routed) = routed_networks(&mut host.route.lock()) else {
+        return;
+    };
+    if let Some(network) = routed.iter().find(|network| overlap(*network, &mesh)) {
+        tracing::warn!(
+            %mesh,
+            %network,
+            "the routing mesh overlaps a network of this host, so tasks with published ports cannot \
+             connect to machines in the mesh's subnet: if they have to, create the network ingress \
+             again with another --subnet"
+        );
+    }
+}
+
+/// Returns whether the network's bridge has a port for the host. The port is missing after the network was
+/// created again.
+fn has_ingress_port(overlays: &Overlays, network: NetworkId) -> Result<bool> {
+    let mut overlays = overlays.lock();
+    let Some(overlay) = overlays.get_mut(&network) else {
+        return Ok(false);
+    };
+
+    let port = link::find(&mut overlay.route, INGRESS_PORT)?;
+    Ok(port.is_some_and(|port| port.master == overlay.bridge && port.up))
 }

@@ -21,6 +21,7 @@ use shoal_proto::id::NetworkId;
 
 use super::core::Core;
 use super::error::Result;
+use super::mesh;
 use super::state::State;
 use echo::Echo;
 pub(super) use tally::Tally;
@@ -66,7 +67,7 @@ impl Core {
     /// Returns the path of the namespace from which this round's requests enter a network.
     fn sender(&self, state: &State, network: NetworkId) -> Option<PathBuf> {
         if state.cluster_network(network)?.record.ingress {
-            return Some(self.router_path());
+            return Some(mesh::router_path(&self.host));
         }
 
         let id = network.to_string();

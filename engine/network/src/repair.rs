@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netlink::link::{self, Link};
 use shoal_engine_sys::nft::Verified;
 use shoal_proto::error::Failure;
@@ -13,7 +14,9 @@ use super::core::Core;
 use super::dns::forward::{chosen_servers, servers_of};
 use super::error::{Collected, NetworkError, Result};
 use super::files;
-use super::mesh::way_back;
+use super::firewalls::wanted;
+use super::host::settings::has_ipv6;
+use super::mesh::{self, way_back};
 use super::state::{SandboxKernel, State, Target};
 use super::types::NetworkStatus;
 
@@ -97,14 +100,32 @@ impl Core {
         findings.note("rules of others", self.accept_in_foreign_chains());
         findings.note(
             "rules of Docker",
-            self.check_docker_leftovers(findings.is_first),
+            self.firewalls
+                .check_docker_leftovers(&self.host, findings.is_first),
         );
-        findings.note("DOCKER-USER", self.check_mesh_guard().map(|()| 0));
+        let bridges = wanted::bridges_beside_mesh(&self.state.lock());
+        let checked = self.firewalls.check_mesh_guard(&self.host, bridges);
+        findings.note("DOCKER-USER", checked.map(|()| 0));
         findings.note("bandwidth limits", self.repair_shapers());
         findings.note("sandboxes", self.verify_sandboxes());
         findings.note("state", self.save_cluster().map(|()| 0));
 
         self.repairs.lock().add(findings)
+    }
+
+    /// Enables the forwarding that the bridges and the routing mesh need. Returns whether that changed a setting.
+    pub(super) fn ensure_needed_forwarding(&self) -> Result<bool> {
+        let mut is_changed = false;
+        for version in IpVersion::BOTH {
+            let is_needed = self.state.lock().bridges().any(|(network, bridge)| {
+                bridge.layout.has(version)
+                    && (version == IpVersion::V4 || !network.internal && has_ipv6())
+            });
+            let is_needed =
+                is_needed || mesh::subnet(&self.host, &self.state.lock(), version).is_some();
+            is_changed |= is_needed && self.host.ensure_forwarding(version)?;
+        }
+        Ok(is_changed)
     }
 
     /// Reads the host's name servers, which answer queries for names outside Shoal.
@@ -128,7 +149,7 @@ impl Core {
         // List the links before reading the state. Endpoints and networks are stored before their
         // links are created, so the state then contains the owner of every new link in the list. In
         // the opposite order, a new link could be removed by mistake.
-        let links = link::list(&mut self.route.lock())?;
+        let links = link::list(&mut self.host.route.lock())?;
         let missing = self.broken_bridges(&links)?;
         let mut count = 0;
         for bridge in &missing {
@@ -138,7 +159,7 @@ impl Core {
         let links = if missing.is_empty() {
             links
         } else {
-            link::list(&mut self.route.lock())?
+            link::list(&mut self.host.route.lock())?
         };
 
         let requests = {
@@ -152,6 +173,7 @@ impl Core {
         };
 
         let refusals = self
+            .host
             .route
             .lock()
             .batch(&requests)
@@ -182,10 +204,10 @@ impl Core {
         );
 
         known.extend(state.macvlans().map(|macvlan| macvlan.parent.name()));
-        let ingress = self.ingress_link();
+        let ingress = mesh::ingress_link(&self.host);
         known.insert(&ingress);
         let ours = |link: &&Link| {
-            link.group == self.group && matches!(link.kind.as_str(), "veth" | "bridge")
+            link.group == self.host.group && matches!(link.kind.as_str(), "veth" | "bridge")
         };
 
         let unknown = links
@@ -196,8 +218,13 @@ impl Core {
         unknown.map(|link| link::delete(link.index)).collect()
     }
 
+    pub(super) fn accept_in_foreign_chains(&self) -> Result<usize> {
+        let links = || wanted::passing_links(&self.host, &self.state.lock());
+        self.firewalls.sync(&self.host, links)
+    }
+
     fn verify_host_rules(&self) -> Result<usize> {
-        let verified = self.rules.lock().table.verify()?;
+        let verified = self.host.rules.lock().table.verify()?;
         self.sync_host_rules()?;
         Ok(usize::from(verified == Verified::Repaired))
     }

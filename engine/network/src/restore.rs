@@ -44,7 +44,7 @@ impl Core {
         }
 
         self.adopt_overlays();
-        self.take_over_ingress()?;
+        self.mesh.take_over(&self.host)?;
         self.take_over_names();
         self.take_over_senders()?;
         self.take_over_mesh_ports()?;
@@ -66,7 +66,7 @@ impl Core {
     }
 
     fn take_over_sandbox(&self, record: SandboxRecord) -> Result<()> {
-        let path = self.netns_folder().join(&record.id);
+        let path = self.host.netns_folder().join(&record.id);
         if record.own_namespace {
             if !netns::is_bound(&path) {
                 // The namespace is missing because the machine was restarted. So remove the record
@@ -142,7 +142,7 @@ impl Core {
             }
         }
 
-        for entry in std::fs::read_dir(self.netns_folder())
+        for entry in std::fs::read_dir(self.host.netns_folder())
             .into_iter()
             .flatten()
             .flatten()

@@ -5,6 +5,7 @@
 //! reserves its address and its ports.
 
 mod addressing;
+mod bandwidth;
 mod cluster;
 mod endpoint;
 mod mac;
@@ -110,8 +111,8 @@ impl Core {
 
         // The container keeps its `resolv.conf`, and DHCP may have changed the host's file a moment ago.
         self.read_host_servers();
-        self.prepare_netns_folder()?;
-        let path = self.netns_folder().join(id);
+        self.host.prepare_netns_folder()?;
+        let path = self.host.netns_folder().join(id);
         let NewNamespace {
             namespace,
             user,
@@ -168,7 +169,7 @@ impl Core {
 
     /// Returns the path at which the user namespace of a sandbox is bound, if the sandbox has one.
     pub(super) fn user_path(&self, id: &str) -> PathBuf {
-        self.netns_folder().join(format!("{USER_PREFIX}{id}"))
+        self.host.netns_folder().join(format!("{USER_PREFIX}{id}"))
     }
 
     /// Connects a sandbox to a local network.
@@ -271,7 +272,7 @@ impl Core {
     ) -> Result<(Endpoint, Option<Bridge>)> {
         let link = self.veth_name();
         let endpoint_id = self.fresh_id();
-        self.in_host_namespace(|| {
+        self.host.enter(|| {
             let mut state = self.state.lock();
             let network = state.network(network)?.clone();
             if network.config.is_some() {
@@ -300,18 +301,18 @@ impl Core {
     }
 
     /// Creates a veth pair from a bridge of the host to the namespace `peer`.
-    pub(super) fn plug_into_bridge(
+    fn plug_into_bridge(
         &self,
         endpoint: &Endpoint,
         bridge: &Bridge,
         peer: &Namespace,
     ) -> Result<()> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         let master = link::find(&mut route, &bridge.link)?
             .ok_or_else(|| vanished(&bridge.link))?
             .index;
         let mac = parse_mac(&endpoint.info.mac)?;
-        let veth = veth(endpoint, master, mac, peer, bridge.mtu, self.group);
+        let veth = veth(endpoint, master, mac, peer, bridge.mtu, self.host.group);
         route.request(link::create_veth(&veth))?;
         if !bridge.icc {
             route.request(link::set_isolated(&endpoint.link, true))?;
@@ -497,7 +498,7 @@ impl Core {
     fn remove_link(&self, endpoint: &Endpoint) -> Result<()> {
         let request = link::delete_by_name(&endpoint.link);
         let result = match &endpoint.target {
-            Target::Local(_) => self.route.lock().request(request),
+            Target::Local(_) => self.host.route.lock().request(request),
             Target::Cluster { network, .. } => match self.overlays.lock().get_mut(network) {
                 Some(overlay) => overlay.route.request(request),
                 None => Ok(()),
@@ -522,7 +523,7 @@ impl Core {
 
         let Some(record) = record else { return Ok(()) };
         let mut errors = Collected::default();
-        errors.note(self.remove_shaper(&record));
+        errors.note(self.shapers.remove(&self.host, &record));
         if let Some(live) = live {
             errors.note(self.unplug_macvlans(&live, &record, &record.endpoints));
         }
@@ -568,7 +569,7 @@ impl Core {
         }
 
         if record.own_namespace {
-            let path = self.netns_folder().join(id);
+            let path = self.host.netns_folder().join(id);
             for path in [path, self.user_path(id)] {
                 errors.note(
                     netns::unbind(&path)

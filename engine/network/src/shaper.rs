@@ -26,16 +26,17 @@ use std::path::PathBuf;
 
 use parking_lot::Mutex;
 use shoal_engine_sys::netlink::{NetlinkSocket, link};
-use shoal_engine_sys::netns;
+use shoal_engine_sys::netns::{self, Namespace};
 use shoal_proto::bandwidth::Bandwidth;
 use shoal_proto::error::Failure;
 
 use self::device::Shaper;
 use self::plan::{Step, Wanted, outer_name, plan};
-use crate::core::Core;
-use crate::error::{Collected, NetworkError, Result};
+use crate::error::{NetworkError, Result};
+use crate::host::Host;
+use crate::overlay::Overlays;
 use crate::overlay::device::vanished;
-use crate::state::{Endpoint, SandboxRecord, Target, no_sandbox};
+use crate::state::{Endpoint, SandboxRecord, Target};
 
 /// Name prefix of the files to which the namespaces of shapers are bound.
 pub(crate) const SHAPER_PREFIX: &str = "shaper-";
@@ -56,44 +57,30 @@ fn check_links(record: &SandboxRecord) -> Result<(), Failure> {
     }
 }
 
-impl Core {
-    fn shaper_path(&self, id: &str) -> PathBuf {
-        self.netns_folder().join(format!("{SHAPER_PREFIX}{id}"))
-    }
-
-    /// Changes the limit of a sandbox. After an error, the former limit holds.
-    pub(crate) fn set_bandwidth(&self, id: &str, bandwidth: Bandwidth) -> Result<()> {
-        let replace = |bandwidth| {
-            let mut state = self.state.lock();
-            let record = state.records.get_mut(id).ok_or_else(|| no_sandbox(id))?;
-            Ok::<_, Failure>(record.options.bandwidth.replace(bandwidth))
-        };
-        // The record comes first, so that the next daemon finishes an interrupted change.
-        let apply = || self.save_sandbox(id).and_then(|()| self.sync_shaper(id));
-
-        let former = replace(bandwidth)?;
-        let applied = apply();
-        if applied.is_err() {
-            replace(former.unwrap_or_default())?;
-            // The periodic comparison tries again, and reports its errors.
-            drop(apply());
-        }
-        applied.map(drop)
-    }
-
+impl Shapers {
     /// Leads all links of a sandbox through its shaper if it has a limit. Returns the number of changes.
-    pub(crate) fn sync_shaper(&self, id: &str) -> Result<usize> {
+    ///
+    /// `wanted` returns the record and the limit; `None` if the sandbox never had a limit, or has ended.
+    /// `plug` creates the veth pair of an endpoint from its bridge to a namespace.
+    pub(crate) fn sync(
+        &self,
+        host: &Host,
+        overlays: &Overlays,
+        wanted: impl Fn() -> Option<(SandboxRecord, Bandwidth)>,
+        plug: impl Fn(&Endpoint, &Namespace) -> Result<()>,
+    ) -> Result<usize> {
         // Other containers must not wait for the lock.
-        if self.shaped_record(id).is_none() {
+        if wanted().is_none() {
             return Ok(0);
         }
 
         // If two calls run at the same time, the newer record has to be applied last.
-        let mut shapers = self.shapers.0.lock();
-        let Some((record, bandwidth)) = self.shaped_record(id) else {
+        let mut shapers = self.0.lock();
+        let Some((record, bandwidth)) = wanted() else {
             return Ok(0);
         };
-        let path = self.shaper_path(id);
+        let id = &record.id;
+        let path = shaper_path(host, id);
         if bandwidth.is_limited() {
             check_links(&record)?;
         }
@@ -111,110 +98,91 @@ impl Core {
 
         let mut ports = BTreeMap::new();
         for endpoint in record.endpoints.iter().filter(|one| !one.link.is_empty()) {
-            let port = self.at_bridge(endpoint, |route| Ok(link::find(route, &endpoint.link)?))?;
+            let port = at_bridge(host, overlays, endpoint, |route| {
+                Ok(link::find(route, &endpoint.link)?)
+            })?;
             ports.insert(endpoint.link.clone(), port.flatten().map(|port| port.mtu));
         }
 
         let steps = plan(&Wanted { bandwidth, ports }, &shaper.observe()?);
         for (name, step) in &steps {
-            self.change_shaper(shaper, &record, name, step)?;
+            change_shaper(host, overlays, shaper, &record, name, step, &plug)?;
         }
         Ok(steps.len())
     }
 
-    /// Returns the record and the limit of a sandbox that has or has had a limit.
-    fn shaped_record(&self, id: &str) -> Option<(SandboxRecord, Bandwidth)> {
-        let state = self.state.lock();
-        let record = state
-            .records
-            .get(id)
-            .filter(|_| state.live.contains_key(id))?;
-        let bandwidth = record.options.bandwidth?;
-        Some((record.clone(), bandwidth))
-    }
-
-    fn change_shaper(
-        &self,
-        shaper: &mut Shaper,
-        record: &SandboxRecord,
-        name: &str,
-        step: &Step,
-    ) -> Result<()> {
-        let endpoint = record.endpoints.iter().find(|one| one.link == name);
-        let endpoint = || endpoint.ok_or_else(|| vanished(name));
-        match step {
-            Step::Remove => shaper.remove(name),
-            Step::CreateQueue => shaper.create_queue(name),
-            Step::SetBucket {
-                bucket,
-                burst_bytes,
-            } => shaper.set_bucket(name, *bucket, *burst_bytes),
-            Step::Adopt => self.adopt_port(shaper, endpoint()?),
-            Step::Plug => self.plug_shaper(shaper, endpoint()?),
-            Step::Redirect(hook, target) => shaper.redirect(name, *hook, target.as_deref()),
-            Step::Activate => shaper.activate(name),
-        }
-    }
-
-    /// Runs `work` in the namespace of an endpoint's bridge. Returns `None` if that namespace is missing.
-    fn at_bridge<T>(
-        &self,
-        endpoint: &Endpoint,
-        work: impl FnOnce(&mut NetlinkSocket) -> Result<T>,
-    ) -> Result<Option<T>> {
-        match &endpoint.target {
-            Target::Local(_) => work(&mut self.route.lock()).map(Some),
-            Target::Cluster { network, .. } => {
-                let mut overlays = self.overlays.lock();
-                let overlay = overlays.get_mut(network);
-                overlay.map(|overlay| work(&mut overlay.route)).transpose()
-            }
-        }
-    }
-
-    fn adopt_port(&self, shaper: &Shaper, endpoint: &Endpoint) -> Result<()> {
-        let missing = || vanished(&endpoint.link);
-        let adopt = |route: &mut NetlinkSocket| {
-            let port = link::find(route, &endpoint.link)?.ok_or_else(missing)?;
-            Ok(route.request(link::set_netns(port.index, shaper.namespace.as_fd()))?)
-        };
-        self.at_bridge(endpoint, adopt)?.ok_or_else(missing)
-    }
-
-    fn plug_shaper(&self, shaper: &Shaper, endpoint: &Endpoint) -> Result<()> {
-        let mut outer = endpoint.clone();
-        outer.info.interface = outer_name(&endpoint.link);
-        match &endpoint.target {
-            Target::Local(network) => {
-                let bridge = self.state.lock().network(network)?.bridge.clone();
-                let bridge = bridge.ok_or_else(|| vanished(network))?;
-                self.plug_into_bridge(&outer, &bridge, &shaper.namespace)
-            }
-            Target::Cluster { network, .. } => {
-                self.plug_into_overlay(&outer, *network, &shaper.namespace)
-            }
-        }
-    }
-
-    /// Compares all shapers with the kernel. Returns the number of repairs.
-    pub(crate) fn repair_shapers(&self) -> Result<usize> {
-        let ids = Vec::from_iter(self.state.lock().live.keys().cloned());
-        let mut count = 0;
-        let mut errors = Collected::default();
-        for id in ids {
-            errors.note(self.sync_shaper(&id).map(|changes| count += changes));
-        }
-        errors.finish().map(|()| count)
-    }
-
     /// Removes the shaper of a sandbox that is no longer live. The kernel then removes its links.
-    pub(crate) fn remove_shaper(&self, record: &SandboxRecord) -> Result<()> {
+    pub(crate) fn remove(&self, host: &Host, record: &SandboxRecord) -> Result<()> {
         if record.options.bandwidth.is_none() {
             return Ok(());
         }
 
-        self.shapers.0.lock().remove(&record.id);
-        let path = self.shaper_path(&record.id);
+        self.0.lock().remove(&record.id);
+        let path = shaper_path(host, &record.id);
         netns::unbind(&path).map_err(NetworkError::io(format!("unbind {}", path.display())))
     }
+}
+
+fn shaper_path(host: &Host, id: &str) -> PathBuf {
+    host.netns_folder().join(format!("{SHAPER_PREFIX}{id}"))
+}
+
+fn change_shaper(
+    host: &Host,
+    overlays: &Overlays,
+    shaper: &mut Shaper,
+    record: &SandboxRecord,
+    name: &str,
+    step: &Step,
+    plug: impl Fn(&Endpoint, &Namespace) -> Result<()>,
+) -> Result<()> {
+    let endpoint = record.endpoints.iter().find(|one| one.link == name);
+    let endpoint = || endpoint.ok_or_else(|| vanished(name));
+    match step {
+        Step::Remove => shaper.remove(name),
+        Step::CreateQueue => shaper.create_queue(name),
+        Step::SetBucket {
+            bucket,
+            burst_bytes,
+        } => shaper.set_bucket(name, *bucket, *burst_bytes),
+        Step::Adopt => adopt_port(host, overlays, shaper, endpoint()?),
+        Step::Plug => {
+            let mut outer = endpoint()?.clone();
+            outer.info.interface = outer_name(name);
+            plug(&outer, &shaper.namespace)
+        }
+        Step::Redirect(hook, target) => shaper.redirect(name, *hook, target.as_deref()),
+        Step::Activate => shaper.activate(name),
+    }
+}
+
+/// Runs `work` in the namespace of an endpoint's bridge. Returns `None` if that namespace is missing.
+fn at_bridge<T>(
+    host: &Host,
+    overlays: &Overlays,
+    endpoint: &Endpoint,
+    work: impl FnOnce(&mut NetlinkSocket) -> Result<T>,
+) -> Result<Option<T>> {
+    match &endpoint.target {
+        Target::Local(_) => work(&mut host.route.lock()).map(Some),
+        Target::Cluster { network, .. } => {
+            let mut overlays = overlays.lock();
+            let overlay = overlays.get_mut(network);
+            overlay.map(|overlay| work(&mut overlay.route)).transpose()
+        }
+    }
+}
+
+fn adopt_port(
+    host: &Host,
+    overlays: &Overlays,
+    shaper: &Shaper,
+    endpoint: &Endpoint,
+) -> Result<()> {
+    let missing = || vanished(&endpoint.link);
+    let adopt = |route: &mut NetlinkSocket| {
+        let port = link::find(route, &endpoint.link)?.ok_or_else(missing)?;
+        Ok(route.request(link::set_netns(port.index, shaper.namespace.as_fd()))?)
+    };
+    at_bridge(host, overlays, endpoint, adopt)?.ok_or_else(missing)
 }

@@ -15,17 +15,22 @@ impl Core {
     /// protection of the rules. A bridge may be missing.
     fn close_loopback(&self) {
         for (_, bridge) in self.named_bridges() {
-            drop(self.route_loopback(&bridge.link, false));
+            drop(self.host.route_loopback(&bridge.link, false));
         }
     }
 
     /// Removes the links and the packet filter rules of this daemon from the host.
     fn clear_host(&self, errors: &mut Collected) {
         self.close_loopback();
-        errors.note(self.rules.lock().table.apply(&Ruleset::default()));
-        self.clear_foreign_chains(errors);
+        errors.note(self.host.rules.lock().table.apply(&Ruleset::default()));
+        self.firewalls.clear(&self.host, errors);
 
-        match self.route.lock().request(link::delete_group(self.group)) {
+        match self
+            .host
+            .route
+            .lock()
+            .request(link::delete_group(self.host.group))
+        {
             Err(error) if !error.missing() => errors.note::<(), _>(Err(error)),
             _ => {}
         }
@@ -56,7 +61,7 @@ impl Core {
         errors.note(self.restore(&BTreeSet::new()));
         self.close_mesh_ports();
         let _applying = self.applying.lock();
-        errors.note(self.sync_tunnel(None, true));
+        errors.note(self.tunnel.sync(&self.host, &self.companion, None, true));
         self.companion.lock().leave();
         for (_, overlay) in std::mem::take(&mut *self.overlays.lock()) {
             errors.note(Overlay::remove(overlay));
@@ -71,9 +76,9 @@ impl Core {
             state.ports = Default::default();
         }
 
-        errors.note(self.remove_router());
+        errors.note(self.mesh.remove_router(&self.host));
         self.clear_host(&mut errors);
-        let folder = self.netns_folder();
+        let folder = self.host.netns_folder();
         errors.note(
             netns::remove_folder(&folder)
                 .map_err(NetworkError::io(format!("remove {}", folder.display()))),

@@ -22,7 +22,7 @@ impl Core {
     /// Returns the MTU of the link with the address `addr`. For the unspecified address, the link of the
     /// default route counts.
     pub(super) fn underlay_mtu(&self, addr: IpAddr) -> Result<u32> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         let index = if addr.is_unspecified() {
             address::find_default_route(&mut route, IpVersion::of(addr))?
                 .map(|default| default.link)
@@ -42,7 +42,7 @@ impl Core {
     /// Returns the networks to which the host has routes, without those of this daemon.
     pub(super) fn host_subnets(&self) -> Result<Vec<Ipv4Net>> {
         // A long list of routes on the shared socket would delay the starts of containers.
-        let socket = self.in_host_namespace(|| NetlinkSocket::open(Family::Route))?;
+        let socket = self.host.enter(|| NetlinkSocket::open(Family::Route))?;
         let mut socket = socket.map_err(NetworkError::io("open a netlink socket"))?;
         let own = address::list(&mut socket, IpVersion::V4)?.into_iter();
         let attached = own.filter_map(|own| v4_net(own.net()));

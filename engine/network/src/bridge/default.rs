@@ -145,7 +145,7 @@ impl Core {
                     tracing::info!(former = %old.net, subnet = %new.net, "the default bridge has got a new subnet");
                 }
                 None if self.options.local.bridge == DefaultBridge::Own => {
-                    self.disable_ipv6(&bridge.link)?
+                    self.host.disable_ipv6(&bridge.link)?
                 }
                 _ => {}
             }
@@ -158,7 +158,7 @@ impl Core {
         let local = &self.options.local;
         let link = match &local.bridge {
             DefaultBridge::Existing(name) => name.clone(),
-            _ => self.link_name("shoal0", "sh"),
+            _ => self.host.link_name("shoal0", "sh"),
         };
         let before = before.filter(|bridge| bridge.link == link);
 
@@ -234,10 +234,11 @@ impl Core {
             return Ok(false);
         };
 
-        let links = link::list(&mut self.route.lock())?;
+        let links = link::list(&mut self.host.route.lock())?;
         let bridge = links.iter().find(|link| link.name == former.link);
         let ports = links.iter().filter(|link| {
-            link.group == self.group && bridge.is_some_and(|bridge| link.master == bridge.index)
+            link.group == self.host.group
+                && bridge.is_some_and(|bridge| link.master == bridge.index)
         });
         let containers = ports.count();
         if containers > 0 {
@@ -255,7 +256,7 @@ impl Core {
     /// Returns the address and subnet of an existing bridge that the user created (`--bridge`). As in dockerd, it
     /// needs no IPv6 address.
     fn address_of_link(&self, name: &str, options: SubnetOptions) -> Result<Option<IpNet>> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         let Some(found) = link::find(&mut route, name)?.filter(|found| found.kind == "bridge")
         else {
             let message =

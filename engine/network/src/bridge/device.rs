@@ -50,7 +50,7 @@ impl Core {
     ) -> Result<BTreeMap<u32, Vec<IpNet>>> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for version in versions {
-            for own in address::list_of(&mut self.route.lock(), *version, link)? {
+            for own in address::list_of(&mut self.host.route.lock(), *version, link)? {
                 found.entry(own.link).or_default().push(own.net());
             }
         }
@@ -59,7 +59,7 @@ impl Core {
 
     fn observed(&self, link: &Link, addresses: &BTreeMap<u32, Vec<IpNet>>) -> Observed {
         Observed {
-            is_own: link.group == self.group,
+            is_own: link.group == self.host.group,
             up: link.up,
             mtu: link.mtu,
             addresses: addresses.get(&link.index).cloned().unwrap_or_default(),
@@ -91,7 +91,7 @@ impl Core {
 
     /// Creates a bridge, or repairs its settings. Returns whether anything was changed.
     pub(crate) fn ensure_bridge(&self, bridge: &Bridge) -> Result<bool> {
-        let found = link::find(&mut self.route.lock(), &bridge.link)?;
+        let found = link::find(&mut self.host.route.lock(), &bridge.link)?;
         let is_new = found.is_none();
         let found = found.map_or_else(|| self.create_bridge(bridge), Ok)?;
         if found.kind != "bridge" {
@@ -105,7 +105,7 @@ impl Core {
         let is_changed = is_new || !actions.is_empty();
         // A new link gets its link-local address again when IPv6 is enabled, and then without a delay.
         if observed.is_own && (is_new || is_changed && !bridge.layout.has(IpVersion::V6)) {
-            self.disable_ipv6(&bridge.link)?;
+            self.host.disable_ipv6(&bridge.link)?;
         }
         for action in actions {
             let request = match action {
@@ -114,11 +114,11 @@ impl Core {
                 Action::RemoveAddress(net) => address::remove(Address::new(found.index, net)),
                 Action::AddAddress(net) => address::add(Address::new(found.index, net)),
                 Action::EnableIpv6 => {
-                    self.enable_ipv6(&bridge.link, observed.is_own)?;
+                    self.host.enable_ipv6(&bridge.link, observed.is_own)?;
                     continue;
                 }
             };
-            self.route.lock().request(request)?;
+            self.host.route.lock().request(request)?;
         }
 
         if is_changed {
@@ -128,12 +128,12 @@ impl Core {
     }
 
     fn create_bridge(&self, bridge: &Bridge) -> Result<Link> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         route.request(link::create_bridge(
             &bridge.link,
             mac(bridge),
             bridge.mtu,
-            self.group,
+            self.host.group,
         ))?;
         let created =
             link::find(&mut route, &bridge.link)?.ok_or_else(|| vanished(&bridge.link))?;
@@ -143,20 +143,21 @@ impl Core {
 
     /// Lets a bridge route loopback addresses if it has IPv4.
     pub(super) fn route_loopback_of(&self, bridge: &Bridge) -> Result<()> {
-        self.route_loopback(&bridge.link, bridge.layout.has(IpVersion::V4))
+        self.host
+            .route_loopback(&bridge.link, bridge.layout.has(IpVersion::V4))
     }
 
     /// Removes the bridge `name` if this daemon created it. Otherwise only ends its routing of loopback addresses.
     pub(crate) fn delete_link(&self, name: &str) -> Result<()> {
-        let mut route = self.route.lock();
+        let mut route = self.host.route.lock();
         match link::find(&mut route, name)? {
-            Some(found) if found.group == self.group => {
+            Some(found) if found.group == self.host.group => {
                 match route.request(link::delete(found.index)) {
                     Err(error) if !error.missing() => Err(error.into()),
                     _ => Ok(()),
                 }
             }
-            Some(found) if found.kind == "bridge" => self.route_loopback(name, false),
+            Some(found) if found.kind == "bridge" => self.host.route_loopback(name, false),
             _ => Ok(()),
         }
     }

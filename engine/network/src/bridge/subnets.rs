@@ -76,7 +76,7 @@ impl Core {
         distant: bool,
     ) -> Result<Vec<IpNet>> {
         let (routes, except) = {
-            let mut route = self.route.lock();
+            let mut route = self.host.route.lock();
             let except = match except_link {
                 Some(name) => link::find(&mut route, name)?.map(|link| link.index),
                 None => None,
@@ -137,7 +137,7 @@ impl Core {
         if !pools.is_empty() && !pools.iter().any(is_from) {
             return Ok(false);
         }
-        if link::find(&mut self.route.lock(), link)?.is_some() {
+        if link::find(&mut self.host.route.lock(), link)?.is_some() {
             return Ok(true);
         }
 
@@ -187,7 +187,7 @@ impl Core {
     /// not exist. A published port would otherwise lead to a container of that program. A subnet that the user
     /// chose stays.
     pub(super) fn leave_taken_subnets(&self) -> Result<()> {
-        let routes = address::list_routes(&mut self.route.lock(), IpVersion::V4)?;
+        let routes = address::list_routes(&mut self.host.route.lock(), IpVersion::V4)?;
         let taken: Vec<_> = routes
             .iter()
             .filter(|route| route.prefix_len > 1 && route.gateway.is_none())
@@ -208,7 +208,7 @@ impl Core {
                 continue;
             };
             if own.subnet_given
-                || link::find(&mut self.route.lock(), &bridge.link)?.is_some()
+                || link::find(&mut self.host.route.lock(), &bridge.link)?.is_some()
                 || !taken.iter().any(|other| own.net.contains(other))
             {
                 continue;
@@ -238,7 +238,7 @@ impl Core {
 
     fn warn_of_rival_in(&self, network: &str, bridge: &Bridge, subnet: &Subnet) -> Option<String> {
         let addr = pick_address(&subnet.net, &subnet.range, &[subnet.gateway].into())?;
-        let mut socket = self.route.lock();
+        let mut socket = self.host.route.lock();
         let route = address::route_to(&mut socket, addr).ok()??;
         let rival = link::find_index(&mut socket, route.link).ok()??.name;
         if bridge.has_no_address
@@ -260,7 +260,8 @@ impl Core {
     /// Shows other daemons on this host that this one runs, until the daemon exits.
     pub(crate) fn show_presence(&self) -> Result<()> {
         let bound = self
-            .in_host_namespace(|| bind_presence(self.group))?
+            .host
+            .enter(|| bind_presence(self.host.group))?
             .map_err(NetworkError::io(
                 "open the socket that protects this daemon's bridges",
             ))?;
@@ -271,24 +272,24 @@ impl Core {
     /// Removes bridges that a killed daemon has left on this host, unless a container is still attached.
     /// Returns the number of removed bridges.
     fn remove_abandoned_bridges(&self) -> Result<usize> {
-        let links = link::list(&mut self.route.lock())?;
+        let links = link::list(&mut self.host.route.lock())?;
         let in_use: BTreeSet<u32> = links.iter().map(|link| link.master).collect();
         let others = links.iter().filter(|link| {
             link.kind == "bridge"
                 && link.alias == BRIDGE_ALIAS
-                && link.group != self.group
+                && link.group != self.host.group
                 && !in_use.contains(&link.index)
         });
 
         let others: Vec<_> = others.collect();
-        let abandoned = self.in_host_namespace(|| {
+        let abandoned = self.host.enter(|| {
             let is_abandoned = |link: &&&Link| bind_presence(link.group).is_ok();
             let abandoned = others.iter().filter(is_abandoned);
             abandoned.map(|link| link.index).collect::<Vec<_>>()
         })?;
 
         let requests: Vec<_> = abandoned.into_iter().map(link::delete).collect();
-        let results = self.route.lock().batch(&requests);
+        let results = self.host.route.lock().batch(&requests);
         let removed = results.iter().filter(|result| result.is_ok()).count();
         if removed > 0 {
             tracing::info!(

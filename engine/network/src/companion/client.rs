@@ -50,6 +50,7 @@ pub(crate) struct Companion {
     dir: PathBuf,
     program: SealedProgram,
     program_id: String,
+    runtime: Handle,
     connection: Option<Connection>,
     /// Tables and sockets that the companion has confirmed.
     pub(super) known: Known,
@@ -104,11 +105,12 @@ impl Drop for Connection {
 impl Companion {
     /// `dir` is the directory of the companion's files, and `program` the program to run. The program is
     /// opened now, because an upgrade may delete its file.
-    pub(crate) fn new(dir: PathBuf, program: &Path) -> io::Result<Self> {
+    pub(crate) fn new(dir: PathBuf, program: &Path, runtime: Handle) -> io::Result<Self> {
         Ok(Self {
             dir,
             program: SealedProgram::open(program)?,
             program_id: program_id(program)?,
+            runtime,
             connection: None,
             known: Known::default(),
             inherited: BTreeMap::new(),
@@ -125,7 +127,7 @@ impl Companion {
 
     /// Connects to the companion of an earlier daemon, if there is one. If it runs another program, this
     /// takes its sockets, and the next request starts a new companion with them.
-    pub(super) fn adopt(&mut self, runtime: &Handle) -> io::Result<()> {
+    pub(super) fn adopt(&mut self) -> io::Result<()> {
         let handle = File::open(&self.dir)?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", handle.as_raw_fd());
         let stream = match UnixStream::connect(path) {
@@ -140,7 +142,13 @@ impl Companion {
             return Ok(());
         };
 
-        self.connection = Some(Connection::new(stream, process, None, &self.lost, runtime)?);
+        self.connection = Some(Connection::new(
+            stream,
+            process,
+            None,
+            &self.lost,
+            &self.runtime,
+        )?);
         match self.request(&Request::Hello, &[]) {
             Ok((Response::Hello(hello), _)) if hello.program == self.program_id => {
                 self.known = Known::of(hello);
@@ -196,7 +204,7 @@ impl Companion {
     }
 
     /// Starts the companion in the network namespace `host`, unless it is connected.
-    pub(crate) fn ensure(&mut self, host: &Namespace, runtime: &Handle) -> io::Result<()> {
+    pub(crate) fn ensure(&mut self, host: &Namespace) -> io::Result<()> {
         if self.connection.is_some() {
             return Ok(());
         }
@@ -219,7 +227,7 @@ impl Companion {
         // The child inherits the namespace of the thread that creates it.
         let child = host.enter(|| command.spawn())??;
         let process = namespace::open_process(child.id())?;
-        let connection = Connection::new(ours, process, Some(child), &self.lost, runtime)?;
+        let connection = Connection::new(ours, process, Some(child), &self.lost, &self.runtime)?;
         self.connection = Some(connection);
         self.known = Known::default();
         Ok(())

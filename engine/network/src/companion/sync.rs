@@ -84,7 +84,7 @@ impl Core {
         let mut companion = self.companion.lock();
         let (ports, zones) = {
             let state = self.state.lock();
-            let mesh = self.mesh_ports(&state, IpVersion::V4);
+            let mesh = self.mesh.ports(&self.host, &state, IpVersion::V4);
             let by_number = mesh
                 .iter()
                 .map(|port| ((port.protocol, port.published), port));
@@ -128,7 +128,7 @@ impl Core {
         // The companion may have ended since the last request. A second attempt starts a new one.
         for is_last in [false, true] {
             companion
-                .ensure(&self.host_namespace, &self.runtime)
+                .ensure(&self.host.namespace)
                 .map_err(NetworkError::io("start the network companion"))?;
             open_names(companion, &mut sockets)?;
             self.open_ports(companion, id, table, &mut sockets)?;
@@ -259,7 +259,7 @@ impl Core {
             return Ok(());
         }
 
-        let opened = self.in_host_namespace(|| {
+        let opened = self.host.enter(|| {
             let mut state = self.state.lock();
             let open = |key: PortKey| {
                 let held = state.ports.take(key).map(Ok);
@@ -394,7 +394,7 @@ impl Core {
 
     /// Connects to the companion of an earlier daemon.
     pub(crate) fn adopt_companion(&self) {
-        if let Err(error) = self.companion.lock().adopt(&self.runtime) {
+        if let Err(error) = self.companion.lock().adopt() {
             tracing::warn!(%error, "cannot take over the network companion, will start a new one");
         }
     }
@@ -426,7 +426,7 @@ impl Core {
     fn restore_companion(&self) {
         self.companion.lock().notice_end();
         tracing::warn!("the network companion ended unexpectedly, starting a new one");
-        if let Err(error) = self.restore_tunnel() {
+        if let Err(error) = self.tunnel.restore(&self.host, &self.companion) {
             tracing::warn!(
                 error = %Failure::from(error),
                 "could not restore the encryption of networks, will try again"

@@ -33,9 +33,10 @@ impl Sender {
         let local = path.local;
         let socket = match path.transit {
             Some(_) => core
+                .tunnel
                 .with_transit(|transit| transit.namespace.enter(|| bind(local, 0))?)
                 .ok_or_else(no_tunnel)?,
-            None => core.in_host_namespace(|| bind(local, 0))?,
+            None => core.host.enter(|| bind(local, 0))?,
         };
         socket
             .map(Self)
@@ -64,7 +65,7 @@ impl Receiver {
             port: path.port,
             mtu: ETHERNET_MTU,
             netns: namespace.as_fd(),
-            group: core.group,
+            group: core.host.group,
         });
         core.with_home(path.transit.is_some(), |home| Ok(home.request(request)?))?;
 

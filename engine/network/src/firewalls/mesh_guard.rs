@@ -9,10 +9,11 @@ use ipnet::Ipv4Net;
 use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::nft::foreign::{self, user_chain};
 
+use super::Firewalls;
 use super::refusals::{self, Refusal};
-use crate::addresses::v4_net;
-use crate::core::Core;
 use crate::error::{NetworkError, Result};
+use crate::host::Host;
+use crate::mesh;
 use crate::rules::legacy;
 use crate::rules::router::ALIASES;
 
@@ -27,38 +28,35 @@ const PRIVATE: [Ipv4Net; 3] = [
 
 /// Result of the last check.
 #[derive(Debug, Default)]
-pub(crate) struct MeshGuard {
+pub(super) struct MeshGuard {
     pub(super) is_missing: bool,
     /// Number of other programs' transactions when `in_nftables` was read; `None` before the first time.
     transactions: Option<u32>,
     in_nftables: Vec<Refusal>,
 }
 
-impl Core {
+impl Firewalls {
     /// Checks whether `DOCKER-USER` leaves out the routing mesh, and logs the warning when this begins.
-    pub(crate) fn check_mesh_guard(&self) -> Result<()> {
-        if !self.options.local.rules || !self.has_ingress_network() {
-            *self.firewalls.mesh_guard.lock() = MeshGuard::default();
+    /// `bridges` is `None` on a node without a mesh.
+    pub(crate) fn check_mesh_guard(
+        &self,
+        host: &Host,
+        bridges: Option<Vec<(String, Ipv4Net)>>,
+    ) -> Result<()> {
+        let Some(bridges) = bridges.filter(|_| host.options.rules) else {
+            *self.mesh_guard.lock() = MeshGuard::default();
             return Ok(());
-        }
+        };
 
-        self.read_refusals_of_nftables()?;
-        let saved = self
-            .in_host_namespace(|| legacy::read(IpVersion::V4, false))?
+        self.read_refusals_of_nftables(host)?;
+        let saved = host
+            .enter(|| legacy::read(IpVersion::V4, false))?
             .map_err(NetworkError::io("read the rules of iptables-legacy"))?;
         let in_legacy = saved.as_deref().map_or_else(Vec::new, refusals::parse);
-        let bridges: Vec<_> = self
-            .state
-            .lock()
-            .bridges()
-            .filter_map(|(_, bridge)| {
-                Some((bridge.link.clone(), bridge.layout.nets().find_map(v4_net)?))
-            })
-            .collect();
 
-        let mut guard = self.firewalls.mesh_guard.lock();
+        let mut guard = self.mesh_guard.lock();
         let all = guard.in_nftables.iter().chain(&in_legacy);
-        let is_missing = leaves_out_mesh(all, &bridges, &self.ingress_link());
+        let is_missing = leaves_out_mesh(all, &bridges, &mesh::ingress_link(host));
         if is_missing && !guard.is_missing {
             tracing::warn!("{WARNING}");
         }
@@ -67,16 +65,16 @@ impl Core {
     }
 
     /// Reads the chain again if another program has changed nftables.
-    fn read_refusals_of_nftables(&self) -> Result<()> {
-        let transactions = Some(self.rules.lock().table.other_transactions()?);
-        if self.firewalls.mesh_guard.lock().transactions == transactions {
+    fn read_refusals_of_nftables(&self, host: &Host) -> Result<()> {
+        let transactions = Some(host.rules.lock().table.other_transactions()?);
+        if self.mesh_guard.lock().transactions == transactions {
             return Ok(());
         }
 
         let mut found = Vec::new();
-        if foreign::has_chain(self.rules.lock().table.socket(), "filter", user_chain::NAME) {
+        if foreign::has_chain(host.rules.lock().table.socket(), "filter", user_chain::NAME) {
             let read = || legacy::run("iptables-nft-save", &["--table", "filter"]);
-            match self.in_host_namespace(read)? {
+            match host.enter(read)? {
                 Ok(saved) => found = refusals::parse(&saved),
                 Err(error) => {
                     tracing::warn!(%error, "cannot check whether DOCKER-USER guards {ALIASES}")
@@ -84,7 +82,7 @@ impl Core {
             }
         }
 
-        let mut guard = self.firewalls.mesh_guard.lock();
+        let mut guard = self.mesh_guard.lock();
         guard.transactions = transactions;
         guard.in_nftables = found;
         Ok(())

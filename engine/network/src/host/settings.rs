@@ -8,7 +8,7 @@ use shoal_engine_sys::ip::IpVersion;
 use shoal_engine_sys::netns;
 use shoal_engine_sys::nft::foreign;
 
-use crate::core::{Core, SETTING_FORWARD};
+use super::Host;
 use crate::error::{NetworkError, Result};
 use crate::rules::legacy;
 
@@ -39,27 +39,13 @@ fn keep_router_advertisements() -> io::Result<()> {
     Ok(())
 }
 
-impl Core {
+impl Host {
     /// Returns whether the daemon writes packet filter rules for an IP version.
     pub(crate) fn writes_rules(&self, version: IpVersion) -> bool {
         match version {
-            IpVersion::V4 => self.options.local.rules,
-            IpVersion::V6 => self.options.local.ipv6_rules && has_ipv6(),
+            IpVersion::V4 => self.options.rules,
+            IpVersion::V6 => self.options.ipv6_rules && has_ipv6(),
         }
-    }
-
-    /// Enables the forwarding that the bridges and the routing mesh need. Returns whether that changed a setting.
-    pub(crate) fn ensure_needed_forwarding(&self) -> Result<bool> {
-        let mut is_changed = false;
-        for version in IpVersion::BOTH {
-            let is_needed = self.state.lock().bridges().any(|(network, bridge)| {
-                bridge.layout.has(version)
-                    && (version == IpVersion::V4 || !network.internal && has_ipv6())
-            });
-            let is_needed = is_needed || self.mesh_subnet(&self.state.lock(), version).is_some();
-            is_changed |= is_needed && self.ensure_forwarding(version)?;
-        }
-        Ok(is_changed)
     }
 
     /// Enables forwarding on the host. Returns whether that changed the setting.
@@ -67,36 +53,36 @@ impl Core {
     /// The host must not become a router for everyone. Therefore forwarded packets are first dropped by
     /// default, as dockerd does.
     pub(crate) fn ensure_forwarding(&self, version: IpVersion) -> Result<bool> {
-        if !self.options.local.forwarding {
+        if !self.options.forwarding {
             return Ok(false);
         }
 
         let setting = match version {
-            IpVersion::V4 => SETTING_FORWARD,
+            IpVersion::V4 => "ipv4/ip_forward",
             IpVersion::V6 => "ipv6/conf/all/forwarding",
         };
         let failed =
             |verb: &str| NetworkError::io(format!("{verb} net.{}", setting.replace('/', ".")));
         if self
-            .in_host_namespace(|| netns::read_setting(setting))?
+            .enter(|| netns::read_setting(setting))?
             .map_err(failed("read"))?
             != "0"
         {
             return Ok(false);
         }
-        if self.writes_rules(version) && self.options.local.drop_strangers {
+        if self.writes_rules(version) && self.options.drop_strangers {
             if legacy::is_selected() {
-                self.in_host_namespace(|| legacy::drop_forwarded(version))?
+                self.enter(|| legacy::drop_forwarded(version))?
                     .map_err(NetworkError::io("set the policy of chain FORWARD"))?;
             } else {
                 foreign::drop_forwarded(self.rules.lock().table.socket(), version)?;
             }
         }
         if version == IpVersion::V6 {
-            self.in_host_namespace(keep_router_advertisements)?
+            self.enter(keep_router_advertisements)?
                 .map_err(NetworkError::io("set net.ipv6.conf.*.accept_ra"))?;
         }
-        self.in_host_namespace(|| netns::write_setting(setting, "1"))?
+        self.enter(|| netns::write_setting(setting, "1"))?
             .map_err(failed("enable"))?;
         Ok(true)
     }
@@ -104,7 +90,7 @@ impl Core {
     pub(crate) fn disable_ipv6(&self, link: &str) -> Result<()> {
         // Ignore the error, because kernels without IPv6 do not have this setting.
         let disable = || netns::write_setting(&format!("ipv6/conf/{link}/disable_ipv6"), "1");
-        self.in_host_namespace(disable).map(drop)
+        self.enter(disable).map(drop)
     }
 
     /// Enables IPv6 on a link of the host. On a link of the daemon, containers cannot announce themselves as the host's
@@ -112,7 +98,7 @@ impl Core {
     pub(crate) fn enable_ipv6(&self, link: &str, is_own: bool) -> Result<()> {
         let own = ["accept_ra", "accept_dad"].into_iter().filter(|_| is_own);
         let clear = |name| netns::write_setting(&format!("ipv6/conf/{link}/{name}"), "0");
-        self.in_host_namespace(|| own.chain(["disable_ipv6"]).try_for_each(clear))?
+        self.enter(|| own.chain(["disable_ipv6"]).try_for_each(clear))?
             .map_err(NetworkError::io(format!("enable IPv6 on link {link}")))
     }
 
@@ -120,15 +106,14 @@ impl Core {
     /// 127.0.0.1 need it. Without the daemon's rules it stays off: the link's neighbours would reach all programs
     /// that listen on 127.0.0.1.
     pub(crate) fn route_loopback(&self, name: &str, is_needed: bool) -> Result<()> {
-        let value = if is_needed && self.options.local.rules {
+        let value = if is_needed && self.options.rules {
             "1"
         } else {
             "0"
         };
         let write = || netns::write_setting(&format!("ipv4/conf/{name}/route_localnet"), value);
-        self.in_host_namespace(write)?
-            .map_err(NetworkError::io(format!(
-                "set net.ipv4.conf.{name}.route_localnet"
-            )))
+        self.enter(write)?.map_err(NetworkError::io(format!(
+            "set net.ipv4.conf.{name}.route_localnet"
+        )))
     }
 }

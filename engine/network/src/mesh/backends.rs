@@ -6,31 +6,20 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use shoal_engine_sys::ip::IpVersion;
 
-use crate::core::Core;
+use super::Mesh;
+use crate::host::Host;
 use crate::rules::mesh::MeshPort;
 use crate::state::State;
 
-impl Core {
-    /// Returns the subnet of the routing mesh; `None` if the host sends no packets of this IP version there.
-    pub(crate) fn mesh_subnet(&self, state: &State, version: IpVersion) -> Option<IpNet> {
-        let record = &state.joined_ingress()?.1.record;
-        match version {
-            IpVersion::V4 => record.subnet.map(IpNet::from),
-            IpVersion::V6 => record
-                .ipv6_subnet
-                .filter(|_| self.writes_rules(version))
-                .map(IpNet::from),
-        }
-    }
-
+impl Mesh {
     /// Returns the ports of the routing mesh with their backends of one IP version. A mesh without IPv6 has no
     /// ports of that version: the companion relays its IPv6 clients.
-    pub(crate) fn mesh_ports(&self, state: &State, version: IpVersion) -> Vec<MeshPort> {
+    pub(crate) fn ports(&self, host: &Host, state: &State, version: IpVersion) -> Vec<MeshPort> {
         let mut mesh = Vec::new();
         let Some((cluster, ingress)) = state.joined_ingress() else {
             return mesh;
         };
-        if self.mesh_subnet(state, version).is_none() {
+        if subnet(host, state, version).is_none() {
             return mesh;
         }
         let in_version = |addr: Ipv4Addr| match version {
@@ -51,7 +40,7 @@ impl Core {
                 };
                 let backends = tasks.into_iter().flatten().filter_map(|addr| {
                     let ports = former.get(addr).map_or(&[][..], |ports| ports.as_slice());
-                    Some((self.mesh_address(in_version(*addr)?), ports))
+                    Some((self.address(in_version(*addr)?), ports))
                 });
                 mesh.push(MeshPort {
                     spared,
@@ -62,5 +51,17 @@ impl Core {
         }
 
         mesh
+    }
+}
+
+/// Returns the subnet of the routing mesh; `None` if the host sends no packets of this IP version there.
+pub(crate) fn subnet(host: &Host, state: &State, version: IpVersion) -> Option<IpNet> {
+    let record = &state.joined_ingress()?.1.record;
+    match version {
+        IpVersion::V4 => record.subnet.map(IpNet::from),
+        IpVersion::V6 => record
+            .ipv6_subnet
+            .filter(|_| host.writes_rules(version))
+            .map(IpNet::from),
     }
 }

@@ -9,16 +9,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
-use shoal_engine_sys::ip::{self, IpVersion};
-use shoal_engine_sys::netlink::address;
+use shoal_engine_sys::ip::IpVersion;
 use shoal_proto::spec::{PortConfig, Protocol};
 use tokio::time::Instant;
 
 use super::HostAddresses;
-use crate::core::Core;
 use crate::error::Result;
+use crate::host::Host;
 use crate::ports::{PortKey, PortTable, ReserveError, open_port};
-use crate::state::State;
+use crate::types::ClusterNetworkState;
 
 /// Time for which a released port stays free, so that its program can restart.
 const RESTART: Duration = Duration::from_secs(10);
@@ -41,7 +40,7 @@ struct Refusal {
 
 /// The ports that the cluster publishes on this node.
 #[derive(Debug, Default)]
-struct Wanted {
+pub(crate) struct WantedPorts {
     everywhere: BTreeSet<Port>,
     scoped: BTreeSet<PortKey>,
 }
@@ -62,15 +61,15 @@ pub(crate) struct MeshPorts {
     refused_scoped: BTreeSet<PortKey>,
 }
 
-impl Core {
-    fn wanted_mesh_ports(&self) -> Result<Wanted> {
-        let cluster = self.state.lock().cluster.clone();
+impl WantedPorts {
+    /// Resolves the scopes of the published ports to the current addresses of the host.
+    pub(crate) fn read(host: &Host, cluster: Option<&ClusterNetworkState>) -> Result<Self> {
         let records = || cluster.iter().flat_map(|one| one.published.values());
         let scoped = || records().flat_map(|record| &record.scoped_ports);
         let scopes = scoped().flat_map(|port| &port.scopes);
-        let host = HostAddresses::read(&mut self.route.lock(), scopes)?;
+        let addresses = HostAddresses::read(&mut host.route.lock(), scopes)?;
 
-        let mut wanted = Wanted::default();
+        let mut wanted = Self::default();
         let ports = records().flat_map(|record| &record.ports);
         let numbered = ports.filter(|port| port.published != 0);
         wanted
@@ -84,87 +83,59 @@ impl Core {
             };
             wanted
                 .scoped
-                .extend(host.select(&port.scopes).into_iter().map(key));
+                .extend(addresses.select(&port.scopes).into_iter().map(key));
         }
         Ok(wanted)
     }
+}
 
-    /// Reserves the ports of the routing mesh, releases those that are no longer published, and passes the result to
-    /// the companion.
-    pub(crate) fn sync_mesh_ports(&self) -> Result<()> {
-        let wanted = self.wanted_mesh_ports()?;
-        let taken = || BTreeSet::from_iter(self.state.lock().mesh.refused.keys().copied());
-        let before = taken();
-
-        let has_released = {
-            let State { mesh, ports, .. } = &mut *self.state.lock();
-            mesh.release_unwanted(ports, &wanted)
-        };
-        // A port that gets other addresses is free only after the companion has closed its former sockets.
-        if has_released {
-            self.sync_mesh()?;
-        }
-        self.reserve_mesh_ports(&wanted)?;
-        if self.sync_mesh()? {
-            self.reserve_mesh_ports(&wanted)?;
-        }
-
-        let after = taken();
-        if after != before
-            && let Err(error) = self.disk.save_taken_ports(&after)
-        {
-            tracing::warn!(%error, "cannot record the published ports that other programs have");
-        }
-        Ok(())
-    }
-
-    fn reserve_mesh_ports(&self, wanted: &Wanted) -> Result<()> {
-        let is_complete =
-            |mesh: &MeshPorts| mesh.everywhere == wanted.everywhere && mesh.scoped == wanted.scoped;
-        if is_complete(&self.state.lock().mesh) {
-            return Ok(());
-        }
-
-        let addresses = address::list(&mut self.route.lock(), IpVersion::V4)?;
-        let addresses = Vec::from_iter(addresses.iter().filter_map(|own| ip::v4(own.addr)));
-        self.in_host_namespace(|| {
-            let State { mesh, ports, .. } = &mut *self.state.lock();
-            for port in &wanted.everywhere - &mesh.everywhere {
-                mesh.reserve(ports, port, &addresses);
-            }
-            for key in &wanted.scoped - &mesh.scoped {
-                mesh.reserve_scoped(ports, key);
-            }
-        })
-    }
-
+impl MeshPorts {
     /// Records the ports whose sockets the companion of the last daemon has. Keeps the ports free that other
-    /// programs had then.
-    pub(crate) fn take_over_mesh_ports(&self) -> Result<()> {
-        let taken = self.disk.load_taken_ports().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read which published ports other programs have");
-            BTreeSet::new()
-        });
-        let wanted = self.wanted_mesh_ports()?;
-
-        let State { mesh, ports, .. } = &mut *self.state.lock();
+    /// programs had `taken` then.
+    pub(crate) fn take_over(
+        &mut self,
+        ports: &mut PortTable,
+        wanted: &WantedPorts,
+        taken: BTreeSet<Port>,
+    ) {
         let free = wanted.everywhere.difference(&taken);
-        mesh.everywhere
+        self.everywhere
             .extend(free.filter(|(protocol, port)| ports.record_mesh(*protocol, *port)));
-        mesh.scoped
+        self.scoped
             .extend(wanted.scoped.iter().filter(|key| ports.record_key(**key)));
         for port in taken {
             let refusal = Refusal {
                 spared: vec![Ipv4Net::default()],
                 until: Instant::now() + BOOT,
             };
-            mesh.taken_before.insert(port, refusal);
+            self.taken_before.insert(port, refusal);
         }
-        Ok(())
     }
-}
 
-impl MeshPorts {
+    pub(crate) fn is_complete(&self, wanted: &WantedPorts) -> bool {
+        self.everywhere == wanted.everywhere && self.scoped == wanted.scoped
+    }
+
+    /// Opens the missing ports in the thread's network namespace, which has these `addresses`.
+    pub(crate) fn reserve_missing(
+        &mut self,
+        ports: &mut PortTable,
+        wanted: &WantedPorts,
+        addresses: &[Ipv4Addr],
+    ) {
+        for port in &wanted.everywhere - &self.everywhere {
+            self.reserve(ports, port, addresses);
+        }
+        for key in &wanted.scoped - &self.scoped {
+            self.reserve_scoped(ports, key);
+        }
+    }
+
+    /// Returns the ports for all addresses that could not be reserved.
+    pub(crate) fn refused(&self) -> BTreeSet<Port> {
+        self.refused.keys().copied().collect()
+    }
+
     /// Returns the addresses that the rules of a port have to spare; `None` if the port must have no rules.
     pub(super) fn spared(&self, port: &PortConfig, version: IpVersion) -> Option<Vec<IpNet>> {
         let key = (port.protocol, port.published);
@@ -241,7 +212,7 @@ impl MeshPorts {
     }
 
     /// Returns whether a reservation was released.
-    fn release_unwanted(&mut self, ports: &mut PortTable, wanted: &Wanted) -> bool {
+    pub(crate) fn release_unwanted(&mut self, ports: &mut PortTable, wanted: &WantedPorts) -> bool {
         self.refused
             .retain(|port, _| wanted.everywhere.contains(port));
         self.refused_scoped
@@ -352,6 +323,7 @@ mod tests {
     use shoal_proto::spec::PortScope;
 
     use super::*;
+    use crate::state::State;
 
     fn udp_port(published: u16) -> PortConfig {
         PortConfig {
@@ -410,7 +382,7 @@ mod tests {
 
         assert!(mesh.confirm(ports, &[free].into()));
         assert_eq!(mesh.only_on(&port, IpVersion::V4), Some(Vec::new()));
-        assert!(!mesh.release_unwanted(ports, &Wanted::default()));
+        assert!(!mesh.release_unwanted(ports, &WantedPorts::default()));
         assert_eq!(mesh.taken(), BTreeSet::new());
     }
 }

@@ -60,9 +60,10 @@ impl Core {
         work: impl FnOnce(&mut NetlinkSocket) -> Result<()>,
     ) -> Result<()> {
         if !is_encrypted {
-            return work(&mut self.route.lock());
+            return work(&mut self.host.route.lock());
         }
-        self.with_transit(|transit| work(&mut transit.route))
+        self.tunnel
+            .with_transit(|transit| work(&mut transit.route))
             .ok_or_else(no_tunnel)?
     }
 }

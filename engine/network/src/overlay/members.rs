@@ -94,7 +94,7 @@ impl Core {
 
         // Most nodes that come to a network are already known from the routing mesh.
         let trusted = &self.options.local.overlay_sources;
-        let ruleset = rules.members.ruleset(self.group, trusted);
+        let ruleset = rules.members.ruleset(self.host.group, trusted);
         std::mem::replace(&mut rules.ruleset, ruleset) != rules.ruleset
     }
 }

@@ -123,7 +123,7 @@ impl Core {
     }
 
     /// Creates a veth pair from the bridge of an overlay network to the namespace `peer`.
-    pub(crate) fn plug_into_overlay(
+    pub(super) fn plug_into_overlay(
         &self,
         endpoint: &Endpoint,
         network: NetworkId,
@@ -137,7 +137,7 @@ impl Core {
             .ok_or_else(|| vanished("br0"))?
             .mtu;
         let mac = parse_mac(&endpoint.info.mac)?;
-        let veth = veth(endpoint, overlay.bridge, mac, peer, mtu, self.group);
+        let veth = veth(endpoint, overlay.bridge, mac, peer, mtu, self.host.group);
         overlay.route.request(link::create_veth(&veth))?;
         // The address may have belonged to a container on another node. That container may even
         // still send, for example after a restore. Without a fixed entry for the new link, the

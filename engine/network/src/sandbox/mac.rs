@@ -79,7 +79,11 @@ impl Core {
     pub(super) fn retire_mac(&self, endpoint: &Endpoint) {
         if !unsteady_addresses(&endpoint.info).is_empty() {
             // The link may be gone already.
-            let _ = self.route.lock().request(link::take_off(&endpoint.link));
+            let _ = self
+                .host
+                .route
+                .lock()
+                .request(link::take_off(&endpoint.link));
             self.forget_neighbour(endpoint);
         }
     }
@@ -89,7 +93,11 @@ impl Core {
         let record = self.state.lock().records.get(id).cloned();
         for endpoint in record.iter().flat_map(|record| &record.endpoints) {
             // The link may be gone already, or belong to an overlay network.
-            let _ = self.route.lock().request(link::take_off(&endpoint.link));
+            let _ = self
+                .host
+                .route
+                .lock()
+                .request(link::take_off(&endpoint.link));
         }
     }
 
@@ -123,7 +131,7 @@ impl Core {
             .collect();
         drop(state);
         if let Some(bridge) = bridge {
-            forget(&mut self.route.lock(), &bridge);
+            forget(&mut self.host.route.lock(), &bridge);
         }
         for (live, interface) in sandboxes {
             forget(&mut live.kernel.lock().route, &interface);

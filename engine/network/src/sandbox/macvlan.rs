@@ -131,7 +131,7 @@ impl Core {
 
     fn parent_link(&self, macvlan: &Macvlan) -> Result<Link> {
         let name = macvlan.parent.name();
-        let find = || link::find(&mut self.route.lock(), name);
+        let find = || link::find(&mut self.host.route.lock(), name);
         if let Some(found) = find()? {
             return Ok(found);
         }
@@ -159,7 +159,7 @@ impl Core {
             mac: (macvlan.mode != Mode::Passthru).then_some(mac),
             netns: namespace.as_fd(),
         });
-        let created = self.route.lock().request(request);
+        let created = self.host.route.lock().request(request);
         created.map_err(|error| with_module("macvlan", error))?;
 
         let announce = || netns::write_setting(&format!("ipv4/conf/{name}/arp_notify"), "1");

@@ -53,13 +53,16 @@ impl Core {
             return Ok(None);
         }
         self.withdraw_outdated_ports(id)?;
-        let moved = self.in_host_namespace(|| self.state.lock().place_ports(id))??;
+        let moved = self.host.enter(|| self.state.lock().place_ports(id))??;
         Ok(moved)
     }
 
     /// Directs connections to moved ports to their new endpoint.
     pub(super) fn announce_ports(&self, moved: &MovedPorts) -> Result<()> {
-        self.route.lock().request(link::set_hairpin(&moved.link))?;
+        self.host
+            .route
+            .lock()
+            .request(link::set_hairpin(&moved.link))?;
         self.sync_host_rules()?;
         self.forget_connections(&moved.ports, &[]);
         Ok(())

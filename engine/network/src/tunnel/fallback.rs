@@ -10,63 +10,55 @@ use shoal_wireguard::HEADER_BYTES;
 use shoal_wireguard::plan::{Change, Settings};
 
 use super::{DEVICE, Transit, port_in_use};
-use crate::core::Core;
+use crate::companion::Companion;
 use crate::error::{NetworkError, Result};
+use crate::host::Host;
 
 fn unreachable(source: io::Error) -> NetworkError {
     NetworkError::io("run WireGuard in the network companion")(source)
 }
 
-impl Core {
-    /// Starts the device unless it runs on `port`, and returns its settings. Adds a start to `count`.
-    pub(super) fn observe_fallback(
-        &self,
-        transit: &Transit,
-        port: u16,
-        count: &mut usize,
-    ) -> Result<Settings> {
-        let mut companion = self.companion.lock();
-        companion.notice_end();
-        companion
-            .ensure(&self.host_namespace, &self.runtime)
-            .map_err(NetworkError::io("start the network companion"))?;
-        if let Some(inherited) = companion.inherited_tunnel.take() {
-            companion.open_tunnel(inherited).map_err(unreachable)?;
-        }
-
-        if let Some(running) = companion.read_tunnel().map_err(unreachable)?
-            && running.port == port
-        {
-            return Ok(running.settings);
-        }
-
-        companion.close_tunnel();
-        let descriptors = self.open_descriptors(transit, port)?;
-        companion.open_tunnel(descriptors).map_err(unreachable)?;
-        *count += 1;
-        Ok(Settings::default())
+/// Starts the device unless it runs on `port`, and returns its settings. Adds a start to `count`.
+pub(super) fn observe(
+    host: &Host,
+    companion: &mut Companion,
+    transit: &Transit,
+    port: u16,
+    count: &mut usize,
+) -> Result<Settings> {
+    companion.notice_end();
+    companion
+        .ensure(&host.namespace)
+        .map_err(NetworkError::io("start the network companion"))?;
+    if let Some(inherited) = companion.inherited_tunnel.take() {
+        companion.open_tunnel(inherited).map_err(unreachable)?;
     }
 
-    fn open_descriptors(&self, transit: &Transit, port: u16) -> Result<[OwnedFd; 2]> {
-        let socket = match self.in_host_namespace(|| datagram::open_for_batches(port))? {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(port_in_use(port)),
-            other => other.map_err(NetworkError::io(format!("open UDP port {port}")))?,
-        };
-
-        let attach = || Tun::attach(DEVICE, HEADER_BYTES as u8);
-        let tun = transit.namespace.enter(attach).flatten();
-        let what =
-            "open /dev/net/tun, which encrypted networks need without the kernel's WireGuard";
-        Ok([tun.map_err(NetworkError::io(what))?, socket])
+    if let Some(running) = companion.read_tunnel().map_err(unreachable)?
+        && running.port == port
+    {
+        return Ok(running.settings);
     }
 
-    pub(super) fn change_fallback(&self, mtu: u32, changes: Vec<Change>) -> Result<()> {
-        let mut companion = self.companion.lock();
-        companion.change_tunnel(mtu, changes).map_err(unreachable)
-    }
+    companion.close_tunnel();
+    let descriptors = open_descriptors(host, transit, port)?;
+    companion.open_tunnel(descriptors).map_err(unreachable)?;
+    *count += 1;
+    Ok(Settings::default())
+}
 
-    /// Stops the device if it runs. When this returns, its port is free.
-    pub(super) fn close_fallback(&self) {
-        self.companion.lock().close_tunnel();
-    }
+fn open_descriptors(host: &Host, transit: &Transit, port: u16) -> Result<[OwnedFd; 2]> {
+    let socket = match host.enter(|| datagram::open_for_batches(port))? {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(port_in_use(port)),
+        other => other.map_err(NetworkError::io(format!("open UDP port {port}")))?,
+    };
+
+    let attach = || Tun::attach(DEVICE, HEADER_BYTES as u8);
+    let tun = transit.namespace.enter(attach).flatten();
+    let what = "open /dev/net/tun, which encrypted networks need without the kernel's WireGuard";
+    Ok([tun.map_err(NetworkError::io(what))?, socket])
+}
+
+pub(super) fn change(companion: &mut Companion, mtu: u32, changes: Vec<Change>) -> Result<()> {
+    companion.change_tunnel(mtu, changes).map_err(unreachable)
 }
